@@ -25,9 +25,8 @@ pub struct HousekeepingView {
     pub ring_applied: LogIndex,
     pub leads_ring: bool,
     pub shard: Option<GroupView>,
-    /// The replica set's schema version, and the version of the last schema change that it
-    /// rejected.
-    pub schema: (CatalogVersion, Option<CatalogVersion>),
+    /// The replica set's schema version, and whether it can take another schema entry.
+    pub schema: (CatalogVersion, bool),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -153,6 +153,7 @@ impl Instance {
             self.state.borrow_mut().run_maintenance();
             commit::advance(&self.state);
             in_doubt::advance(&self.state);
+            crate::ddl::decision::advance(&self.state);
             deadlocks::advance(&self.state);
             migration::advance(&self.state);
             crate::governor::driver::advance(&self.state);

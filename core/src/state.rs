@@ -4,6 +4,7 @@
 
 pub use crate::membership::phase::Phase;
 
+use crate::ddl::state::DecisionState;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -90,6 +91,8 @@ pub struct State {
     pub clients: Clients,
     /// The governor of the term in which this instance leads the ring.
     pub governor: TermScoped<GovernorState>,
+    /// The commits and cleanups of drafts in the term in which this instance leads the ring.
+    pub decisions: TermScoped<DecisionState>,
 }
 
 /// A batch of Raft messages for one peer.
@@ -145,6 +148,7 @@ impl State {
             timers: Timers::default(),
             clients: Clients::default(),
             governor: TermScoped::default(),
+            decisions: TermScoped::default(),
         }
     }
 

@@ -59,6 +59,7 @@ impl State {
             ring.expire(now);
             self.update_governor_role();
             self.advisory.table.set_term(self.ring_leader_term(), AdvisoryTable::new);
+            self.decisions.set_term(self.ring_leader_term(), |_| Default::default());
         }
         self.shard.iter_mut().for_each(ShardReplica::begin_turn);
         if let Some(shard) = &mut self.shard
@@ -99,18 +100,21 @@ impl State {
         self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.expire_transactions();
         self.abort_orphaned_intents();
+        self.sync_schema();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {
         let (ring, shard) = (self.ring.as_ref(), self.shard.as_ref());
-        let refused = shard.and_then(|s| s.rejected_schema.as_ref()).map(|(version, _)| *version);
         HousekeepingView {
             phase: Some(self.phase),
             ring: ring.map(|r| GroupView::new(&r.group, r.applied)),
             ring_applied: ring.map_or(LogIndex(0), |r| r.applied),
             leads_ring: ring.is_some_and(|r| r.group.may_serve(self.now.mono)),
             shard: shard.map(|s| GroupView::new(&s.group, s.applied)),
-            schema: (shard.map_or_else(Default::default, |s| s.schema), refused),
+            schema: (
+                shard.map_or_else(Default::default, |s| s.schema),
+                shard.is_some_and(|s| !s.has_pending_schema_change()),
+            ),
         }
     }
 

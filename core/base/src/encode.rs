@@ -66,6 +66,35 @@ macro_rules! wire_tags {
     };
 }
 
+/// Implements `Wire` for an enum. A variant is encoded as its tag followed by its fields in the
+/// listed order.
+#[macro_export]
+macro_rules! wire_enum {
+    ($name:ident { $($tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)* }) => {
+        impl $crate::encode::Wire for $name {
+            fn write(&self, w: &mut $crate::codec::Writer) {
+                match self {
+                    $($name::$variant $({ $($field),* })? $(($one))? => {
+                        w.u8($tag);
+                        $($($crate::encode::Wire::write($field, w);)*)?
+                        $($crate::encode::Wire::write($one, w);)?
+                    })*
+                }
+            }
+            fn read(r: &mut $crate::codec::Reader) -> $crate::codec::CodecResult<Self> {
+                Ok(match r.u8()? {
+                    $($tag => {
+                        $($(let $field = $crate::encode::Wire::read(r)?;)*)?
+                        $(let $one = $crate::encode::Wire::read(r)?;)?
+                        $name::$variant $({ $($field),* })? $(($one))?
+                    })*
+                    tag => return r.unknown_tag(tag),
+                })
+            }
+        }
+    };
+}
+
 macro_rules! wire_varint {
     ($($name:ty),*) => {$(
         impl Wire for $name {

@@ -68,13 +68,6 @@ impl SqlError {
         SqlError::new(SqlState::FeatureNotSupported, format!("{feature} is not supported"))
     }
 
-    /// Returns the error (0A000) for a schema change in a transaction that has pending deferred
-    /// foreign key checks.
-    pub fn change_with_deferred_checks() -> SqlError {
-        SqlError::unsupported("a schema change after rows have violated a deferred foreign key")
-            .with_hint("Insert the referenced rows first, or commit before the schema change.")
-    }
-
     /// Returns the error (0A000) for a prepared statement whose parameter or result types no longer
     /// match the ones described to the client.
     pub fn plan_changed() -> SqlError {

@@ -23,8 +23,8 @@ use crate::roles::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
     pub version: CatalogVersion,
-    /// The schema version that every shard must reach. It lags `version` while a schema change is
-    /// in progress.
+    /// The catalog version of the last change that concerned replica sets. Each of them brings its
+    /// stored tables up to this version.
     pub schema_version: CatalogVersion,
     /// The next unused OID, shared by schemas, tables, indexes, roles and all other objects.
     pub next_oid: u32,
@@ -117,15 +117,13 @@ impl Catalog {
         }
     }
 
-    /// Applies a committed schema change to the catalog. Shards apply its effects on rows
-    /// separately.
+    /// Applies a resolved schema change to the catalog, without its effects on rows.
     pub fn apply(&mut self, op: &SchemaOp) {
         for op in op.ops() {
             match op {
-                SchemaOp::SwapInCopy { .. }
-                | SchemaOp::CreateTable(_)
+                SchemaOp::CreateTable(_)
                 | SchemaOp::AlterTable(_)
-                | SchemaOp::CreateIndex { .. }
+                | SchemaOp::Truncate { .. }
                 | SchemaOp::Backfill(_) => {
                     op.new_definition().into_iter().for_each(|table| self.put_table(table));
                     if let SchemaOp::CreateTable(table) = op {
@@ -164,13 +162,7 @@ impl Catalog {
                     self.comments.remove(PG_PROC, *oid);
                 }
                 SchemaOp::PutComment(comment) => self.comments.put(comment),
-                SchemaOp::BlockWrites(_)
-                | SchemaOp::Truncate(_)
-                | SchemaOp::FullSchema(_)
-                | SchemaOp::Batch(_)
-                | SchemaOp::PrepareCopy(_)
-                | SchemaOp::ValidateGlobally(_)
-                | SchemaOp::Stages(_) => {}
+                SchemaOp::Batch(_) => {}
             }
         }
     }

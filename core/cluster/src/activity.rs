@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
-use basalt_types::lock_tag::AdvisoryLock;
+use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 /// The activity report of one instance, or the merged reports of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub struct Activity {
     pub waits: Vec<StatementWait>,
     /// The transactions that hold row locks.
     pub holders: Vec<LockHolder>,
+    /// The table locks that are held or awaited, once for each replica set.
+    pub table_locks: Vec<TableLockStatus>,
     /// The advisory locks that are held or awaited. Only the ring leader reports them.
     pub advisory: Vec<AdvisoryLockStatus>,
     /// The row count of each table on the shards that the reporting instances lead, including
@@ -64,6 +66,7 @@ pub static EMPTY: Activity = Activity {
     backends: Vec::new(),
     waits: Vec::new(),
     holders: Vec::new(),
+    table_locks: Vec::new(),
     advisory: Vec::new(),
     rows: BTreeMap::new(),
     counts: ActivityCounters {
@@ -149,6 +152,7 @@ pub enum WaitEvent {
     /// Waiting for a transaction that holds a row lock to finish.
     TransactionEnd,
     AdvisoryLock,
+    TableLock,
     Sleep,
 }
 
@@ -160,6 +164,7 @@ impl WaitEvent {
             WaitEvent::ClientWrite => ("Client", "ClientWrite"),
             WaitEvent::TransactionEnd => ("Lock", "transactionid"),
             WaitEvent::AdvisoryLock => ("Lock", "advisory"),
+            WaitEvent::TableLock => ("Lock", "relation"),
             WaitEvent::Sleep => ("Timeout", "PgSleep"),
         }
     }
@@ -195,6 +200,21 @@ pub struct LockHolder {
     pub tables: Vec<TableId>,
 }
 
+/// A table lock that a transaction holds or is waiting for on one replica set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableLockStatus {
+    /// The transaction. A statement outside a transaction block gets its own ID for a wait.
+    pub transaction: TransactionId,
+    pub pid: i32,
+    pub table: TableId,
+    pub mode: TableLockMode,
+    /// The start of the wait in microseconds since 2000-01-01 UTC, or `None` if the lock is
+    /// granted.
+    pub waits_since: Option<i64>,
+    /// The transactions that hold conflicting locks.
+    pub blockers: Vec<TransactionId>,
+}
+
 /// An advisory lock that a session holds or is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AdvisoryLockStatus {
@@ -214,8 +234,9 @@ impl AdvisoryLockStatus {
     }
 }
 
-wire_struct!(Activity { backends, waits, holders, advisory, rows, counts, loads });
+wire_struct!(Activity { backends, waits, holders, table_locks, advisory, rows, counts, loads });
 wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
+wire_struct!(TableLockStatus { transaction, pid, table, mode, waits_since, blockers });
 wire_struct!(LoadSample { statements, mean_us, p99_us });
 wire_struct!(ActivityCounters { commits, rollbacks, deadlocks, sessions, sessions_terminated });
 wire_struct!(Backend {
@@ -240,7 +261,7 @@ wire_tags!(BackendState {
     IdleInTransaction = 3,
     IdleInFailedTransaction = 4,
 });
-wire_tags!(WaitEvent { ClientRead = 1, ClientWrite = 2, TransactionEnd = 3, Sleep = 4, AdvisoryLock = 5 });
+wire_tags!(WaitEvent { ClientRead = 1, ClientWrite = 2, TransactionEnd = 3, Sleep = 4, AdvisoryLock = 5, TableLock = 6 });
 wire_struct!(StatementWait { pid, event, since, lock });
 wire_struct!(RequestedRowLock { transaction, table, blockers });
 wire_struct!(LockHolder { transaction, tables });
@@ -251,6 +272,7 @@ impl Activity {
         self.backends.extend(other.backends);
         self.waits.extend(other.waits);
         self.holders.extend(other.holders);
+        self.table_locks.extend(other.table_locks);
         self.advisory.extend(other.advisory);
         for (table, rows) in other.rows {
             *self.rows.entry(table).or_default() += rows;
@@ -269,7 +291,22 @@ impl Activity {
         let from_blocks = self.backends.iter().filter_map(|b| Some((b.transaction?, b.pid)));
         let from_statements =
             self.waits.iter().filter_map(|w| Some((w.lock.as_ref()?.transaction, w.pid)));
-        from_blocks.chain(from_statements).collect()
+        let from_table_locks = self.table_locks.iter().map(|lock| (lock.transaction, lock.pid));
+        from_blocks.chain(from_statements).chain(from_table_locks).collect()
+    }
+
+    /// Returns each table lock once. A lock counts as awaited until every replica set has granted it.
+    pub fn distinct_table_locks(&self) -> Vec<TableLockStatus> {
+        let mut distinct: BTreeMap<_, TableLockStatus> = BTreeMap::new();
+        for lock in &self.table_locks {
+            let key = (lock.transaction, lock.table, lock.mode);
+            let merged = distinct.entry(key).or_insert_with(|| lock.clone());
+            merged.waits_since = merged.waits_since.or(lock.waits_since);
+            merged.blockers.extend(&lock.blockers);
+            merged.blockers.sort_unstable();
+            merged.blockers.dedup();
+        }
+        distinct.into_values().collect()
     }
 
     /// Maps each session that waits for a lock to the sessions that block it, as `pg_blocking_pids`
@@ -283,7 +320,11 @@ impl Activity {
         };
         let advisory = self.advisory.iter().filter(|claim| claim.waits_since.is_some());
         let advisory = advisory.map(|claim| (claim.pid, claim.blockers.clone()));
-        self.waits.iter().filter_map(blockers).chain(advisory).collect()
+        let tables = self.distinct_table_locks().into_iter().filter(|l| l.waits_since.is_some());
+        let tables = tables.map(|lock| {
+            (lock.pid, lock.blockers.iter().filter_map(|id| owners.get(id)).copied().collect())
+        });
+        self.waits.iter().filter_map(blockers).chain(advisory).chain(tables).collect()
     }
 }
 

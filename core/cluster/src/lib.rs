@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   join, DDL, GRANT …          plan(view) on the ring leader
-//!          │                            │ steps: propose, change membership, push schema
+//!          │                            │ steps: propose, change membership
 //!          ▼                            ▼
 //!   RingEntry ──── ring log ───► RingState::apply ───► catalog, placement, system tables
 //! ```
@@ -17,6 +17,7 @@
 //! |---|---|
 //! | [`topology`] | records for the cluster, tiers, replica sets, instances and buckets |
 //! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
+//! | [`draft`], [`draft_registry`] | uncommitted catalog changes, and the ring's record of them |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
@@ -29,7 +30,7 @@
 //! - Applying an entry depends only on the entry and the previous state. Timestamps and UUIDs are
 //!   carried in the entries.
 //! - The governor's plan is a pure function of its view, and every step is idempotent.
-//! - At most one schema change is pending at a time.
+//! - A transaction changes the catalog with one entry, and never after its draft has been closed.
 //!
 //! # Boundaries
 //!
@@ -38,6 +39,8 @@
 
 pub mod activity;
 pub mod admin;
+pub mod draft;
+pub mod draft_registry;
 pub mod governor;
 pub mod parameters;
 pub mod password;

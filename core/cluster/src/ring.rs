@@ -16,22 +16,19 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId,
-    Wire,
+    BucketId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId, Wire,
 };
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::{
-    DdlRequest, DdlResult, DdlState, PendingDdl, QueuedDdl, Resolver, SchemaChange, SchemaOp,
-};
 use basalt_catalog::roles::{
     ADMIN, DefaultAcl, Grant, GrantedBy, Object, Privilege, Secret, User, UserChange,
 };
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
-use basalt_types::schema::{Distribution, TableDef, TableRef};
+use basalt_types::schema::{Distribution, TableDef};
 use bytes::Bytes;
 
 use super::placement;
+use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
 use crate::parameters;
 use crate::ring_entry::{Bootstrap, CreateUser, RingEntry};
 use crate::topology::{
@@ -45,8 +42,6 @@ pub enum Applied {
     Done,
     /// The entry changed nothing. The text is a notice for the client and may be empty.
     NoChange(String),
-    /// A schema change was accepted. Pass this ticket to [`DdlState::status`] to get its outcome.
-    Ddl(LogIndex),
     User(UserId),
 }
 
@@ -78,7 +73,7 @@ pub struct RingState {
     /// their owner.
     pub migration_destinations: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
     pub catalog: Arc<Catalog>,
-    pub ddl: DdlState,
+    pub drafts: DraftRegistry,
     /// The explicitly set configuration parameters, keyed by name and tier. An empty tier means the
     /// whole cluster.
     pub config: BTreeMap<(String, String), String>,
@@ -217,17 +212,6 @@ impl RingState {
         self.config_value(key, "").expect("the parameter is defined") == "true"
     }
 
-    /// Returns the tables that a shard has at the catalog's `schema_version`, without the effects
-    /// of the pending schema change.
-    pub fn committed_tables(&self) -> Vec<TableRef> {
-        let creating = self.ddl.pending.as_ref().and_then(|p| match &p.change.op {
-            SchemaOp::CreateTable(table) => Some(table.id),
-            _ => None,
-        });
-        let tables = self.catalog.tables.iter().filter(|t| Some(t.id) != creating);
-        tables.map(|t| Arc::new(TableDef { operable: true, ..TableDef::clone(t) })).collect()
-    }
-
     /// Applies the committed entry at `index`, which must be greater than `applied`. An error means
     /// that the entry was rejected and only `applied` changed.
     pub fn apply(&mut self, index: LogIndex, entry: &RingEntry) -> ApplyOutcome {
@@ -236,6 +220,10 @@ impl RingState {
         if self.cluster.is_none() && !matches!(entry, RingEntry::Bootstrap(..)) {
             return Err(conflict("there is no cluster yet"));
         }
+        self.apply_entry(entry)
+    }
+
+    fn apply_entry(&mut self, entry: &RingEntry) -> ApplyOutcome {
         match entry {
             RingEntry::Bootstrap(bootstrap, secret) => self.bootstrap(bootstrap, secret.clone()),
             RingEntry::AddReplicaset(seed) => self.add_replicaset(seed),
@@ -258,11 +246,7 @@ impl RingState {
                 }
                 Ok(done_if(before != (*state, *weight)))
             }
-            RingEntry::DdlPrepare { requester, request } => {
-                self.ddl_prepare(index, *requester, request)
-            }
-            RingEntry::DdlCommit { version } => self.ddl_commit(*version),
-            RingEntry::DdlAbort { version, error } => self.ddl_abort(*version, error),
+            RingEntry::Draft(entry) => self.apply_draft_entry(entry),
             RingEntry::CreateUser(create) => self.create_user(create, false, &[]),
             RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
                 self.create_user(create, *superuser, privileges)
@@ -591,150 +575,79 @@ impl RingState {
         Ok(done_if(before != (current, target)))
     }
 
-    fn ddl_prepare(
-        &mut self,
-        ticket: LogIndex,
-        requester: UserId,
-        request: &DdlRequest,
-    ) -> ApplyOutcome {
-        if self.ddl.pending.is_some() {
-            self.ddl.enqueue(QueuedDdl { ticket, requester, request: request.clone() })?;
-        } else {
-            self.start_ddl(ticket, requester, request)?;
-        }
-        Ok(Applied::Ddl(ticket))
-    }
-
-    /// Resolves a DDL request with the privileges of `requester` and makes it the pending schema
-    /// change. `ticket` is the request's log index, under which the result is recorded. The change
-    /// finishes immediately if it is a no-op or affects only the catalog.
-    fn start_ddl(
-        &mut self,
-        ticket: LogIndex,
-        requester: UserId,
-        request: &DdlRequest,
-    ) -> SqlResult<()> {
-        let mut resolver = self.resolver(requester);
-        let op = resolver.resolve(request)?;
-        let Resolver { version, next_oid, notices, .. } = resolver;
-        let (op, next_stages) = match op {
-            Some(SchemaOp::Stages(mut stages)) if !stages.is_empty() => {
-                (Some(stages.remove(0)), stages)
+    fn apply_draft_entry(&mut self, entry: &DraftEntry) -> ApplyOutcome {
+        match entry {
+            DraftEntry::Reserve { transaction, oids, versions } => {
+                let first_oid = self.catalog.next_oid;
+                let Some(next_oid) = first_oid.checked_add(*oids) else {
+                    return Err(SqlError::new(
+                        SqlState::ProgramLimitExceeded,
+                        "OIDs are exhausted",
+                    ));
+                };
+                let oids = first_oid..next_oid;
+                self.drafts.reserve(
+                    *transaction,
+                    self.applied,
+                    oids,
+                    *versions,
+                    self.catalog.version,
+                );
+                Arc::make_mut(&mut self.catalog).next_oid = next_oid;
             }
-            op => (op, Vec::new()),
-        };
-        let Some(op) = op else {
-            self.ddl.finish(ticket, DdlResult::Done(notices));
-            return Ok(());
-        };
-        // Check for name conflicts now, because a change cannot be rejected once it commits.
-        self.catalog.check_names([&op].into_iter().chain(&next_stages))?;
-        let previous = self.catalog.schema_version;
-        let catalog = Arc::make_mut(&mut self.catalog);
-        catalog.next_oid = next_oid;
-        catalog.version = version;
-        if !op.affects_shards() {
-            catalog.apply(&op);
-            self.ddl.finish(ticket, DdlResult::Done(notices));
-            return Ok(());
-        }
-        if let SchemaOp::CreateTable(table) = &op {
-            let table = TableDef { operable: false, ..TableDef::clone(table) };
-            catalog.tables.put(Arc::new(table));
-        }
-        for op in op.ops() {
-            if let SchemaOp::DropTable(id) = op {
-                catalog.tables.set_operable(*id, false);
+            DraftEntry::Commit(commit) => {
+                if self.drafts.committed.contains_key(&commit.transaction) {
+                    return Ok(done_if(false));
+                }
+                if !self.drafts.is_open(commit.transaction, commit.opened_at) {
+                    return Err(conflict("the transaction's schema changes were aborted"));
+                }
+                if commit.base != self.catalog.version {
+                    return Err(conflict("the catalog was changed concurrently"));
+                }
+                let mut next = self.clone();
+                commit.changes.iter().try_for_each(|change| next.apply_change(change).map(drop))?;
+                let catalog = Arc::make_mut(&mut next.catalog);
+                catalog.version = next.drafts.commit(commit, catalog.version);
+                if commit.concerns_replicasets() {
+                    catalog.schema_version = catalog.version;
+                }
+                *self = next;
+            }
+            DraftEntry::Abort { transaction } => {
+                return Ok(done_if(self.drafts.open.remove(transaction).is_some()));
+            }
+            DraftEntry::Forget { transactions } => {
+                self.drafts.committed.retain(|id, _| !transactions.contains(id));
             }
         }
-        let change = SchemaChange { previous, version, op };
-        self.ddl.pending = Some(PendingDdl { ticket, requester, change, next_stages, notices });
-        Ok(())
-    }
-
-    /// Returns a resolver for the next schema change, with the privileges of the user `requester`.
-    pub fn resolver(&self, requester: UserId) -> Resolver<'_> {
-        let version = CatalogVersion(self.catalog.version.0 + 1);
-        let global_owner = self.global_owner();
-        Resolver {
-            catalog: &self.catalog,
-            tiers: &self.tiers,
-            is_distributed: self.buckets.values().any(|range| range.owner != global_owner),
-            has_multiple_replicasets: self.replicasets.len() > 1,
-            requester,
-            version,
-            next_oid: self.catalog.next_oid,
-            notices: Vec::new(),
-        }
-    }
-
-    /// Removes and returns the pending schema change. Fails with 40001 unless it has this version.
-    fn take_pending(&mut self, version: CatalogVersion) -> SqlResult<PendingDdl> {
-        match self.ddl.pending.take_if(|p| p.change.version == version) {
-            Some(pending) => Ok(pending),
-            None => Err(conflict(format!("schema change {version} is not in progress"))),
-        }
-    }
-
-    fn ddl_commit(&mut self, version: CatalogVersion) -> ApplyOutcome {
-        let mut pending = self.take_pending(version)?;
-        let catalog = self.bump_catalog();
-        catalog.schema_version = version;
-        catalog.apply(&pending.change.op);
-        if !pending.next_stages.is_empty() {
-            let op = pending.next_stages.remove(0);
-            let change = SchemaChange { previous: version, version: catalog.version, op };
-            self.ddl.pending = Some(PendingDdl { change, ..pending });
-            return Ok(Applied::Done);
-        }
-        self.ddl.finish(pending.ticket, DdlResult::Done(pending.notices));
-        self.start_next_ddl();
         Ok(Applied::Done)
     }
 
-    /// Aborts the pending schema change, which must have this `version`, and records `error` as its
-    /// result. The schema version advances, so that shards that already applied the change are
-    /// resynchronized with the full schema. Fails with 40001 if the change may already have deleted
-    /// rows.
-    fn ddl_abort(&mut self, version: CatalogVersion, error: &SqlError) -> ApplyOutcome {
-        let can_abort = self.ddl.pending.as_ref().is_none_or(PendingDdl::can_abort);
-        if !can_abort {
-            return Err(conflict(
-                "cannot abort the schema change because a shard may already have deleted rows",
-            ));
-        }
-        let pending = self.take_pending(version)?;
-        let catalog = self.bump_catalog();
-        catalog.schema_version = catalog.version;
-        match &pending.change.op {
-            SchemaOp::CreateTable(table) => catalog.tables.remove(table.id),
-            SchemaOp::ValidateGlobally(check) => {
-                let tables = check.rollback_definitions(&catalog.tables, catalog.version);
-                tables.into_iter().for_each(|table| catalog.apply(&SchemaOp::AlterTable(table)));
+    /// Applies one statement's change to the catalog. Returns the next OID after the ones that a
+    /// change of roles has used, or `None` if it changed nothing. After an error, the state must be
+    /// discarded.
+    pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<Option<u32>> {
+        let next_oid = self.catalog.next_oid;
+        match change {
+            ResolvedChange::Schema(op) => {
+                Arc::make_mut(&mut self.catalog).apply(op);
+                Ok(Some(next_oid))
             }
-            _ => {}
-        }
-        self.ddl.finish(pending.ticket, DdlResult::Failed(error.clone()));
-        self.start_next_ddl();
-        Ok(Applied::Done)
-    }
-
-    /// Starts queued schema changes until one is pending or the queue is empty. Changes that fail
-    /// or need no work on shards finish immediately.
-    fn start_next_ddl(&mut self) {
-        while self.ddl.pending.is_none() {
-            let Some(next) = self.ddl.queue.pop_front() else { return };
-            if let Err(error) = self.start_ddl(next.ticket, next.requester, &next.request) {
-                self.ddl.finish(next.ticket, DdlResult::Failed(error));
+            ResolvedChange::Access { first_oid, entries } => {
+                Arc::make_mut(&mut self.catalog).next_oid = *first_oid;
+                let mut is_changed = false;
+                for entry in entries {
+                    let entry = RingEntry::decode(entry.clone());
+                    let entry = entry.ok().filter(|entry| !matches!(entry, RingEntry::Draft(_)));
+                    let entry =
+                        entry.ok_or_else(|| SqlError::internal("invalid change of roles"))?;
+                    is_changed |= !matches!(self.apply_entry(&entry)?, Applied::NoChange(_));
+                }
+                let catalog = Arc::make_mut(&mut self.catalog);
+                Ok(Some(std::mem::replace(&mut catalog.next_oid, next_oid)).filter(|_| is_changed))
             }
         }
-    }
-
-    /// Increments the catalog version and returns the catalog for modification.
-    fn bump_catalog(&mut self) -> &mut Catalog {
-        let catalog = Arc::make_mut(&mut self.catalog);
-        catalog.version.0 += 1;
-        catalog
     }
 
     fn create_user(
@@ -924,7 +837,7 @@ impl RingState {
         self.instances.write(&mut w);
         self.buckets.write(&mut w);
         self.catalog.write(&mut w);
-        self.ddl.write(&mut w);
+        self.drafts.write(&mut w);
         self.config.write(&mut w);
         if format < SNAPSHOT_WITH_TYPES {
             if let Some(secret) = &self.secret {
@@ -964,7 +877,7 @@ impl RingState {
             buckets: Wire::read(&mut r)?,
             migration_destinations: BTreeMap::new(),
             catalog: Wire::read(&mut r)?,
-            ddl: Wire::read(&mut r)?,
+            drafts: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
             secret: match version {
                 SNAPSHOT_FIRST => None,

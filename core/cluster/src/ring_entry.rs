@@ -11,14 +11,14 @@
 //! version prevents a leader from writing entries that a member cannot read.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, GroupId, InstanceId, SqlError, UserId, Wire, wire_struct};
-use basalt_catalog::ddl::DdlRequest;
+use basalt_base::{GroupId, InstanceId, UserId, Wire, wire_struct};
 use basalt_catalog::roles::{Grant, Object, Privilege, Secret, UserChange, UserKind, Verifier};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::draft_registry::DraftEntry;
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,
     ReplicasetState,
@@ -100,21 +100,8 @@ pub enum RingEntry {
         state: ReplicasetState,
         weight: u32,
     },
-    DdlPrepare {
-        requester: UserId,
-        request: Box<DdlRequest>,
-    },
-    /// Commits the pending schema change with this version, after every shard that owns buckets has
-    /// applied it.
-    DdlCommit {
-        version: CatalogVersion,
-    },
-    /// Aborts the pending schema change with this version, because a shard rejected it or its
-    /// session canceled it.
-    DdlAbort {
-        version: CatalogVersion,
-        error: SqlError,
-    },
+    /// Opens, commits or aborts the catalog changes of a transaction.
+    Draft(DraftEntry),
     CreateUser(CreateUser),
     /// Creates a user or role with initial privileges and, optionally, superuser status.
     CreateUserWithPrivileges {
@@ -175,9 +162,7 @@ mod tag {
     pub const EXPEL: u8 = 6;
     pub const SET_REPLICASET_MASTER: u8 = 7;
     pub const SET_REPLICASET_STATE: u8 = 8;
-    pub const DDL_PREPARE: u8 = 9;
-    pub const DDL_COMMIT: u8 = 10;
-    pub const DDL_ABORT: u8 = 11;
+    pub const DRAFT: u8 = 9;
     pub const CREATE_USER: u8 = 12;
     pub const ALTER_USER: u8 = 13;
     pub const DROP_USER: u8 = 14;
@@ -258,11 +243,7 @@ impl Wire for RingEntry {
             RingEntry::SetReplicasetState { id, state, weight } => {
                 put!(w, tag::SET_REPLICASET_STATE, id, state, weight);
             }
-            RingEntry::DdlPrepare { requester, request } => {
-                put!(w, tag::DDL_PREPARE, requester, request)
-            }
-            RingEntry::DdlCommit { version } => put!(w, tag::DDL_COMMIT, version),
-            RingEntry::DdlAbort { version, error } => put!(w, tag::DDL_ABORT, version, error),
+            RingEntry::Draft(entry) => put!(w, tag::DRAFT, entry),
             RingEntry::CreateUser(create) => put!(w, tag::CREATE_USER, create),
             RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
                 put!(w, tag::CREATE_USER_WITH_PRIVILEGES, create, superuser, privileges);
@@ -321,13 +302,7 @@ impl Wire for RingEntry {
                 state: Wire::read(r)?,
                 weight: Wire::read(r)?,
             },
-            tag::DDL_PREPARE => {
-                RingEntry::DdlPrepare { requester: Wire::read(r)?, request: Wire::read(r)? }
-            }
-            tag::DDL_COMMIT => RingEntry::DdlCommit { version: Wire::read(r)? },
-            tag::DDL_ABORT => {
-                RingEntry::DdlAbort { version: Wire::read(r)?, error: Wire::read(r)? }
-            }
+            tag::DRAFT => RingEntry::Draft(Wire::read(r)?),
             tag::CREATE_USER => RingEntry::CreateUser(Wire::read(r)?),
             tag::CREATE_USER_WITH_PRIVILEGES => RingEntry::CreateUserWithPrivileges {
                 create: Wire::read(r)?,

@@ -1,6 +1,9 @@
 //! Fixtures that build a small cluster, for the tests of this crate and of the crates above it.
 
+use crate::draft::{Change, Draft};
+use crate::draft_registry::DraftEntry;
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
+use basalt_base::{SqlError, TransactionId, UserId};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_catalog::roles::ADMIN;
 use basalt_catalog::tier::Tier;
@@ -106,16 +109,6 @@ pub fn set_online(state: &mut RingState, id: InstanceId) {
     apply(state, entry).expect("the fixture is valid");
 }
 
-/// Runs a DDL request to completion: applies its ring entry and, if the change then waits for the
-/// shards, commits it.
-pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<()> {
-    prepare(state, request)?;
-    if state.ddl.pending.is_some() {
-        commit(state)?;
-    }
-    Ok(())
-}
-
 /// Returns a request for a table `(a int4 PRIMARY KEY, b text, c json)`, sharded by its primary
 /// key.
 pub fn table(name: &str) -> CreateTableRequest {
@@ -128,13 +121,46 @@ pub fn table(name: &str) -> CreateTableRequest {
     }
 }
 
-pub fn prepare(state: &mut RingState, request: DdlRequest) -> ApplyOutcome {
-    apply(state, RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) })
+/// Runs a DDL request as a transaction of the superuser, and returns its notices.
+pub fn run(state: &mut RingState, request: DdlRequest) -> SqlResult<Vec<SqlError>> {
+    run_as(state, ADMIN, request)
 }
 
-pub fn commit(state: &mut RingState) -> ApplyOutcome {
-    let version = state.ddl.pending.as_ref().expect("the fixture is valid").change.version;
-    apply(state, RingEntry::DdlCommit { version })
+/// Runs a DDL request as a transaction of `requester`, and returns its notices.
+pub fn run_as(
+    state: &mut RingState,
+    requester: UserId,
+    request: DdlRequest,
+) -> SqlResult<Vec<SqlError>> {
+    let change = Change::Schema { requester, request: Box::new(request) };
+    let trial = state.resolve(&change, state.catalog.next_oid, state.catalog.version)?;
+    if trial.effect.is_some() {
+        let transaction = TransactionId { instance: InstanceId(1), number: state.applied.0 };
+        let mut draft = open_draft(state, transaction, trial.oids)?;
+        draft.push(1, &draft.resolve(&change)?)?;
+        commit_draft(state, transaction, &draft)?;
+    }
+    Ok(trial.notices)
+}
+
+/// Opens the draft of `transaction`, with `oids` OIDs and one version.
+pub fn open_draft(
+    state: &mut RingState,
+    transaction: TransactionId,
+    oids: u32,
+) -> SqlResult<Draft> {
+    apply(state, RingEntry::Draft(DraftEntry::Reserve { transaction, oids, versions: 1 }))?;
+    Ok(Draft::new(state, &state.drafts.open[&transaction]))
+}
+
+/// Commits the draft of `transaction`, which has no participants.
+pub fn commit_draft(
+    state: &mut RingState,
+    transaction: TransactionId,
+    draft: &Draft,
+) -> ApplyOutcome {
+    let commit = draft.commit_request(transaction, Vec::new()).resolve(state)?;
+    apply(state, RingEntry::Draft(DraftEntry::Commit(Box::new(commit))))
 }
 
 pub fn column(name: &str, ty: SqlType) -> ColumnDef {

@@ -1,7 +1,6 @@
 //! Constraint violation errors, with PostgreSQL's wording.
 
 use basalt_base::{SqlError, SqlState};
-use basalt_catalog::ddl::not_null_column;
 use basalt_catalog::index_deparse;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -19,12 +18,8 @@ pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
         .with_column(column)
 }
 
-/// Returns the error (23514) for a row that violates a CHECK constraint, or 23502 if the constraint
-/// implements NOT NULL.
+/// Returns the error (23514) for a row that violates a CHECK constraint.
 pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
-    if let Some(column) = not_null_column(table, constraint) {
-        return not_null(table, &table.columns[usize::from(column)].name, row);
-    }
     let relation = &table.name;
     let message =
         format!("new row for relation \"{relation}\" violates check constraint \"{constraint}\"");

@@ -1,8 +1,8 @@
-//! Builds SQL queries that search for a row violating a new constraint. They can validate
-//! uncommitted rows and rows on several replica sets.
+//! Builds SQL queries that search for a row violating a new unique or foreign key. They run in the
+//! transaction that adds the key, so they cover its own writes and all replica sets.
 
-use basalt_base::{ConstraintId, SqlError};
-use basalt_types::schema::{CheckDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
+use basalt_base::SqlError;
+use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
 use basalt_types::{Datum, quote_identifier};
 
 use crate::constraint_errors;
@@ -14,33 +14,11 @@ pub struct Constraint {
 }
 
 pub enum ConstraintKind {
-    NotNull(ColumnIndex),
-    /// A CHECK constraint, with its condition as SQL text.
-    Check {
-        check: CheckDef,
-        condition: String,
-    },
     Unique(IndexDef),
-    ForeignKey {
-        key: ForeignKeyDef,
-        parent: TableRef,
-    },
+    ForeignKey { key: ForeignKeyDef, parent: TableRef },
 }
 
 impl Constraint {
-    /// Returns the constraint's id and name if it is marked `NOT VALID`.
-    pub fn not_valid(&self) -> Option<(ConstraintId, &str)> {
-        match &self.kind {
-            ConstraintKind::Check { check, .. } if !check.is_validated => {
-                Some((check.id, &check.name))
-            }
-            ConstraintKind::ForeignKey { key, .. } if !key.is_validated => {
-                Some((key.id, &key.name))
-            }
-            _ => None,
-        }
-    }
-
     /// Returns the error for a row found by [`Self::query`]. `values` are the row's values in
     /// `columns`.
     pub fn violation(&self, columns: &[ColumnIndex], values: Vec<Datum>) -> SqlError {
@@ -50,15 +28,6 @@ impl Constraint {
             row[usize::from(*column)] = value;
         }
         match &self.kind {
-            ConstraintKind::NotNull(column) => {
-                let column = &table.columns[usize::from(*column)].name;
-                constraint_errors::for_existing_row(constraint_errors::not_null(
-                    table, column, &row,
-                ))
-            }
-            ConstraintKind::Check { check, .. } => constraint_errors::for_existing_row(
-                constraint_errors::check(table, &check.name, &row),
-            ),
             ConstraintKind::Unique(index) => {
                 constraint_errors::duplicated(table, &index.name, columns, &row)
             }
@@ -71,14 +40,7 @@ impl Constraint {
     /// Returns SQL that selects at most one violating row, and the table columns that it outputs.
     pub fn query(&self) -> (String, Vec<ColumnIndex>) {
         let table = relation(&self.table);
-        let any_row_where = |condition: String| {
-            (format!("SELECT 1 FROM {table} c WHERE {condition} LIMIT 1"), Vec::new())
-        };
         match &self.kind {
-            ConstraintKind::NotNull(column) => {
-                any_row_where(format!("{} IS NULL", names(&self.table, &[*column], "c")[0]))
-            }
-            ConstraintKind::Check { condition, .. } => any_row_where(format!("NOT ({condition})")),
             ConstraintKind::Unique(index) => {
                 let columns = index.declared_columns().iter().map(|c| c.column);
                 let columns: Vec<ColumnIndex> = columns.collect();

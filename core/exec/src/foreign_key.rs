@@ -110,6 +110,11 @@ impl DeferredFkCheck {
         now.check_child(self.key, &self.location, self.lost_parent, context)
     }
 
+    /// Returns the definitions of the tables for which this check was planned.
+    pub fn tables(&self) -> impl Iterator<Item = &basalt_types::schema::TableDef> {
+        self.references.tables.iter().map(|planned| &*planned.table)
+    }
+
     /// Returns whether any of `names` matches this check's foreign key.
     pub fn matches_any(&self, names: &[ConstraintName]) -> bool {
         let key = &self.references.keys[self.key];

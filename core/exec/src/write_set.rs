@@ -463,12 +463,6 @@ impl<'a> WriteSet<'a> {
         constraint_errors::unique(self.table, name, &columns, row)
     }
 
-    /// Returns the error (23505) for existing rows that violate a new unique key.
-    pub fn duplicate_key_error(&self, arbiter: Arbiter, row: &[Datum]) -> SqlError {
-        let (name, columns) = self.key(arbiter);
-        constraint_errors::duplicated(self.table, name, &columns, row)
-    }
-
     /// Returns the name and columns of a unique key.
     fn key(&self, arbiter: Arbiter) -> (&str, Vec<ColumnIndex>) {
         match arbiter {

@@ -1,7 +1,7 @@
-//! Plans for schema changes. They use names and positions, because ids are assigned when the ring
-//! applies the change.
+//! Plans for schema changes. They use names and positions, because ids are assigned when the
+//! statement runs.
 
-use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, ObjectName};
+use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_types::schema::Engine;
 
 /// The plan of one DDL statement.
@@ -9,7 +9,7 @@ use basalt_types::schema::Engine;
 pub struct Ddl {
     /// The command tag.
     pub tag: &'static str,
-    /// The request to propose to the ring, or `None` if the statement is a no-op.
+    /// The request to resolve, or `None` if the statement is a no-op.
     pub request: Option<DdlRequest>,
     /// The notices for objects skipped by `IF [NOT] EXISTS`.
     pub notices: Vec<String>,
@@ -35,9 +35,6 @@ pub struct Populate {
     pub clear: Option<String>,
     /// The `INSERT`, written so that it does not depend on session settings.
     pub insert: String,
-    /// The statement to run if the `INSERT` fails. It drops a new table or marks a materialized
-    /// view as unpopulated again.
-    pub undo: Option<String>,
 }
 
 impl Ddl {
@@ -54,17 +51,6 @@ impl Ddl {
     /// Creates a no-op plan that sends `notices` to the client.
     pub fn no_op(tag: &'static str, notices: Vec<String>) -> Ddl {
         Ddl { tag, request: None, notices, populate: None, temporary: None }
-    }
-
-    /// Returns the tables of a `TRUNCATE` and whether it has `RESTART IDENTITY`, or `None` for
-    /// other statements.
-    pub fn truncated(&self) -> Option<(&[ObjectName], bool)> {
-        match &self.request {
-            Some(DdlRequest::Truncate { tables, restart_identity }) => {
-                Some((tables, *restart_identity))
-            }
-            _ => None,
-        }
     }
 
     /// Returns a warning for each option that is accepted but has no effect.

@@ -132,6 +132,11 @@ impl Fragment {
         w.into_bytes()
     }
 
+    /// Returns the table that the encoded fragment `bytes` scans, or `None` if it is malformed.
+    pub fn table_of(bytes: &Bytes) -> Option<TableId> {
+        Wire::read(&mut Reader::new(bytes.clone(), "query fragment")).ok()
+    }
+
     /// Decodes the output of [`Fragment::to_bytes`]. `find` looks up the table by id and version.
     /// Returns `None` if it finds no table.
     ///

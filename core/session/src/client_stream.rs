@@ -48,8 +48,6 @@ pub(super) struct ClientStream {
     in_block: bool,
     /// The idle timeout in effect. Set only between `ReadyForQuery` and the client's next message.
     pub idle_limit: Option<IdleLimit>,
-    /// Whether the last statement did nothing because the object to create already existed.
-    pub has_skipped: bool,
     /// Whether part of the current response depends on a commit barrier.
     has_barrier: bool,
     /// Whether an earlier response in the open block depended on a commit barrier. The block fails
@@ -75,7 +73,6 @@ impl ClientStream {
             request_in_progress: false,
             in_block: false,
             idle_limit: None,
-            has_skipped: false,
             has_barrier: false,
             block_has_barrier: false,
             unknown_outcome: None,

@@ -17,7 +17,7 @@ use basalt_base::{
     CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
     TransactionProgress, UserId,
 };
-use basalt_catalog::ddl::SchemaOp;
+use basalt_cluster::draft::Draft;
 use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck};
 use basalt_expr::SessionValues;
 use basalt_pgwire::CancelKey;
@@ -25,8 +25,7 @@ use basalt_pgwire::scram::Verifier;
 use basalt_plan::Prepared;
 use basalt_runtime::{Completion, Mono};
 use basalt_sysviews::virtual_table::SessionObjects;
-use basalt_types::lock_tag::AdvisoryLock;
-use basalt_types::schema::TableRef;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{Datum, FormatSettings, SqlType};
 
 use super::sequences::SessionSequences;
@@ -46,8 +45,8 @@ pub trait Engine: 'static {
     /// # Errors
     /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the user is not a member
     /// of it.
-    fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
-        let _ = (member, name);
+    fn role(&self, context: &SessionContext, member: UserId, name: &str) -> SqlResult<Role> {
+        let _ = (context, member, name);
         Err(SqlError::unsupported("SET ROLE to another role"))
     }
 
@@ -60,8 +59,8 @@ pub trait Engine: 'static {
         None
     }
 
-    /// Returns the catalog version that statements are currently prepared against.
-    fn catalog_version(&self) -> CatalogVersion;
+    /// Returns the catalog version that the statements of `context` are currently prepared against.
+    fn catalog_version(&self, context: &SessionContext) -> CatalogVersion;
 
     /// Plans one statement. `types` holds the declared types of its leading parameters, with
     /// `Unknown` for unspecified ones. Implementations should cache plans, because this is called
@@ -122,53 +121,6 @@ pub trait Engine: 'static {
         let _ = transaction;
     }
 
-    /// Returns the current definition of a table, or `None` if it does not exist.
-    fn definition(&self, table: TableId) -> Option<TableRef> {
-        let _ = table;
-        None
-    }
-
-    /// Returns the schema operation that a DDL statement would produce against the local catalog,
-    /// without applying it.
-    ///
-    /// # Errors
-    /// Returns any error that the statement would raise before it examines rows.
-    fn dry_run(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
-        let _ = call;
-        Err(SqlError::unsupported("a change of a table that its transaction has used"))
-    }
-
-    /// Announces that a transaction is about to alter some of the tables that it has used. `tables`
-    /// lists those tables with their current versions.
-    ///
-    /// # Errors
-    /// Fails with [`SqlError::table_changed`] if a table has a different version, or with SQLSTATE
-    /// 40001 or 0A000.
-    fn expect_change(
-        &self,
-        transaction: &Transaction,
-        tables: &[(TableId, CatalogVersion)],
-    ) -> impl Future<Output = SqlResult<()>> {
-        let _ = (transaction, tables);
-        async { Ok(()) }
-    }
-
-    /// Lets a transaction continue with the given versions of its tables, whose stored rows are
-    /// unchanged. The caller must check the rows against any new constraints before the transaction
-    /// commits.
-    ///
-    /// # Errors
-    /// Fails with [`SqlError::table_changed`] if a table has a different version, or with SQLSTATE
-    /// 40001.
-    fn adopt(
-        &self,
-        transaction: &Transaction,
-        tables: &[(TableId, CatalogVersion)],
-    ) -> impl Future<Output = SqlResult<()>> {
-        let _ = (transaction, tables);
-        async { Ok(()) }
-    }
-
     /// Checks that there is memory for another prepared statement.
     ///
     /// # Errors
@@ -202,20 +154,20 @@ pub trait Engine: 'static {
         1
     }
 
-    /// Acquires a transaction-level advisory lock for session `pid`. Returns `false` if the lock is
-    /// unavailable and `wait` is `NoWait`.
+    /// Locks `table` in `mode` until the transaction of `context` ends. Returns `false` if the lock
+    /// is unavailable and `wait` is `NoWait`.
     ///
     /// # Errors
-    /// Fails with SQLSTATE 40P01 (deadlock), 55P03 (lock timeout) or 53200 (out of memory), or if
-    /// `interrupt` is raised.
-    fn take_lock(
+    /// Fails with SQLSTATE 40P01 (deadlock) or 55P03 (lock timeout), or if `interrupt` is raised.
+    fn lock_table(
         &self,
-        pid: i32,
-        lock: AdvisoryLock,
+        context: &SessionContext,
+        table: TableId,
+        mode: TableLockMode,
         wait: LockWait,
         interrupt: &Interrupt,
     ) -> impl Future<Output = SqlResult<bool>> {
-        let _ = (pid, lock, wait, interrupt);
+        let _ = (context, table, mode, wait, interrupt);
         async { Ok(true) }
     }
 
@@ -318,10 +270,12 @@ pub struct Transaction {
     /// it. Used only if the data spans several replica sets.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
-    /// applies. Used only if the data spans several replica sets.
+    /// applies.
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
     /// The number of the first statement that locked rows, if any.
     first_locking_statement: Cell<Option<u64>>,
+    /// The uncommitted catalog changes, from the first statement that makes one.
+    pub draft: RefCell<Option<Box<Draft>>>,
 }
 
 /// The consistency of a transaction's reads across replica sets.
@@ -374,6 +328,7 @@ impl Transaction {
             deferred_checks: RefCell::default(),
             constraint_modes: RefCell::default(),
             first_locking_statement: Cell::default(),
+            draft: RefCell::default(),
         }
     }
 
@@ -456,6 +411,11 @@ impl Transaction {
         &*self.contacted.borrow() | &answered
     }
 
+    /// Returns whether the transaction has started to change the catalog.
+    pub fn has_draft(&self) -> bool {
+        self.draft.borrow().is_some()
+    }
+
     /// Returns whether the transaction may have written on any participant.
     pub fn has_written(&self) -> bool {
         self.participants.borrow().values().any(ParticipantState::has_written)
@@ -497,6 +457,7 @@ impl Transaction {
     pub fn roll_back_to(&self, done: u64) {
         assert!(done <= self.completed_statements.get(), "cannot roll back to a future statement");
         self.completed_statements.set(done);
+        self.draft.borrow_mut().iter_mut().for_each(|draft| draft.roll_back_to(done));
         for part in self.participants.borrow_mut().values_mut() {
             part.statements.retain(|(number, _)| *number <= done);
         }
@@ -598,9 +559,9 @@ impl Transaction {
         )
     }
 
-    /// Records the constraint modes set by the current statement, a `SET CONSTRAINTS`.
+    /// Records the constraint modes set by the last completed statement, a `SET CONSTRAINTS`.
     pub fn set_constraint_modes(&self, modes: ConstraintModes) {
-        self.constraint_modes.borrow_mut().push((self.completed_statements.get() + 1, modes));
+        self.constraint_modes.borrow_mut().push((self.completed_statements.get(), modes));
     }
 
     /// Returns upper estimates of the rows and bytes written through other instances, which

@@ -184,8 +184,6 @@ fn apply_outcome(client: &mut ClientStream, outcome: Outcome, mark: usize) -> Sq
     }
     match outcome.result {
         Ok(done) => {
-            client.has_skipped =
-                done.notices.iter().any(|notice| notice.message.state.is_duplicate());
             for notice in &done.notices {
                 client.notice(notice);
             }

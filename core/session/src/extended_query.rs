@@ -211,20 +211,13 @@ impl<E: Engine> Session<E> {
         max_rows: u32,
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
-        if let Some((tables, restarts)) = self.truncated_in_block(prepared) {
-            let tag = self.truncate_by_delete(tables, restarts).await?;
-            complete(&mut self.client, tag);
-            return Ok(());
-        }
         if max_rows == 0 || prepared.columns.is_none() {
-            let mut prepared = prepared.clone();
-            let ddl_state = self.before_statement(&mut prepared).await?;
             let Portal { params, formats, .. } = self.portals.get_mut(name)?;
-            let execution = execution(&self.context, &self.settings, &prepared, params, formats);
+            let execution = execution(&self.context, &self.settings, prepared, params, formats);
             let result =
                 execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
                     .await;
-            let tag = self.after_statement(&prepared, ddl_state, result).await?;
+            let tag = self.finish_statement(prepared, result?).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }

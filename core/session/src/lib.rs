@@ -25,7 +25,7 @@
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
 //! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
 //! | `planning`, `execution`, [`result_rows`] | planning, execution and result encoding |
-//! | `transaction_block`, [`ddl`] | transaction blocks, savepoints and rollback of DDL |
+//! | `transaction_block` | transaction blocks and savepoints |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
@@ -48,7 +48,6 @@ mod activity;
 mod client_stream;
 mod copy;
 mod cursors;
-pub mod ddl;
 pub mod engine;
 mod execution;
 mod extended_query;
@@ -57,6 +56,7 @@ pub mod functions;
 pub mod handle;
 mod lifecycle;
 pub mod listen_notify;
+mod lock_table;
 mod message_loop;
 pub mod output_queue;
 pub mod pid;

@@ -47,9 +47,6 @@ pub(super) async fn run<E: Engine>(
         session.roll_back();
     }
     session.flush();
-    // Undo schema changes before closing the connection, because shutdown only waits for open
-    // connections.
-    session.run_pending_undo().await;
     sessions.unregister(key.pid);
     handle.shared.finish();
     session.engine.release_locks(key.pid.cast_signed(), LockReleaseScope::Session).await;

@@ -25,7 +25,6 @@ use super::engine::{Engine, Notice, Role, SessionContext, session_values};
 use super::execution::{self, Execution};
 use super::planning::check_populated;
 use super::settings::{self, LoginInfo, Settings};
-use crate::ddl::undo_log::UndoStep;
 use crate::fairness::TurnQuota;
 use crate::lifecycle::AuthenticatedClient;
 use crate::portal::{Portals, Statements};
@@ -53,8 +52,6 @@ pub(super) struct Session<E> {
     pub(super) portals: Portals,
     pub(super) cursors: Cursors,
     pub(super) temporary: TempTables,
-    /// Undo steps left by ended transactions that still have to be executed.
-    pub(super) pending_undo: Vec<UndoStep>,
     share: TurnQuota,
     startup_settings: Vec<(String, String)>,
     /// The role that authenticated (the session user).
@@ -102,7 +99,6 @@ impl<E: Engine> Session<E> {
             portals: Portals::default(),
             cursors: Cursors::default(),
             temporary: TempTables::default(),
-            pending_undo: Vec::new(),
             share: TurnQuota::default(),
             // Settings from the startup packet come last, because they override the role's
             // defaults.
@@ -233,7 +229,6 @@ impl<E: Engine> Session<E> {
             self.portals.clear();
             self.temporary.end_transaction(true);
             self.run_temp_table_actions().await;
-            self.run_pending_undo().await;
         }
         self.release_transaction_locks().await;
         self.ready();
@@ -283,7 +278,7 @@ impl<E: Engine> Session<E> {
     /// of it.
     pub(super) fn allow_role(&self, name: &str) -> SqlResult<()> {
         if name != settings::NO_ROLE && name != &*self.context.values.session_user {
-            self.engine.role(self.login.id, name)?;
+            self.engine.role(&self.context, self.login.id, name)?;
             self.settings.borrow_mut().allow_role(name);
         }
         Ok(())
@@ -301,7 +296,7 @@ impl<E: Engine> Session<E> {
         let role = if name == session_user {
             self.login
         } else {
-            self.engine.role(self.login.id, &name).unwrap_or(Role::UNPRIVILEGED)
+            self.engine.role(&self.context, self.login.id, &name).unwrap_or(Role::UNPRIVILEGED)
         };
         (self.context.user, self.context.superuser) = (role.id, role.superuser);
         self.context.values.current_user = name;

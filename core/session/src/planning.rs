@@ -102,7 +102,7 @@ impl<E: Engine> Session<E> {
             self.apply_settings();
         }
         if !self.has_changed_role
-            && is_current(prepared, self.engine.catalog_version(), &self.context)
+            && is_current(prepared, self.engine.catalog_version(&self.context), &self.context)
         {
             return Ok(prepared.clone());
         }

@@ -8,14 +8,12 @@ use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::SessionStmt;
-use basalt_parser::identifiers::QualifiedName;
 use basalt_pgwire::Format;
 use basalt_plan::{Plan, Prepared, ResultColumn};
 use basalt_planner::bind::resolve_type_name;
-use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType};
 
-use super::engine::{Engine, LockWait, Tag};
+use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
@@ -100,58 +98,11 @@ impl<E: Engine> Session<E> {
             SessionStmt::Fetch { name, fetch, is_move } => {
                 self.fetch(name, *fetch, *is_move, formats).await
             }
-            SessionStmt::Lock { tables, mode, waits } => self.lock(tables, mode, *waits).await,
+            SessionStmt::Lock { tables, mode, waits } => {
+                self.lock_tables(tables, mode, *waits).await
+            }
             _ => Err(SqlError::internal("unexpected statement on the PREPARE and cursor path")),
         }
-    }
-
-    /// Executes `LOCK TABLE` in the lock `mode` as spelled in SQL. `waits` is `false` for `NOWAIT`.
-    ///
-    /// The weaker modes conflict only with DDL, as any use of the table does. The stronger modes
-    /// take an advisory lock: it blocks other transactions that also lock the table, such as a
-    /// concurrent migration, but not plain reads and writes. Transactions are serializable with or
-    /// without the lock.
-    async fn lock(&mut self, tables: &[QualifiedName], mode: &str, waits: bool) -> SqlResult<Tag> {
-        if self.block.is_none() {
-            return Err(transaction_block::only_in_block("LOCK TABLE"));
-        }
-        let is_shared = match mode {
-            "ACCESS SHARE" | "ROW SHARE" | "ROW EXCLUSIVE" => None,
-            "SHARE" => Some(true),
-            "SHARE UPDATE EXCLUSIVE" | "SHARE ROW EXCLUSIVE" | "EXCLUSIVE" | "ACCESS EXCLUSIVE" => {
-                Some(false)
-            }
-            _ => return Err(SqlError::unsupported(format_args!("LOCK TABLE in {mode} mode"))),
-        };
-        for QualifiedName { schema, name, .. } in tables {
-            let schema = schema.as_ref().map(|schema| quote_identifier(schema) + ".");
-            let table = schema.unwrap_or_default() + &quote_identifier(name);
-            let probe_query = format!("SELECT 1 FROM {table} LIMIT 0");
-            if let Some(is_shared) = is_shared {
-                // Lock before the transaction reads anything, so that it sees the previous holder's
-                // writes.
-                let planned = self.plan(&probe_query, &[]).await?;
-                for table in &planned.access.reads {
-                    let lock = AdvisoryLock { key: AdvisoryKey::for_table(*table), is_shared };
-                    if !self.take_lock(lock, waits).await? {
-                        let message = format!("could not obtain lock on relation \"{name}\"");
-                        return Err(SqlError::new(SqlState::LockNotAvailable, message));
-                    }
-                }
-            }
-            self.run_generated_sql(&probe_query).await?;
-        }
-        Ok(Tag { command: "LOCK TABLE", rows: None })
-    }
-
-    async fn take_lock(&mut self, lock: AdvisoryLock, waits: bool) -> SqlResult<bool> {
-        let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
-        let wait = match waits {
-            true => LockWait::AtMost(self.settings.borrow().timeouts().lock),
-            false => LockWait::NoWait,
-        };
-        let pid = self.context.values.backend_pid;
-        self.wait_for(engine.take_lock(pid, lock, wait, &shared.interrupt)).await
     }
 
     async fn execute_named(

@@ -4,15 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::ObjectName;
 use basalt_pgwire::backend;
 use basalt_plan::{Ddl, Plan, Prepared};
-use basalt_types::{Datum, quote_identifier};
+use basalt_types::Datum;
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
-use crate::ddl::undo_log::UndoInfo;
 use crate::message_loop::{Session, execution};
 use crate::query_text::{self, QueryStatements};
 use crate::result_rows::ResultFormats;
@@ -133,53 +131,30 @@ impl<E: Engine> Session<E> {
             return self.copy(prepared, copy).await;
         }
         self.check_may_run(prepared)?;
-        if let Some((tables, restarts)) = self.truncated_in_block(prepared) {
-            return self.truncate_by_delete(tables, restarts).await;
-        }
-        let mut prepared = prepared.clone();
-        let ddl_state = self.before_statement(&mut prepared).await?;
-        let execution = execution(&self.context, &self.settings, &prepared, constants, &formats);
-        let result =
-            execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
-        self.after_statement(&prepared, ddl_state, result).await
+        let execution = execution(&self.context, &self.settings, prepared, constants, &formats);
+        let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
+            .await?;
+        self.finish_statement(prepared, tag).await
     }
 
     /// Records a completed statement's side effects, then populates the table of `CREATE TABLE AS`
-    /// or a materialized view. `before` is the undo information captured before the statement ran.
-    /// Returns `tag`, or `SELECT` with the row count if a new table was populated.
-    ///
-    /// If populating a new table fails, the table is dropped, either immediately or when the
-    /// transaction block rolls back.
+    /// or a materialized view. Returns `tag`, or `SELECT` with the row count if a new table was
+    /// populated.
     pub(super) async fn finish_statement(
         &mut self,
         prepared: &Prepared,
-        before: Option<UndoInfo>,
         tag: Tag,
     ) -> SqlResult<Tag> {
         self.queue_channel_actions(None).await?;
         self.register_temp_table(prepared);
-        self.log_change(prepared, before).await;
         let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
             return Ok(tag);
         };
         if let Some(clear) = &filling.clear {
-            // Use one transaction so that other sessions never see the view empty, unless it
-            // already was.
-            if filling.undo.is_none() {
-                self.begin_implicit();
-            }
             self.run_generated_sql(clear).await?;
         }
-        match (self.run_generated_sql(&filling.insert).await, &filling.undo) {
-            (Ok(_), _) if filling.clear.is_some() => Ok(tag),
-            (Ok(Tag { rows, .. }), _) => Ok(Tag { command: "SELECT", rows }),
-            (Err(error), Some(undo)) if self.block.is_none() => {
-                // Ignore a failure to drop the table, because the client needs the original error.
-                let _ = self.run_generated_sql(undo).await;
-                Err(error)
-            }
-            (Err(error), _) => Err(error),
-        }
+        let Tag { rows, .. } = self.run_generated_sql(&filling.insert).await?;
+        Ok(if filling.clear.is_some() { tag } else { Tag { command: "SELECT", rows } })
     }
 
     /// Executes internally generated SQL on the client's behalf, in its transaction and with its
@@ -192,23 +167,5 @@ impl<E: Engine> Session<E> {
         let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
             .await?;
         self.queue_channel_actions(None).await.map(|()| tag)
-    }
-
-    /// Executes `TRUNCATE` transactionally by deleting all rows of `tables`. If `restarts` is set
-    /// (`RESTART IDENTITY`), also restarts the sequences that they own.
-    pub(super) async fn truncate_by_delete(
-        &mut self,
-        tables: &[ObjectName],
-        restarts: bool,
-    ) -> SqlResult<Tag> {
-        for ObjectName { schema, name } in tables {
-            let sql =
-                format!("DELETE FROM {}.{}", quote_identifier(schema), quote_identifier(name));
-            self.run_generated_sql(&sql).await?;
-        }
-        for table in tables.iter().filter(|_| restarts) {
-            self.restart_sequences(table).await?;
-        }
-        Ok(Tag { command: "TRUNCATE TABLE", rows: None })
     }
 }

@@ -5,7 +5,7 @@
 //! The session drops the schema when it ends. Schemas left over after an instance crash are dropped
 //! when another session on that instance creates its first temporary table.
 //!
-//! `ON COMMIT` actions, and the drops required by `ROLLBACK`, run before the client is told that
+//! `ON COMMIT` actions run before the client is told that
 //! the transaction has ended.
 
 use std::sync::Arc;
@@ -50,14 +50,16 @@ impl TempTables {
         self.schema.as_deref()
     }
 
-    /// Queues the statements that drop or empty temporary tables at the end of a transaction,
-    /// including a single-statement one. They follow each table's `ON COMMIT` action and, unless
-    /// `is_committed`, also drop the tables that the transaction created.
+    /// Queues the `ON COMMIT` actions of the temporary tables at the end of a transaction, including
+    /// a single-statement one. Unless `is_committed`, forgets the tables that it created.
     pub fn end_transaction(&mut self, is_committed: bool) {
         let pending = &mut self.pending_statements;
         self.tables.retain_mut(|table| {
             let name = &table.name;
-            if table.on_commit == OnCommit::Drop || (table.is_new && !is_committed) {
+            if table.is_new && !is_committed {
+                return false;
+            }
+            if table.on_commit == OnCommit::Drop {
                 pending.push(format!("DROP TABLE IF EXISTS {name} CASCADE"));
                 return false;
             }
@@ -65,7 +67,7 @@ impl TempTables {
                 pending.push(format!("DELETE FROM {name}"));
             }
             table.is_new = false;
-            table.on_commit != OnCommit::PreserveRows
+            true
         });
     }
 }
@@ -111,7 +113,7 @@ impl<E: Engine> Session<E> {
         if let Some(DdlRequest::CreateTable(create)) = &change.request {
             let (schema, name) = (quote_identifier(&create.schema), quote_identifier(&create.name));
             let is_new = self.block.is_some();
-            if is_new || on_commit != OnCommit::PreserveRows {
+            if on_commit != OnCommit::PreserveRows {
                 let name = format!("{schema}.{name}");
                 self.temporary.tables.push(TempTable { name, on_commit, is_new });
             }

@@ -8,44 +8,32 @@
 //! ```
 //!
 //! The statements of one simple `Query`, or those before one `Sync`, form an implicit block. Schema
-//! and privilege changes take effect immediately, and an implicit block is committed before them.
-//! If an explicit block does not commit, its undo log reverts them. For changes that cannot be
-//! reverted, the client gets a warning.
+//! and privilege changes are part of the transaction like any other statement.
 //!
 //! Every isolation level is accepted, and every transaction is strictly serializable, which
 //! satisfies all of PostgreSQL's levels.
 //!
-//! Before a block alters a table whose rows it has used, it [commits
-//! early](Session::commit_early) and continues as a new transaction, provided that it has
-//! written only to tables that it created. Otherwise its writes must stay invisible, and the
-//! transaction adopts the change instead (see `own_ddl`).
-//!
 //! The transaction's read set and writes are stored with the rows. See [`Transaction`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use basalt_parser::identifiers::QualifiedName;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_catalog::ddl::ObjectName;
-use basalt_exec::Memory;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::{ConstraintMode, ConstraintName, Memory};
 use basalt_parser::{
     DiscardTarget, Isolation, Maintenance, SessionStmt, SetScope, Stmt, TransactionModes,
 };
-use basalt_plan::{Plan, Prepared, TableAccess};
+use basalt_plan::{Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag, Transaction};
 use super::execution::{self, RowDestination};
 use super::settings::SettingOverrides;
-use crate::ddl::own_ddl::{DdlRejection, Definitions, ddl_rejection_error};
-use crate::ddl::undo_log::{UndoStep, write_before_undo_error};
 use crate::listen_notify::{self, ChannelAction};
 use crate::message_loop::{Session, execution};
-use crate::output_queue::outcome_unknown;
 use crate::result_rows::ResultFormats;
-use crate::temporary_tables;
 use crate::utility;
 
 /// The state of a session's current transaction block.
@@ -57,30 +45,12 @@ pub(super) struct TransactionBlock {
     savepoints: Vec<Savepoint>,
     /// The values assigned with `SET` before the block began, which a rollback restores.
     settings: SettingOverrides,
-    /// The tables whose rows the block has read or written.
-    pub(super) used: BTreeSet<TableId>,
-    /// The tables that the block has written to, each with the number of statements that had
-    /// completed before its last write to that table.
-    pub(super) written: BTreeMap<TableId, u64>,
-    /// The definitions that the transaction's rows are known to satisfy. Set from the start of a
-    /// schema change that the transaction adopts until the rows have been checked against the new
-    /// definitions. The block must not commit while this is set.
-    pub(super) checked_against: Option<Definitions>,
-    /// The undo log of the block's schema and privilege changes, which are already visible to other
-    /// sessions.
-    pub(super) undo_log: Vec<UndoStep>,
-    /// Changes that `ROLLBACK TO` could not undo yet because the transaction has used the affected
-    /// rows. They are undone when the block ends, whether or not it commits.
-    pub(super) deferred_undo: Vec<UndoStep>,
     /// The block's pending `LISTEN`, `UNLISTEN` and `NOTIFY` actions.
     pub(super) channel_actions: Vec<ChannelAction>,
     /// The total size in bytes of the channel actions, including ones rolled back to a savepoint.
     pub(super) channel_action_bytes: usize,
     /// The memory accounting for savepoints and channel actions.
     pub(super) memory: Memory,
-    /// Whether the client was already warned that the block made a change that cannot be rolled
-    /// back.
-    has_warned: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,44 +67,11 @@ struct Savepoint {
     /// The number of statements completed before the savepoint.
     completed_statements: u64,
     settings: SettingOverrides,
-    /// The length of the [undo log](TransactionBlock::undo_log) at the savepoint.
-    undo_log_len: usize,
     /// The number of [channel actions](TransactionBlock::channel_actions) at the savepoint.
     channel_actions_len: usize,
     /// The position in the order of advisory lock acquisitions at the savepoint, from
     /// [`Engine::locks_mark`]. `ROLLBACK TO` releases the locks acquired after it.
     locks: u64,
-}
-
-impl TransactionBlock {
-    pub(super) fn transaction(&self) -> &Transaction {
-        &self.transaction
-    }
-
-    /// Returns the index in the undo log of the entry that records the creation of `table`, or
-    /// `None` if this block did not create the table.
-    fn creation_step(&self, table: TableId) -> Option<usize> {
-        self.undo_log.iter().position(|step| step.creates_table(table))
-    }
-
-    /// Returns whether `table` was created after the last savepoint, so that any rollback drops it.
-    pub(super) fn is_new(&self, table: TableId) -> bool {
-        let since_savepoint = self.savepoints.last().map_or(0, |savepoint| savepoint.undo_log_len);
-        self.creation_step(table).is_some_and(|at| at >= since_savepoint)
-    }
-
-    /// Returns whether the block's writes so far can be committed before the block ends without
-    /// breaking `ROLLBACK`. This holds if the block created every written table, and every possible
-    /// rollback either drops that table or keeps all writes to it.
-    fn may_commit_early(&self) -> bool {
-        self.written.iter().all(|(table, done)| {
-            self.creation_step(*table).is_some_and(|at| {
-                self.savepoints
-                    .iter()
-                    .all(|point| point.undo_log_len <= at || *done < point.completed_statements)
-            })
-        })
-    }
 }
 
 /// Returns whether `stmt` is allowed in a failed block, because it ends the block or rolls back to
@@ -179,15 +116,9 @@ impl<E: Engine> Session<E> {
             modes: TransactionModes::default(),
             savepoints: Vec::new(),
             settings,
-            used: BTreeSet::new(),
-            written: BTreeMap::new(),
-            checked_against: None,
-            undo_log: Vec::new(),
-            deferred_undo: Vec::new(),
             channel_actions: Vec::new(),
             channel_action_bytes: 0,
             memory: Memory::new(usize::MAX, &self.client.sessions.results),
-            has_warned: false,
         });
     }
 
@@ -232,10 +163,9 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Rolls back and ends the current block. Its schema changes are queued to be undone.
+    /// Rolls back and ends the current block.
     pub(super) fn roll_back(&mut self) {
         let Some(block) = self.take_block() else { return };
-        self.pending_undo.extend(block.undo_log.into_iter().chain(block.deferred_undo));
         self.cursors.roll_back(0);
         self.engine.roll_back(&block.transaction);
         self.temporary.end_transaction(false);
@@ -255,16 +185,6 @@ impl<E: Engine> Session<E> {
         let timeout = self.settings.borrow().timeouts().statement;
         let mut committed =
             execution::commit(&mut self.client, &*self.engine, &block.transaction, timeout).await;
-        if !block.undo_log.is_empty() && block.transaction.has_written() && committed.is_ok() {
-            // Wait until the commit is durable, because its outcome decides whether to undo the
-            // schema changes.
-            let outcome = execution::wait_for_barriers(&mut self.client, &*self.engine, None).await;
-            committed = match outcome {
-                Ok(()) => committed,
-                Err(error) if error.state == SqlState::SerializationFailure => Err(error),
-                Err(_) => Err(outcome_unknown()),
-            };
-        }
         if !block.channel_actions.is_empty() && committed.is_ok() {
             let applied = self.apply_channel_actions(block.channel_actions).await;
             committed = committed.and_then(|tag| applied.map(|()| tag));
@@ -278,21 +198,6 @@ impl<E: Engine> Session<E> {
         self.client.shared.status.set_transaction(None);
         self.temporary.end_transaction(committed.is_ok());
         self.run_temp_table_actions().await;
-        match &committed {
-            Ok(_) => self
-                .pending_undo
-                .extend(block.undo_log.into_iter().filter_map(UndoStep::after_commit)),
-            // The outcome is unknown. Committed rows would need the new schema, and rolled-back
-            // rows would need the objects that are pending drop, so keep both.
-            Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-                if !block.undo_log.is_empty() {
-                    self.client.notice(&Notice::warning(in_doubt_ddl_warning()));
-                }
-            }
-            Err(_) => self.pending_undo.extend(block.undo_log),
-        }
-        self.pending_undo.extend(block.deferred_undo);
-        self.run_pending_undo().await;
         match committed {
             Ok(_) => {
                 if !basalt_runtime::canary!(KeepLocalSetting) {
@@ -341,72 +246,28 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Checks that a planned statement may run in the current block, and records the tables that it
-    /// uses. Warns the client if the statement cannot be rolled back.
+    /// Checks that a planned statement may run in the current block.
     ///
     /// # Errors
-    /// - 25P02 in a failed block.
-    /// - 25001 for a statement that cannot run inside a transaction block.
-    /// - 0A000 for an irreversible change to a table whose rows the block has used, or for a write
-    ///   to a table that has a deferred undo step.
+    /// 25P02 in a failed block, or 25001 for a statement that cannot run inside a transaction block.
     pub(super) fn check_block(&mut self, prepared: &Prepared) -> SqlResult<()> {
         // Discard any channel actions left over from a failed statement.
         self.context.channels.statement_actions.borrow_mut().clear();
-        let can_undo = self.block.is_some() && self.can_undo(prepared);
-        let Some(block) = &mut self.block else { return Ok(()) };
-        match (block.state, &prepared.plan) {
-            (BlockState::Failed, Plan::Session(stmt)) if is_transaction_exit(stmt) => return Ok(()),
-            (BlockState::Failed, _) => return Err(in_failed_block()),
-            (BlockState::Implicit | BlockState::Open, _) => {}
-        }
-        let TableAccess { reads, writes, alters, .. } = &prepared.access;
-        match transactionality(&prepared.plan) {
-            Transactionality::Transactional => {
-                if writes
-                    .iter()
-                    .any(|table| block.deferred_undo.iter().any(|step| step.alters(*table)))
-                {
-                    return Err(write_before_undo_error());
-                }
-                block.used.extend(reads.iter().chain(writes));
-                let done = block.transaction.completed_statements();
-                block.written.extend(writes.iter().map(|table| (*table, done)));
+        let Some(block) = &self.block else { return Ok(()) };
+        match (block.state, &prepared.plan, standalone_command(&prepared.plan)) {
+            (BlockState::Failed, Plan::Session(stmt), _) if is_transaction_exit(stmt) => Ok(()),
+            (BlockState::Failed, ..) => Err(in_failed_block()),
+            (BlockState::Open, _, Some(command)) => {
+                let message = format!("{command} cannot run inside a transaction block");
+                Err(SqlError::new(SqlState::ActiveSqlTransaction, message))
             }
-            // The implicit block was already committed before this statement.
-            _ if block.state == BlockState::Implicit => {}
-            Transactionality::NotInBlock(words) => {
-                let message = format!("{words} cannot run inside a transaction block");
-                return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
-            }
-            Transactionality::Immediate(words) => {
-                if !can_undo && alters.iter().any(|table| block.used.contains(table)) {
-                    return Err(ddl_rejection_error(prepared, DdlRejection::Irreversible));
-                }
-                // ROLLBACK drops newly created tables, which also undoes any later changes to them.
-                let is_new = |table: &TableId| block.is_new(*table);
-                let is_undone = temporary_tables::on_commit_action(prepared).is_some()
-                    || can_undo
-                    || (!alters.is_empty() && alters.iter().all(is_new));
-                if !is_undone {
-                    self.warn_irreversible(words);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Warns the client, once per block, that `ROLLBACK` will not undo the command whose name is
-    /// `words`.
-    pub(super) fn warn_irreversible(&mut self, words: &str) {
-        let Some(block) = &mut self.block else { return };
-        if !std::mem::replace(&mut block.has_warned, true) {
-            self.client.notice(&Notice::warning(irreversible_warning(words)));
+            _ => Ok(()),
         }
     }
 
     /// Sets up the transaction for the statement `prepared`. Starts an implicit block if there is
-    /// no block and more statements follow (`is_last` is `false`). Commits an implicit block before
-    /// a non-transactional statement.
+    /// no block and more statements follow (`is_last` is `false`), or if the statement consists of
+    /// several. Commits an implicit block before a statement that cannot run in one.
     pub(super) async fn enter_transaction(
         &mut self,
         prepared: &Prepared,
@@ -416,70 +277,14 @@ impl<E: Engine> Session<E> {
             // The previous transaction in the same query string may still fail to commit.
             self.wait_for_barriers().await?;
         }
-        match transactionality(&prepared.plan) {
-            Transactionality::Transactional => {
-                if self.block.is_none() && !is_last && !basalt_runtime::canary!(CommitEachStatement)
-                {
-                    self.start_block(BlockState::Implicit);
-                }
-                Ok(())
-            }
-            Transactionality::Immediate(_) if self.should_commit_early(prepared) => {
-                self.commit_early().await
-            }
-            _ => self.commit_implicit_keeping_portals().await,
+        if standalone_command(&prepared.plan).is_some() {
+            return self.commit_implicit_keeping_portals().await;
         }
-    }
-
-    /// Returns whether a schema change affects rows that the block has used, and the block's writes
-    /// so far can be committed early.
-    fn should_commit_early(&self, prepared: &Prepared) -> bool {
-        let Some(block) = self.block.as_ref().filter(|block| block.state == BlockState::Open)
-        else {
-            return false;
-        };
-        let alters_used = prepared.access.alters.iter().any(|table| block.used.contains(table));
-        (alters_used || !self.written_referenced_tables(prepared).is_empty())
-            && block.may_commit_early()
-    }
-
-    /// Commits the block's writes so far. The rest of the block runs as a new transaction, which
-    /// sees the table definitions that are current by then.
-    async fn commit_early(&mut self) -> SqlResult<()> {
-        let Some(transaction) = self.block.as_ref().map(|block| block.transaction.clone()) else {
-            return Ok(());
-        };
-        let timeout = self.settings.borrow().timeouts().statement;
-        execution::commit(&mut self.client, &*self.engine, &transaction, timeout).await?;
-        self.replace_transaction();
+        let populates = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.populate.is_some());
+        if populates || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+            self.begin_implicit();
+        }
         Ok(())
-    }
-
-    /// Continues the block with a new, empty transaction.
-    fn replace_transaction(&mut self) {
-        let Some(block) = &mut self.block else { return };
-        // Keep the start time so that `now()` does not change.
-        let began = block.transaction.began();
-        let next = Rc::new(Transaction::begin(self.engine.begin().id(), began));
-        self.context.transaction = Some(next.clone());
-        self.client.shared.status.set_transaction(Some(next.clone()));
-        block.transaction = next;
-        block.used.clear();
-        block.written.clear();
-        block.checked_against = None;
-        block.savepoints.iter_mut().for_each(|savepoint| savepoint.completed_statements = 0);
-    }
-
-    /// For a `TRUNCATE` inside a block, returns the tables to empty transactionally and whether to
-    /// restart their sequences. Returns `None` otherwise.
-    pub(super) fn truncated_in_block<'p>(
-        &self,
-        prepared: &'p Prepared,
-    ) -> Option<(&'p [ObjectName], bool)> {
-        match &prepared.plan {
-            Plan::Ddl(change, _) if self.block.is_some() => change.truncated(),
-            _ => None,
-        }
     }
 
     /// Executes a transaction control statement or another session-level utility statement.
@@ -512,13 +317,12 @@ impl<E: Engine> Session<E> {
                 let last = block.savepoints.last().map_or(&block.settings, |last| &last.settings);
                 let own = if settings.shares(last) { 0 } else { settings.bytes() };
                 block.memory.reserve(size_of::<Savepoint>() + name.len() + own)?;
-                let (undo_log_len, actions) = (block.undo_log.len(), block.channel_actions.len());
+                let actions = block.channel_actions.len();
                 let (name, locks) = (name.clone(), self.engine.locks_mark());
                 block.savepoints.push(Savepoint {
                     name,
                     completed_statements,
                     settings,
-                    undo_log_len,
                     channel_actions_len: actions,
                     locks,
                 });
@@ -537,42 +341,25 @@ impl<E: Engine> Session<E> {
                 let Savepoint {
                     completed_statements,
                     settings,
-                    undo_log_len,
                     channel_actions_len: actions,
                     locks,
                     ..
                 } = &block.savepoints[at];
                 let (completed_statements, settings, locks_mark) =
                     (*completed_statements, settings.clone(), *locks);
-                let (undo_log_len, actions) = (*undo_log_len, *actions);
+                let actions = *actions;
                 block.channel_actions.truncate(actions);
-                let since_savepoint = block.undo_log.split_off(undo_log_len);
                 let transaction = block.transaction.clone();
-                let mut undone = Ok(());
-                if completed_statements == 0 && !since_savepoint.is_empty() {
-                    // No statement of the transaction survives, so start a new transaction that has
-                    // never seen the reverted schema changes.
-                    self.engine.roll_back(&transaction);
-                    self.replace_transaction();
-                    self.pending_undo.extend(since_savepoint);
-                } else {
-                    transaction.roll_back_to(completed_statements);
-                    self.engine.rollback_to_savepoint(&transaction);
-                    self.context.transaction = Some(transaction);
-                    undone = Box::pin(self.undo_to_savepoint(since_savepoint)).await;
-                }
+                transaction.roll_back_to(completed_statements);
+                self.engine.rollback_to_savepoint(&transaction);
+                self.context.transaction = Some(transaction);
                 self.settings.borrow_mut().rollback_to_savepoint(settings);
                 self.cursors.roll_back(at + 1);
-                self.run_pending_undo().await;
                 let pid = self.context.values.backend_pid;
                 self.engine
                     .release_locks(pid, LockReleaseScope::Transaction { after_mark: locks_mark })
                     .await;
-                if let (Err(_), Some(block)) = (&undone, &mut self.block) {
-                    // The undo failed, so the transaction cannot continue from any savepoint.
-                    block.savepoints.clear();
-                }
-                undone.map(|()| tag("ROLLBACK"))
+                Ok(tag("ROLLBACK"))
             }
             SessionStmt::Discard(DiscardTarget::All | DiscardTarget::Temp) => {
                 let tag = utility::run(self, stmt, prepared, formats)?;
@@ -585,12 +372,14 @@ impl<E: Engine> Session<E> {
                 self.apply_settings();
                 Ok(tag)
             }
-            SessionStmt::SetConstraints { .. } if self.block.is_some() => {
+            SessionStmt::SetConstraints { names, is_deferred } if self.block.is_some() => {
                 let prepared = Arc::new(prepared.clone());
                 let (context, settings) = (&self.context, &self.settings);
                 let execution = execution(context, settings, &prepared, &[], formats);
-                execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
-                    .await
+                let to = RowDestination::Reply;
+                let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
+                self.record_constraint_modes(names, *is_deferred);
+                Ok(tag)
             }
             SessionStmt::SetTransaction { modes, session: false } if self.block.is_some() => {
                 self.set_modes(*modes)?;
@@ -610,6 +399,18 @@ impl<E: Engine> Session<E> {
             }
             _ => utility::run(self, stmt, prepared, formats),
         }
+    }
+
+    /// Records a successful `SET CONSTRAINTS` for the statements that this instance coordinates.
+    fn record_constraint_modes(&self, names: &[QualifiedName], is_deferred: bool) {
+        let Some(transaction) = &self.context.transaction else { return };
+        let name = |name: &QualifiedName| ConstraintName {
+            schema: name.schema.clone(),
+            name: name.name.clone(),
+        };
+        let mode = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+        let modes = transaction.constraint_modes().set(names.iter().map(name).collect(), mode);
+        transaction.set_constraint_modes(modes);
     }
 
     fn begin(&mut self, modes: TransactionModes) -> SqlResult<()> {
@@ -660,7 +461,6 @@ impl<E: Engine> Session<E> {
             self.commit().await?
         } else {
             self.roll_back();
-            self.run_pending_undo().await;
             tag("ROLLBACK")
         };
         // Release the locks now, because the next statement in the query string may start a
@@ -732,47 +532,15 @@ pub(super) fn transaction_mode_settings(
     values.into_iter().filter_map(|(name, value)| Some((name, value?)))
 }
 
-/// The relationship between a statement and the enclosing transaction.
-enum Transactionality {
-    /// The statement is part of the transaction and is rolled back with it.
-    Transactional,
-    /// The statement takes effect immediately, outside the transaction. Holds its command name.
-    Immediate(&'static str),
-    /// The statement cannot run inside a transaction block. Holds its command name.
-    NotInBlock(&'static str),
-}
-
-fn transactionality(plan: &Plan) -> Transactionality {
+/// Returns the command name of a statement that cannot run inside a transaction block, and `None`
+/// for any other statement.
+fn standalone_command(plan: &Plan) -> Option<&'static str> {
     match plan {
-        Plan::AlterSystem(_) => Transactionality::NotInBlock("ALTER SYSTEM"),
-        Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum)) => {
-            Transactionality::NotInBlock("VACUUM")
-        }
-        Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => {
-            Transactionality::NotInBlock("DISCARD ALL")
-        }
-        Plan::Ddl(change, _) if change.truncated().is_some() => Transactionality::Transactional,
-        Plan::Ddl(..) | Plan::Access(_) => utility::write_command(plan)
-            .map_or(Transactionality::Transactional, Transactionality::Immediate),
-        _ => Transactionality::Transactional,
+        Plan::AlterSystem(_) => Some("ALTER SYSTEM"),
+        Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum)) => Some("VACUUM"),
+        Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),
+        _ => None,
     }
-}
-
-/// Returns the warning (SQLSTATE 01000) that `ROLLBACK` will not undo the command whose name is
-/// `words`.
-fn irreversible_warning(words: &str) -> SqlError {
-    let message = format!("{words} takes effect immediately and cannot be rolled back");
-    SqlError::new(SqlState::Warning, message).with_detail(
-        "This applies to some changes to privileges and to objects that existed before the transaction.",
-    )
-}
-
-/// Returns the warning (SQLSTATE 01000) that schema changes were kept because the commit outcome is
-/// unknown.
-fn in_doubt_ddl_warning() -> SqlError {
-    let message = "the transaction's schema changes were kept because it may have committed";
-    SqlError::new(SqlState::Warning, message)
-        .with_detail("Dropped objects remain hidden, and new constraints may be NOT VALID.")
 }
 
 fn in_failed_block() -> SqlError {

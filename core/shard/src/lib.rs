@@ -38,7 +38,9 @@ pub mod index_build;
 pub mod reader;
 pub mod replica;
 pub mod row_locks;
+pub mod schema_change;
 pub mod sequences;
+pub mod table_locks;
 pub mod transactions;
 pub mod txn;
 

@@ -207,6 +207,12 @@ impl<'a> StoreReader<'a> {
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
+    /// Returns whether `table` is an uncommitted definition of the reading transaction.
+    fn is_own_definition(&self, table: &TableDef) -> bool {
+        let own = self.overlay.and_then(|own| own.writes.table(table.id));
+        own.is_some_and(|own| own.version == table.version)
+    }
+
     /// Returns the local replica, or a retryable error if its version of `table` differs, because
     /// the plan may be older or newer than the applied schema.
     fn shard(&self, table: &TableDef) -> SqlResult<&'a ShardReplica> {
@@ -215,6 +221,7 @@ impl<'a> StoreReader<'a> {
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
         match shard.store.table(table.id) {
             Some(known) if known.version == table.version => Ok(shard),
+            Some(_) if self.is_own_definition(table) => Ok(shard),
             Some(_) if basalt_runtime::canary!(RunOldPlan) => Ok(shard),
             // A table in the catalog may also not have been created on this replica yet.
             _ => Err(SqlError::table_changed().with_table(&table.schema, &table.name)),

@@ -16,8 +16,8 @@
 //! `applied` trails `committed` when the leader's disk is slower than those of a quorum. Snapshots
 //! are taken at `applied`.
 //!
-//! Schema entries are never applied speculatively. They take effect when they commit, and later
-//! writes wait for that. An index build continues after the commit: see [`IndexBuild`].
+//! Schema entries are never applied speculatively. They take effect when they commit.
+//! An index build continues after the commit: see [`IndexBuild`].
 //!
 //! A turn applies, rolls back and resolves at most about [`TURN_ROWS`] rows, and leaves the rest to
 //! the next turn, which follows immediately. The leader's own writes are applied in the turn that
@@ -27,11 +27,9 @@
 mod apply;
 mod schema;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use basalt_base::{
-    CatalogVersion, GroupId, LogIndex, SqlError, TableId, Term, Timestamp, TransactionId,
-};
+use basalt_base::{CatalogVersion, GroupId, LogIndex, TableId, Term, Timestamp, TransactionId};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
 use basalt_consensus::raft::{Entry, ProposeError};
@@ -44,6 +42,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
+use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 
@@ -76,10 +75,8 @@ pub struct ShardReplica {
     pub applied_term: Term,
     /// The commit timestamp of the newest write up to `applied`.
     pub applied_at: Timestamp,
-    /// The schema version of the newest schema change in effect.
+    /// The schema version of the catalog that the stored tables were last synchronized with.
     pub schema: CatalogVersion,
-    /// The most recently rejected schema change and its error.
-    pub rejected_schema: Option<(CatalogVersion, SqlError)>,
     /// The index of the last entry reflected in the store, committed or not. At least `applied`.
     speculated: LogIndex,
     /// The term in which this replica acts as the leader, or `None` on a follower.
@@ -88,10 +85,10 @@ pub struct ShardReplica {
     /// index survives a step-down, whichever entries a later leader appends.
     committed_as_leader: LogIndex,
     commit_waiters: CommitWaiters,
-    /// The index build started by the newest schema entry, until it succeeds or fails.
-    index_build: Option<IndexBuild>,
-    /// Tables whose writes are blocked by `SchemaOp::BlockWrites`.
-    write_blocked: BTreeSet<TableId>,
+    index_builds: Vec<IndexBuild>,
+    drafts: BTreeMap<TransactionId, ShardDraft>,
+    /// The index of the last schema entry that this replica proposed in its current leader term.
+    last_schema_entry: LogIndex,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
@@ -176,7 +173,7 @@ pub struct ShardSnapshotState {
     pub applied_at: Timestamp,
     pub schema: CatalogVersion,
     pub ledger: Ledger,
-    pub write_blocked: BTreeSet<TableId>,
+    pub drafts: BTreeMap<TransactionId, ShardDraft>,
 }
 
 impl ShardReplica {
@@ -200,13 +197,13 @@ impl ShardReplica {
             applied_term,
             applied_at: position.applied_at,
             schema: position.schema,
-            rejected_schema: None,
             speculated: applied,
             leader_term: None,
             committed_as_leader: applied,
             commit_waiters: CommitWaiters::default(),
-            index_build: None,
-            write_blocked: position.write_blocked,
+            index_builds: Vec::new(),
+            drafts: position.drafts,
+            last_schema_entry: LogIndex(0),
             index_rows,
             has_garbage: false,
             uncommitted: UncommittedEntries::default(),
@@ -470,7 +467,13 @@ impl ShardReplica {
     /// index.
     pub fn state_hash(&self) -> u64 {
         let ledger = self.ledger.digest();
-        let state = [self.store.state_hash(), self.schema.0, self.applied_at.0, ledger];
+        let state = [
+            self.store.state_hash(),
+            self.schema.0,
+            self.applied_at.0,
+            ledger,
+            self.drafts.len() as u64,
+        ];
         xxh3_64(&state.map(u64::to_le_bytes).concat())
     }
 
@@ -498,7 +501,7 @@ impl ShardReplica {
         // A leader resolves intents once a quorum has the decision, which may be before its own
         // disk has persisted all of them.
         let is_half_applied = self.applied < self.store.last_resolved_decision();
-        self.has_replayed() && self.index_build.is_none() && !is_half_written && !is_half_applied
+        self.has_replayed() && !self.is_building_indexes() && !is_half_written && !is_half_applied
     }
 
     /// Returns whether all entries that were committed at startup have been applied. Until then, a
@@ -551,15 +554,15 @@ impl ShardReplica {
         let budget = if one { 1 } else { budget };
         self.has_garbage = self.store.gc(self.applied_at, budget);
         let one =
-            self.index_build.is_some() && basalt_runtime::buggify!("shard: index one row per turn");
-        self.build_index(if one { 1 } else { self.index_rows });
+            self.is_building_indexes() && basalt_runtime::buggify!("shard: index one row per turn");
+        self.build_indexes(if one { 1 } else { self.index_rows });
     }
 
     /// Returns whether [`ShardReplica::run_maintenance`] should run again without delay.
     pub fn needs_maintenance(&self) -> bool {
         // A small `index_rows` imitates a large table, so such a build only advances in turns that
         // occur anyway.
-        let is_build_urgent = self.index_build.is_some() && self.index_rows >= SLICE_ROWS;
+        let is_build_urgent = self.is_building_indexes() && self.index_rows >= SLICE_ROWS;
         self.has_garbage || is_build_urgent
     }
 
@@ -578,8 +581,8 @@ impl ShardReplica {
             "snapshot at {index} is not after applied index {}",
             self.applied
         );
-        self.index_build = None;
-        self.write_blocked = position.write_blocked;
+        self.index_builds.clear();
+        self.drafts = position.drafts;
         self.backlog.clear();
         self.rollback_target = None;
         let replaced = std::mem::replace(&mut self.store, store);

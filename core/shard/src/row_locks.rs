@@ -249,6 +249,11 @@ impl RowLocks {
         held.filter_map(|(_, row)| bucket_of(row)).collect()
     }
 
+    /// Returns whether `transaction` has locked a row of `table`.
+    pub fn holds_row_of(&self, transaction: TransactionId, table: TableId) -> bool {
+        self.held.get(&transaction).into_iter().flatten().any(|(_, row)| row.0 == table)
+    }
+
     /// Returns the number of locks that `transaction` holds.
     pub fn held_by(&self, transaction: TransactionId) -> usize {
         self.held.get(&transaction).map_or(0, Vec::len)

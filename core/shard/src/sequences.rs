@@ -108,16 +108,17 @@ fn row_of(table: &TableDef, at: SequenceValue, left: u64) -> [Datum; 4] {
     [Datum::Int8(at.last), Datum::Int8(left), Datum::Bool(at.is_called), Datum::Oid(table.id.0)]
 }
 
-/// Returns the logged state of a sequence and the index of the entry that wrote it. Without a row,
+/// Returns the logged state of a sequence in the table `storage`, and the index of the entry that wrote it. Without a row,
 /// returns the start value and index 0.
 fn logged_value(
     shard: &ShardReplica,
+    storage: TableId,
     table: &TableDef,
     def: &SequenceDef,
     buckets: u16,
 ) -> SqlResult<(SequenceValue, LogIndex)> {
     let (bucket, key) = row_location(table, buckets)?;
-    let seen = shard.store.get(table.id, bucket, &key, Timestamp::MAX);
+    let seen = shard.store.get(storage, bucket, &key, Timestamp::MAX);
     let Some((row, index)) = seen.and_then(|seen| Some((seen.row?, seen.log_index))) else {
         return Ok((def.initial_value(), LogIndex(0)));
     };
@@ -158,7 +159,7 @@ impl Sequences {
                 && open.epoch == epoch_of(open.bucket)
         };
         if !self.open.get(&table.id).is_some_and(is_valid) {
-            let (value, logged) = logged_value(shard, table, def, buckets)?;
+            let (value, logged) = logged_value(shard, table.id, table, def, buckets)?;
             let (version, (bucket, _)) = (table.version, row_location(table, buckets)?);
             let epoch = epoch_of(bucket);
             let open =
@@ -186,6 +187,22 @@ impl Sequences {
             }
         }
         Ok((last, logged))
+    }
+
+    /// Returns the current value of a sequence whose row is in the table `storage`, and drops its
+    /// cached state. The caller must log the next value before the turn ends.
+    pub fn take_value(
+        &mut self,
+        sequence: SequenceRef<'_>,
+        storage: TableId,
+    ) -> SqlResult<SequenceValue> {
+        let SequenceRef { shard, table, def, buckets } = sequence;
+        if storage != table.id {
+            return logged_value(shard, storage, table, def, buckets).map(|(value, _)| value);
+        }
+        let value = self.open(sequence)?.value;
+        self.open.remove(&table.id);
+        Ok(value)
     }
 
     pub fn set(&mut self, sequence: SequenceRef<'_>, at: SequenceValue) -> SqlResult<()> {

@@ -39,12 +39,11 @@
 //! Each request also states how many earlier statements remain in effect, so
 //! `ROLLBACK TO SAVEPOINT` needs no message of its own.
 //!
-//! A transaction may keep writing to a table that gains an index or a column, and its buffered
-//! writes are migrated to the new definition. If its rows could be invalid under that definition
-//! (`TableDef::is_compatible_with`), its next request fails, unless it made the change itself
-//! ([`Transactions::adopt`]).
+//! Schema changes wait for the transactions that have written to their tables ([`TableLocks`]),
+//! except that a nonunique index can be added under them. A transaction that has only read a table
+//! continues under its new definition, unless its rows were replaced or an index was dropped.
 
-mod own_ddl;
+mod draft_view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -56,14 +55,16 @@ use basalt_base::{
 use basalt_cluster::activity::LockHolder;
 use basalt_exec::{ConstraintMode, ConstraintModes, DeferredFkCheck, Memory};
 use basalt_runtime::{Mono, WorkMeter};
-use basalt_storage::{ALL_KEYS, AsOf, GcPin, Store};
-use basalt_types::schema::{TableDef, TableRef};
-use basalt_types::{RowWrite, row};
+use basalt_storage::{AsOf, GcPin, Store};
+use basalt_types::RowWrite;
+use basalt_types::schema::TableRef;
 use bytes::Bytes;
 
 use super::row_locks::{Locker, RowLocks, lock_keys};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
+use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
+use draft_view::DraftView;
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
@@ -99,6 +100,7 @@ const UNANSWERED_MAX: u32 = 2;
 pub struct Transactions {
     open: BTreeMap<TransactionId, OpenTransaction>,
     pub locks: RowLocks,
+    pub table_locks: TableLocks,
     /// The counter from which local transaction ids are allocated.
     next: u64,
     /// The numbers of the open transactions that this instance's clients started.
@@ -158,12 +160,9 @@ struct OpenTransaction {
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
-    /// The [`Store::generation`] of its tables when the transaction last started a schema change. A
-    /// different value now means that the rows were replaced.
-    generations: BTreeMap<TableId, Option<u64>>,
-    /// Whether the transaction's client is waiting for a schema change, which therefore must not
-    /// wait for this transaction.
-    is_changing_tables: bool,
+    /// The store's table change counter when the latest attempt began.
+    attempt_table_changes: u64,
+    draft: DraftView,
     /// The memory reservation for the read set, buffered writes and locks.
     memory: Memory,
     /// The time of the last statement or liveness probe.
@@ -273,36 +272,15 @@ impl OpenTransaction {
         store: &'s Store,
     ) -> impl Iterator<Item = (&'s TableRef, &'s TableRef)> {
         let now = |own: &'s TableRef| Some((own, store.table(own.id)?));
-        self.writes.tables().filter_map(now).filter(|(own, now)| own.version != now.version)
-    }
-
-    /// Checks that the buffered writes do not remove keys that a newly added foreign key may
-    /// reference.
-    ///
-    /// # Errors
-    /// SQLSTATE `40001`, also if there are too many rows to check in one turn.
-    fn check_referenced(&self, store: &Store) -> SqlResult<()> {
-        let is_new_parent = |(own, now): &(&TableRef, &TableRef)| {
-            let known = &own.constraints.referenced_by;
-            now.constraints.referenced_by.iter().any(|child| !known.contains(child))
-        };
-        let keeps = |table: &TableDef| {
-            self.writes.table_keys(table.id) <= REDEFINED_ROWS_MAX
-                && self.keeps_referenced(store, table)
-        };
-        match self.redefined(store).filter(is_new_parent).all(|(_, now)| keeps(now)) {
-            true => Ok(()),
-            false => Err(conflict("a new foreign key references a table that it modified")),
-        }
+        let committed = self.writes.tables().filter(|own| !self.draft.contains(own.id));
+        committed.filter_map(now).filter(|(own, now)| own.version != now.version)
     }
 
     /// Migrates the buffered writes to the current table definitions and builds their new indexes.
     ///
     /// # Errors
-    /// SQLSTATE `40001` if [`OpenTransaction::check_referenced`] fails or there are too many rows
-    /// to index in one turn.
+    /// SQLSTATE `40001` if there are too many rows to index in one turn.
     fn refresh_table_definitions(&mut self, store: &Store) -> SqlResult<()> {
-        self.check_referenced(store)?;
         let has_new_index = |own: &TableRef, now: &TableRef| now.indexes.len() > own.indexes.len();
         let is_large = |table: &TableRef| self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX;
         let redefined: Vec<(bool, TableRef)> = self
@@ -319,20 +297,6 @@ impl OpenTransaction {
             self.writes.alter_table(table);
         }
         Ok(())
-    }
-
-    /// Returns whether the buffered writes to `table` certainly preserve all referenced keys.
-    fn keeps_referenced(&self, store: &Store, table: &TableDef) -> bool {
-        let children = table.constraints.referenced_by.iter().filter_map(|id| store.table(*id));
-        let mut keys = children.flat_map(|child| &child.constraints.foreign_keys);
-        let by_primary_key =
-            keys.all(|key| key.references != table.id || key.index == table.primary_key_id);
-        let mut written = self.writes.scan_buckets(table.id, ALL_KEYS, Timestamp::MAX);
-        written.all(|(bucket, key, seen)| {
-            let stored = store.get(table.id, bucket, &key.to_vec(), Timestamp::MAX);
-            let existed = stored.is_some_and(|stored| stored.row.is_some());
-            !existed || by_primary_key && seen.row.is_some()
-        })
     }
 
     /// Returns the size in bytes of the write set after adding `writes`.
@@ -396,7 +360,8 @@ impl Transactions {
     /// idle timers. Transactions started by this instance, `local`, are never probed.
     pub fn due_for_probe(&mut self, local: InstanceId, now: Mono) -> Vec<TransactionId> {
         let others = self.open.iter_mut().filter(|(id, _)| id.instance != local);
-        let blocking = self.locks.blocking();
+        let mut blocking = self.locks.blocking();
+        blocking.extend(self.table_locks.blocking());
         let interval =
             |id| if blocking.contains(id) { BLOCKER_PROBE_INTERVAL } else { IDLE_PROBE_INTERVAL };
         let silent = others.filter(|(id, open)| open.last_contact + interval(id) <= now);
@@ -450,7 +415,7 @@ impl Transactions {
 
     /// Returns whether another transaction is waiting for a lock because of this one.
     pub fn is_blocking(&self, id: TransactionId) -> bool {
-        self.locks.blocking().contains(&id)
+        self.locks.blocking().contains(&id) || self.table_locks.blocking().any(|other| other == id)
     }
 
     /// Returns whether the transaction's writes may be too large for a single log entry.
@@ -468,7 +433,7 @@ impl Transactions {
     pub fn tables_of(&self, id: TransactionId) -> BTreeSet<TableId> {
         self.open
             .get(&id)
-            .map(|open| open.table_versions.keys().copied().collect())
+            .map(|open| open.table_versions.keys().chain(&open.draft.storage).copied().collect())
             .unwrap_or_default()
     }
 
@@ -477,6 +442,7 @@ impl Transactions {
         self.open.remove(&id);
         self.bucket_pins.remove(&id);
         self.locks.release(id);
+        self.table_locks.release(id);
     }
 
     /// Closes the transactions for which `is_over` returns `true`.
@@ -617,8 +583,8 @@ impl Transactions {
                     last: 0,
                     has_partial_statement: false,
                     table_versions: BTreeMap::new(),
-                    generations: BTreeMap::new(),
-                    is_changing_tables: false,
+                    attempt_table_changes: shard.store.table_changes(),
+                    draft: DraftView::default(),
                     memory: memory(),
                     last_contact: now,
                     unanswered: 0,
@@ -636,9 +602,12 @@ impl Transactions {
         // wait.
         let is_retry =
             (first_void..end_void).contains(&open.attempt) || progress.attempt == open.attempt;
+        if open.attempt != progress.attempt {
+            open.attempt_table_changes = shard.store.table_changes();
+        }
         open.attempt = progress.attempt;
+        self.table_locks.release_rolled_back(progress);
         (open.last_contact, open.unanswered) = (now, 0);
-        open.is_changing_tables = false;
         open.merge_latest_reads(progress);
         // A statement that is retried, because a row changed before it got the lock, keeps its
         // locks. Otherwise other transactions could starve it.
@@ -660,7 +629,7 @@ impl Transactions {
             return Err(conflict("a table that it used was changed"));
         }
         let mut newest_table = 0;
-        for table in tables {
+        for table in tables.filter(|table| !open.draft.contains(*table)) {
             newest_table = newest_table.max(shard.store.generation(table).unwrap_or(0));
             open.table_versions.entry(table).or_insert_with(|| incompatible_since(&table));
         }
@@ -686,8 +655,10 @@ impl Transactions {
                 open.advance_snapshot(shard);
             }
         }
-        if open.bucket_changes != moves || open.had_prepared && validity != ReadValidity::Valid {
-            // The old snapshot is unusable, because it lacks migrated rows or prepared writes.
+        let needs_newest = open.had_prepared || open.draft.pins_buckets;
+        if open.bucket_changes != moves || needs_newest && validity != ReadValidity::Valid {
+            // The old snapshot is unusable, because it lacks migrated rows, prepared writes, or the
+            // rows that a table lock or a schema change must cover.
             return Err(match validity {
                 ReadValidity::StatementOutdated => SqlError::statement_outdated(),
                 _ => read_conflict(),
@@ -737,6 +708,18 @@ impl Transactions {
     pub fn is_latest_attempt(&self, progress: TransactionProgress) -> bool {
         let open = self.open.get(&progress.id);
         open.is_some_and(|open| open.attempt == progress.attempt)
+    }
+
+    /// Returns whether `table` was redefined since the latest attempt of the transaction `id` began
+    /// on this leader, so that the attempt's writes may follow an outdated definition.
+    pub fn is_redefined_during_attempt(
+        &self,
+        store: &Store,
+        id: TransactionId,
+        table: TableId,
+    ) -> bool {
+        let since = self.open.get(&id).map(|open| open.attempt_table_changes);
+        since.is_some_and(|since| store.definition_epoch(table).is_none_or(|epoch| epoch > since))
     }
 
     /// Returns whether the transaction is open on this leader.
@@ -895,14 +878,6 @@ impl Transactions {
         self.open.get(&id).map_or(&[], |open| &open.deferred_checks)
     }
 
-    /// Returns whether any transaction has written to one of `tables`, ignoring transactions that
-    /// are waiting for their own schema change.
-    pub fn has_writers_in(&self, tables: &BTreeSet<TableId>) -> bool {
-        let writes =
-            |open: &OpenTransaction| tables.iter().any(|table| open.writes.table(*table).is_some());
-        self.open.values().any(|open| !open.is_changing_tables && writes(open))
-    }
-
     pub fn has_written(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
     }
@@ -915,6 +890,7 @@ impl Transactions {
             // Release by `completed_statements`, because a retained statement after
             // `last_statement` may have locked rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.completed_statements);
+            self.table_locks.release_rolled_back(progress);
         }
     }
 
@@ -967,14 +943,11 @@ impl Transactions {
     ) -> SqlResult<&Store> {
         let open = self.resume(shard, progress)?;
         let changed = |(table, version): (&TableId, &Option<u64>)| {
-            let is_written = open.writes.table(*table).is_some();
             shard.store.incompatible_since(*table) != *version
-                || is_written && shard.is_write_blocked(*table)
         };
         if open.table_versions.iter().any(changed) {
             return Err(conflict("a table that it used was changed"));
         }
-        open.check_referenced(&shard.store)?;
         let reads =
             [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
         if shard.conflicting_prepared(Some(progress.id), reads).is_some() {
@@ -999,15 +972,6 @@ impl ShardReplica {
             None if is_owned => Ok(()),
             _ => Err(read_conflict()),
         }
-    }
-
-    /// Returns whether a row was encoded with this replica's version of its table. The versions can
-    /// differ, because statements are planned from the catalog, which is updated only after every
-    /// replica set has applied a schema change.
-    pub fn matches_table_version(&self, write: &RowWrite) -> bool {
-        let Some(row) = &write.row else { return true };
-        let written = row::schema_version(row);
-        self.store.table(write.table).is_some_and(|table| written == Some(table.version.0 as u16))
     }
 
     /// Removes deletes of rows that do not exist in the store, which remain when a transaction

@@ -33,7 +33,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::WaitEvent;
 use basalt_runtime::Mono;
-use basalt_session::{Interrupt, LockReleaseScope, LockWait};
+use basalt_session::{Interrupt, LockReleaseScope};
 use basalt_types::lock_tag::AdvisoryLock;
 
 use super::lock_table::{AcquireResult, AdvisoryTable};
@@ -153,22 +153,6 @@ async fn execute_call(
     let was_held = released.is_some();
     release(instance, released.unwrap_or_default()).await;
     Ok(was_held)
-}
-
-/// Acquires a transaction-level advisory lock for session `pid`, to implement `LOCK TABLE`. Returns
-/// `true` once it is held, or `false` if it is not available and `wait` is `NoWait`.
-pub async fn acquire_for_transaction(
-    instance: &InstanceHandle,
-    pid: i32,
-    lock: AdvisoryLock,
-    wait: LockWait,
-    interrupt: &Interrupt,
-) -> SqlResult<bool> {
-    let (waits, timeout) = match wait {
-        LockWait::NoWait => (false, None),
-        LockWait::AtMost(timeout) => (true, timeout),
-    };
-    acquire(instance, pid, lock, LockScope::Transaction, waits, timeout, interrupt).await
 }
 
 /// Releases the advisory locks of session `pid` whose scope ends with the event `end`: the end of a

@@ -1,390 +1,227 @@
-//! Table rewrites and constraint validation for schema changes. A replica set's leader does this
-//! work before it appends the schema change to its log.
+//! The work that a schema change does on existing rows: checking them, rewriting them, and
+//! validating new keys.
 //!
-//! ```text
-//!   governor ──push──► leader   1. block writers of the table
-//!                               2. scan, validate and write rows to a copy, one batch per turn
-//!                               3. append the schema change; every replica swaps in the copy
-//!                               4. unblock writers, which now see the new definition
-//! ```
-//!
-//! If the change redistributes rows, each leader also scans the other replica sets, keeps the rows
-//! that it will own, and leaves the old table untouched. The catalog's DDL state machine describes
-//! the phases before and after.
-//!
-//! Rewritten rows are replicated through the log like any other rows, so expressions need not be
-//! deterministic across replicas. The copy is invisible until the change takes effect. After a
-//! failover, the governor pushes the change to the new leader, which empties the copy and starts
-//! over. A row that fails validation aborts the change without visible effects.
+//! The coordinator reads the rows inside the changing transaction, so it sees that transaction's own
+//! writes and evaluates expressions with its session's settings. Rewritten rows go straight into
+//! private storage on the replica sets that own their new keys, one page at a time.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, TableId, Term, Timestamp};
-use basalt_catalog::ddl::{BackfillSpec, SchemaChange};
-use basalt_exec::table_rewrite::{FkValidator, SequenceColumn, TableRewrite};
-use basalt_exec::{KeyRange, ScanPosition, ScanSource};
+use basalt_base::{GroupId, SqlError, SqlResult, TableId, Timestamp};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::{BackfillSpec, SchemaOp};
+use basalt_catalog::roles::ADMIN;
+use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
+use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
-use basalt_session::{Interrupt, Transaction};
-use basalt_shard::reader::BucketCoverage;
-use basalt_shard::{TURN_ROWS, sequences};
-use basalt_storage::Store;
-use basalt_storage::inline_key::KeyRef;
-use basalt_types::RowWrite;
-use basalt_types::schema::ForeignKeyDef;
+use basalt_session::{Call, SessionContext};
+use basalt_shard::reader::StoreReader;
+use basalt_types::schema::{ColumnIndex, ForeignKeyDef, TableDef, TableRef};
+use basalt_types::{Datum, RowWrite};
+use bytes::Bytes;
 
-use crate::rpc::client;
+use super::message::{DraftRequest, Installation};
+use super::owners::{Owners, Placement};
+use super::ring_view::RingView;
+use crate::query::async_calls::{AsyncCallState, Statement};
+use crate::query::distributed::coordinator;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest};
-use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::{InstanceHandle, State};
-use crate::txn::coordinator;
-use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome};
+use crate::state::State;
 use crate::wait;
 
-/// The interval for polling whether any distributed transaction is still prepared.
-const PREPARED_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a schema change keeps its table locked while waiting for prepared transactions to end.
-const PREPARED_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Spawns the task that backfills rows for the schema change `change` and then appends the change
-/// to the log. Does nothing if that task was already started or this instance is not its replica
-/// set's leader.
-pub fn begin(instance: &InstanceHandle, state: &mut State, change: SchemaChange) {
-    let Ok(term) = state.leading_term() else { return };
-    let Some(leader) = state.leader_state_in(term) else { return };
-    if leader.backfill_version.replace(change.version) != Some(change.version) {
-        state.spawner.spawn(run_backfill(instance.clone(), term, change));
+/// Checks the rows of the table `old` against `spec`, or rewrites them into its copy. `ops` are all
+/// changes of the statement. Returns the final state of the sequences that filled new columns.
+///
+/// # Errors
+/// The first error that a row causes, such as a failed cast or a violated constraint.
+pub async fn run(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    old: &TableRef,
+    spec: &BackfillSpec,
+    ops: &[SchemaOp],
+) -> SqlResult<Vec<SequenceColumn>> {
+    let id = spec.copy.unwrap_or(old.id);
+    let into = Arc::new(TableDef { id, ..TableDef::clone(&spec.table) });
+    if spec.copy.is_some() {
+        let copy = Installation { table: id, draft: Some(into.clone()), committed: None };
+        owners.send_installations(vec![copy]).await?;
     }
+    let mut rewrite = plan_rewrite(old, into, spec, ops)?;
+    let time = owners.instance.borrow().now.wall.since_2000();
+    for group in owners.groups(Placement::of(old)) {
+        let mut page = LookupResult::default();
+        while !page.done {
+            owners.transaction.next_attempt();
+            page = read_page(owners, group, old, page.after).await?;
+            wait::next_turn(owners.instance).await;
+            let writes =
+                owners.instance.borrow().convert_rows(call, time, &mut rewrite, &page.rows);
+            let writes = writes.inspect_err(|_| {
+                basalt_runtime::sometimes!("schema: existing rows violate the change");
+            });
+            fill(owners, writes?).await?;
+        }
+    }
+    Ok(rewrite.sequence_columns)
 }
 
-async fn run_backfill(instance: InstanceHandle, term: Term, change: SchemaChange) {
-    let interrupt = Interrupt::default();
-    let result = try_backfill(&instance, term, &change, &interrupt).await;
-    let state = &mut *instance.borrow_mut();
-    // The next leader starts over and reaches its own result.
-    let Some(leader) = state.leader_state_in(term) else { return };
-    leader.backfill_version.take_if(|version| *version == change.version);
-    if let (Err(LargeCommitOutcome::Failed(error)), Some(shard)) = (result, &mut state.shard) {
-        basalt_runtime::sometimes!("schema: existing rows violate the change");
-        shard.rejected_schema = Some((change.version, error));
-    }
-}
-
-async fn try_backfill(
-    instance: &InstanceHandle,
-    term: Term,
-    change: &SchemaChange,
-    interrupt: &Interrupt,
-) -> Result<(), LargeCommitOutcome> {
-    let Some(rows) = change.op.backfill() else { return Ok(()) };
-    if rows.redistributes {
-        basalt_runtime::sometimes!("schema: rows are gathered from all replica sets");
-    }
-    // Lock the referenced tables too, so that a parent row cannot be deleted after it has been
-    // checked.
-    let keys = rows.table.constraints.foreign_keys.iter();
-    let parents = keys.filter(|key| rows.foreign_keys.contains(&key.id)).map(|key| key.references);
-    let tables: BTreeSet<TableId> = parents.chain([rows.table.id]).collect();
-    wait_for_buckets(instance).await?;
-    // A later term runs its own backfill.
-    if instance.borrow().leading_term() != Ok(term) {
-        return Err(LargeCommitOutcome::LeadershipLost);
-    }
-    let lock = LargeCommit::begin(instance, tables, interrupt).await?;
-    if let Some(copy) = rows.copy {
-        clear_copy(instance, copy, &lock).await?;
-    }
-    let mut rewrite = instance.borrow().rewrite(rows).map_err(LargeCommitOutcome::Failed)?;
-    // Include rows of incoming buckets, because they may be served here later. Redistribution skips
-    // them, because it reads them from their current owner.
-    let coverage = if rows.redistributes { BucketCoverage::Owned } else { BucketCoverage::Stored };
-    // Count before the scan, because the scan may already have passed a bucket that is acquired
-    // later.
-    let (local_buckets, total_buckets) = instance.borrow().owned_bucket_count();
-    let mut position = ScanPosition::default();
-    while !position.done {
-        lock.next_turn().await?;
-        let state = &mut *instance.borrow_mut();
-        let belongs_here = |bucket| !rows.redistributes || state.owns(bucket);
-        let writes = state.with_latest_rows(None, coverage, |context| {
-            rewrite.next(&mut position, TURN_ROWS, context, &belongs_here)
+fn plan_rewrite(
+    old: &TableRef,
+    into: TableRef,
+    spec: &BackfillSpec,
+    ops: &[SchemaOp],
+) -> SqlResult<TableRewrite> {
+    let columns = spec.columns.iter().map(|column| Expr::from_bytes(column.clone()));
+    let columns = columns.collect::<Result<Vec<Expr>, _>>();
+    let columns = columns.map_err(|error| SqlError::internal(error.to_string()))?;
+    let mut rewrite = TableRewrite::new(old, into, columns)?;
+    for (column, id) in &spec.sequences {
+        let sequence = ops.iter().filter_map(SchemaOp::new_definition).find(|def| def.id == *id);
+        let found =
+            sequence.and_then(|table| Some((table.clone(), table.sequence()?.initial_value())));
+        let (sequence, state) =
+            found.ok_or_else(|| SqlError::internal("column is filled from a missing sequence"))?;
+        rewrite.sequence_columns.push(SequenceColumn {
+            column: usize::from(*column),
+            sequence,
+            state,
         });
-        let writes = writes.map_err(LargeCommitOutcome::Failed)?;
-        if !rows.redistributes && rewrite.redistributes && !state.owns_all_buckets() {
-            // The change was planned for a single replica set, but buckets have moved away since.
-            return Err(LargeCommitOutcome::Failed(SqlError::bucket_not_owned()));
-        }
-        state.write_backfill_rows(&writes)?;
     }
-    if rows.redistributes {
-        let remote_buckets = pull_remote_rows(instance, rows, &mut rewrite, &lock).await?;
-        // A migrating bucket is served by no replica set, so its rows were missed.
-        if local_buckets + remote_buckets != total_buckets {
-            return Err(LargeCommitOutcome::LeadershipLost);
-        }
-    }
-    let checks = instance.borrow().key_checks(rows).map_err(LargeCommitOutcome::Failed)?;
-    for check in checks {
-        let mut position = ScanPosition::default();
-        while !position.done {
-            lock.next_turn().await?;
-            let checked = instance.borrow().with_latest_rows(None, coverage, |context| {
-                check.next(&mut position, TURN_ROWS, context)
-            });
-            checked.map_err(LargeCommitOutcome::Failed)?;
-        }
-    }
-    lock.next_turn().await?;
-    // Wait for prepared transactions, because giving up means redoing the backfill. The wait is
-    // bounded, because they may depend on an unreachable replica set.
-    let deadline = instance.borrow().now.mono + PREPARED_TIMEOUT;
-    while instance.borrow().shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared()) {
-        if instance.borrow().now.mono >= deadline {
-            return Err(LargeCommitOutcome::LeadershipLost);
-        }
-        instance.borrow_mut().pause_preparing();
-        wait::pause_for(instance, PREPARED_POLL_INTERVAL).await;
-        lock.next_turn().await?;
-    }
-    let appended = {
-        let state = &mut *instance.borrow_mut();
-        let sequence_writes =
-            state.sequence_writes(&rewrite).map_err(LargeCommitOutcome::Failed)?;
-        if !state.owns_all_of(&sequence_writes) {
-            let request = "filling a column from a sequence across several replica sets";
-            return Err(LargeCommitOutcome::Failed(SqlError::unsupported(request)));
-        }
-        state.write_backfill_rows(&sequence_writes)?;
-        let Some(shard) = &mut state.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
-        let index = shard
-            .propose_schema(change.version, change)
-            .map_err(|_| LargeCommitOutcome::LeadershipLost)?;
-        shard.wait_committed(&state.spawner, index)
-    };
-    appended.await;
-    // Keep the tables locked until the new definition has been applied.
-    while instance
-        .borrow()
-        .shard
-        .as_ref()
-        .is_some_and(|s| s.schema < change.version && s.leader_term() == Some(term))
-    {
-        wait::pause(instance).await;
-    }
-    Ok(())
+    Ok(rewrite)
 }
 
-/// Copies from the other replica sets the rows that belong to this one under a table's new
-/// distribution key. Returns the number of remote buckets that were scanned completely. The rows
-/// are not modified and no bucket moves away during the scan.
-async fn pull_remote_rows(
-    shared: &InstanceHandle,
-    rows: &BackfillSpec,
-    rewrite: &mut TableRewrite,
-    lock: &LargeCommit<'_>,
-) -> Result<usize, LargeCommitOutcome> {
-    let (others, transaction) = {
-        let state = &mut *shared.borrow_mut();
-        let own = state.shard.as_ref().map(|shard| shard.group.id());
-        let mut others = state.bucket_map.groups().clone();
-        others.retain(|group| Some(*group) != own);
-        let instance = state.instance_id();
-        let id = state.transactions.begin(instance);
-        (others, Transaction::begin(id, state.now.wall.since_2000()))
-    };
-    let gathered = pull_from_groups(shared, &others, &transaction, rows, rewrite, lock).await;
-    coordinator::roll_back(shared, &transaction);
-    shared.borrow_mut().transactions.ended(transaction.id());
-    gathered
-}
-
-async fn pull_from_groups(
-    instance: &InstanceHandle,
-    others: &BTreeSet<GroupId>,
-    transaction: &Transaction,
-    rows: &BackfillSpec,
-    rewrite: &mut TableRewrite,
-    lock: &LargeCommit<'_>,
-) -> Result<usize, LargeCommitOutcome> {
-    let version = rewrite.old_version();
-    let mut buckets = 0;
-    for group in others {
-        let mut after = None;
-        loop {
-            let is_first_page = after.is_none();
-            let range = LookupKind::Range {
-                source: ScanSource::AllBuckets,
-                range: KeyRange::default(),
-                filter: None,
-                after,
-            };
-            let lookups = vec![Lookup { table: rows.table.id, version, kind: range }];
-            let found = remote_lookup(instance, *group, transaction, lookups)
-                .await
-                .ok_or(LargeCommitOutcome::LeadershipLost)?;
-            lock.next_turn().await?;
-            let state = &mut *instance.borrow_mut();
-            let belongs_here = |bucket| state.owns(bucket);
-            let writes = state.with_latest_rows(None, BucketCoverage::Owned, |context| {
-                rewrite.write(found.rows, context, &belongs_here)
-            });
-            let writes = writes.map_err(LargeCommitOutcome::Failed)?;
-            state.write_backfill_rows(&writes)?;
-            // Count only the buckets owned at the first page, because the scan may already have
-            // passed a bucket that arrived later.
-            if is_first_page {
-                buckets += usize::from(found.buckets);
-            }
-            if found.done {
-                break;
-            }
-            after = found.after;
-        }
-    }
-    Ok(buckets)
-}
-
-/// Sends `lookups` to the leader of `group` as a read of `transaction`, and returns the result of
-/// the last one. Returns `None` on any failure, after which the caller must restart the backfill.
-async fn remote_lookup(
-    instance: &InstanceHandle,
+/// Reads the page of `table` on `group` that follows the position `after`.
+async fn read_page(
+    owners: Owners<'_>,
     group: GroupId,
-    transaction: &Transaction,
-    lookups: Vec<Lookup>,
-) -> Option<LookupResult> {
-    let deadline = {
-        let state = instance.borrow();
-        state.now.mono + state.config.times.leader_wait_timeout
+    table: &TableDef,
+    after: Option<(basalt_base::BucketId, Vec<u8>)>,
+) -> SqlResult<LookupResult> {
+    let (source, range) = (ScanSource::AllBuckets, KeyRange::default());
+    let kind = LookupKind::Range { source, range, filter: None, after };
+    let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
+    let request = ShardRequest::Read { transaction: owners.transaction.progress(group), lookups };
+    owners.transaction.record_request(group);
+    let ResponseKind::LookupResults(mut pages) = owners.send(group, request).await? else {
+        return Err(SqlError::internal("unexpected response type"));
     };
-    transaction.record_request(group);
-    let request = ShardRequest::Read { transaction: transaction.progress(group), lookups };
-    match client::call_shard(instance, group, request, deadline).await {
-        RpcOutcome::Response(ResponseKind::LookupResults(mut found)) => {
-            transaction.record_response(group);
-            found.pop()
-        }
-        _ => None,
-    }
+    owners.transaction.record_response(group);
+    pages.pop().ok_or_else(|| SqlError::internal("lookup has no result"))
 }
 
-/// Waits until no outbound bucket migration is in progress and all earlier log entries, including
-/// bucket arrivals, are applied. Migrations are then blocked until the schema change ends, because
-/// migrated rows would reach only the old table.
-async fn wait_for_buckets(instance: &InstanceHandle) -> Result<(), LargeCommitOutcome> {
-    let start_index = instance.borrow().shard.as_ref().map(|shard| shard.group.last_index());
-    loop {
-        {
-            let state = instance.borrow();
-            // A replica set without buckets receives the change only after it has been committed.
-            let participates = state.is_shard_leader() && state.has_buckets();
-            let shard = state
-                .shard
-                .as_ref()
-                .filter(|_| participates)
-                .ok_or(LargeCommitOutcome::LeadershipLost)?;
-            if !state.is_migrating_buckets() && Some(shard.applied) >= start_index {
-                return Ok(());
-            }
-        }
-        basalt_runtime::sometimes!("schema: backfill waits for an outbound migration");
-        wait::pause(instance).await;
-    }
-}
-
-/// Deletes the rows that a previous leader's interrupted backfill left in the table `copy`, one
-/// batch per turn. `lock` is the backfill's table lock. Fails if leadership is lost.
-async fn clear_copy(
-    instance: &InstanceHandle,
-    copy: TableId,
-    lock: &LargeCommit<'_>,
-) -> Result<(), LargeCommitOutcome> {
-    loop {
-        lock.next_turn().await?;
-        let state = &mut *instance.borrow_mut();
-        let Some(shard) = &state.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
-        let existing = shard.store.scan_buckets(copy, basalt_storage::ALL_KEYS, Timestamp::MAX);
-        let rows = existing.filter(|(_, _, seen)| seen.row.is_some()).take(TURN_ROWS);
-        let delete = |(bucket, key, _): (_, KeyRef<'_>, _)| RowWrite {
-            table: copy,
-            bucket,
-            key: key.to_vec().into(),
-            row: None,
-        };
-        let deletes: Vec<RowWrite> = rows.map(delete).collect();
-        if deletes.is_empty() {
-            return Ok(());
-        }
-        basalt_runtime::sometimes!("schema: partial copy from a previous leader discarded");
-        state.write_backfill_rows(&deletes)?;
-    }
+/// Sends rewritten rows to the replica sets that own them.
+async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
+    let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
+    let (map, deadline) = {
+        let state = owners.instance.borrow();
+        (state.bucket_map.clone(), state.leader_wait_deadline())
+    };
+    writes
+        .into_iter()
+        .for_each(|write| by_group.entry(map.owner(write.bucket)).or_default().push(write));
+    let send = async |(group, writes): (&GroupId, &Vec<RowWrite>)| {
+        let transaction = owners.transaction.progress(*group);
+        let request = || DraftRequest::Fill { transaction, writes: writes.clone() };
+        owners.complete(*group, request, deadline).await
+    };
+    wait::join(by_group.iter().map(send)).await.into_iter().collect()
 }
 
 impl State {
-    fn rewrite(&self, change: &BackfillSpec) -> SqlResult<TableRewrite> {
-        let table = |id: TableId| {
-            let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
-            known.ok_or_else(|| SqlError::internal(format!("table {id} to rewrite does not exist")))
-        };
-        let columns = change.columns.iter().map(|column| Expr::from_bytes(column.clone()));
-        let columns = columns.collect::<Result<Vec<Expr>, _>>();
-        let columns = columns.map_err(|error| SqlError::internal(error.to_string()))?;
-        let into = match change.copy {
-            Some(copy) => table(copy)?,
-            None => change.table.clone(),
-        };
-        let mut rewrite = TableRewrite::new(table(change.table.id)?, into, columns)?;
-        for (column, sequence) in &change.sequences {
-            let sequence = table(*sequence)?;
-            let begin = sequence.sequence().map(|def| def.initial_value());
-            let state =
-                begin.ok_or_else(|| SqlError::internal("column is filled from a non-sequence"))?;
-            rewrite.sequence_columns.push(SequenceColumn {
-                column: usize::from(*column),
-                sequence,
-                state,
+    /// Converts the encoded `rows` in the session of `call`, whose statement began at `time`.
+    fn convert_rows(
+        &self,
+        call: &Call<'_>,
+        time: i64,
+        rewrite: &mut TableRewrite,
+        rows: &[Bytes],
+    ) -> SqlResult<Vec<RowWrite>> {
+        let Call { prepared, params, context, .. } = *call;
+        let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
+        let async_calls = &AsyncCallState::default();
+        let statement = Statement { prepared, params, context, async_calls };
+        let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
+        let (slice, memory) = (&Slice::unlimited(), &self.statement_memory());
+        let (cte_rows, virtual_cache) = (&CteRows::new(), &VirtualRows::default());
+        self.charge_rows(rows.len());
+        let (writes, _) = self.with_eval_context(&ring, &statement, time, slice, |eval| {
+            let context = ExecContext {
+                reader,
+                eval,
+                memory,
+                slice,
+                cte_rows,
+                virtual_cache,
+                instrumentation: None,
+            };
+            rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
+        });
+        writes
+    }
+}
+
+/// Returns the unique and foreign keys that existing rows have not been checked against, now that
+/// `op` has changed the table `old`. `catalog` includes the change.
+pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<Constraint> {
+    let Some(table) = catalog.by_id(old.id) else { return Vec::new() };
+    let converted = match op {
+        SchemaOp::Backfill(spec) => &spec.converted[..],
+        _ => &[],
+    };
+    let is_converted = |columns: &[ColumnIndex]| columns.iter().any(|at| converted.contains(at));
+    let mut keys = Vec::new();
+    for index in table.indexes.iter().filter(|index| index.unique) {
+        let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
+        if (has_new_values || !old.has_index(index.id))
+            && !basalt_runtime::canary!(BuildUniqueBlindly)
+        {
+            keys.push(Constraint {
+                table: table.clone(),
+                kind: ConstraintKind::Unique(index.clone()),
             });
         }
-        Ok(rewrite)
     }
-
-    /// Returns the checks for the foreign keys that `change` adds.
-    fn key_checks(&self, change: &BackfillSpec) -> SqlResult<Vec<FkValidator>> {
-        let table = |id: TableId| {
-            let id = change.copy.filter(|_| id == change.table.id).unwrap_or(id);
-            let known = self.shard.as_ref().and_then(|shard| shard.store.table(id)).cloned();
-            known
-                .ok_or_else(|| SqlError::internal(format!("table {id} to validate does not exist")))
-        };
-        let keys = change.table.constraints.foreign_keys.iter();
-        let keys = keys.filter(|key| change.foreign_keys.contains(&key.id));
-        let check = |key: &ForeignKeyDef| {
-            let stored = table(change.table.id)?;
-            let child = if change.copy.is_some() { stored.clone() } else { change.table.clone() };
-            Ok(FkValidator::new(stored, child, table(key.references)?, key.clone()))
-        };
-        keys.map(check).collect()
-    }
-
-    /// Returns the writes that persist the sequences that the rewrite used to fill new columns.
-    fn sequence_writes(&self, rewrite: &TableRewrite) -> SqlResult<Vec<RowWrite>> {
-        let Some(ring) = &self.ring else { return Ok(Vec::new()) };
-        let called = rewrite.sequence_columns.iter().filter(|numbered| numbered.state.is_called);
-        let write = |numbered: &SequenceColumn| {
-            let buckets = ring.state.bucket_count(&numbered.sequence);
-            sequences::write_of(&numbered.sequence, numbered.state, buckets)
-        };
-        called.map(write).collect()
-    }
-
-    /// Appends and applies backfill writes. They stay invisible until the schema change takes
-    /// effect.
-    fn write_backfill_rows(&mut self, writes: &[RowWrite]) -> Result<(), LargeCommitOutcome> {
-        if writes.is_empty() {
-            return Ok(());
+    let mut add_foreign_key = |child: &TableRef, key: &ForeignKeyDef| {
+        if let Some(parent) = catalog.by_id(key.references).filter(|_| key.is_validated) {
+            let kind = ConstraintKind::ForeignKey { key: key.clone(), parent: parent.clone() };
+            keys.push(Constraint { table: child.clone(), kind });
         }
-        self.admit(Store::memory_for(writes)).map_err(LargeCommitOutcome::Failed)?;
-        let now = self.now;
-        let Some(shard) = &mut self.shard else { return Err(LargeCommitOutcome::LeadershipLost) };
-        shard.write(now, writes).map(drop).map_err(|_| LargeCommitOutcome::LeadershipLost)
+    };
+    for key in &table.constraints.foreign_keys {
+        let mut known = old.constraints.foreign_keys.iter();
+        if is_converted(&key.columns) || !known.any(|old| old.id == key.id && old.is_validated) {
+            add_foreign_key(table, key);
+        }
     }
+    for child in table.constraints.referenced_by.iter().filter_map(|id| catalog.by_id(*id)) {
+        let incoming =
+            child.constraints.foreign_keys.iter().filter(|key| key.references == table.id);
+        incoming
+            .filter(|key| is_converted(&key.referenced))
+            .for_each(|key| add_foreign_key(child, key));
+    }
+    keys
+}
+
+/// Checks with a query in the transaction of `call` that all rows satisfy `key`.
+///
+/// # Errors
+/// `23503` or `23505` for a violation, or any error of the query.
+pub async fn validate_key(owners: Owners<'_>, call: &Call<'_>, key: &Constraint) -> SqlResult<()> {
+    let (sql, columns) = key.query();
+    // Only `pg_catalog` is searched, so that no user's function runs as the superuser.
+    let search_path = Arc::new([]);
+    let context =
+        SessionContext { user: ADMIN, superuser: true, search_path, ..call.context.clone() };
+    let prepared = owners.instance.borrow_mut().prepare(&context, &sql, &[])?;
+    let tables: Vec<TableId> = prepared.access.tables().collect();
+    owners.install(tables).await?;
+    let async_calls = &AsyncCallState::default();
+    let statement = Statement { prepared: &prepared, params: &[], context: &context, async_calls };
+    let mut rows: Vec<Vec<Datum>> = Vec::new();
+    coordinator::run(owners.instance, statement, owners.interrupt, &mut rows).await?;
+    rows.pop().map_or(Ok(()), |values| Err(key.violation(&columns, values)))
 }

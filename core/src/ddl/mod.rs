@@ -1,7 +1,39 @@
-//! Catalog changes: proposing them to the ring, and backfilling and validating rows on every
-//! replica set.
+//! Transactional changes to the catalog: DDL, roles and privileges.
+//!
+//! A transaction's changes go into a private [draft](basalt_cluster::draft) of the catalog on the
+//! session's instance. Replica sets prepare storage for the draft without showing it to anyone
+//! else, and one ring entry commits the draft together with the transaction's rows:
+//!
+//! ```text
+//!   session's instance               ring                  each replica set that stores the table
+//!   ALTER TABLE  reserve OIDs ─────► draft is open
+//!                lock the table ─────────────────────────► writers wait, readers continue
+//!                install ────────────────────────────────► build indexes, create private storage
+//!                check or rewrite the rows ◄─────────────►
+//!   COMMIT       fence, prepare ─────────────────────────► readers wait too
+//!                commit ───────────► new catalog ────────► apply the writes, then the definitions
+//! ```
+//! Until the ring has that entry, no committed row or definition has changed, so a rollback or a
+//! crash only has to discard the draft. A change that concerns no existing rows, such as
+//! `CREATE TABLE` or `GRANT`, needs no replica set at all.
+//!
+//! | role | modules |
+//! |---|---|
+//! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
+//! | a replica set's leader | [`participant`], [`schema_sync`] |
+//! | the ring leader | [`decision`] |
+//! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
 
 pub mod backfill;
+pub mod commit;
+pub mod decision;
+pub mod message;
+pub mod owners;
+pub mod participant;
 pub mod propose;
+pub mod ring_view;
 pub mod roles_and_parameters;
-pub mod validate;
+pub mod schema_sync;
+pub mod sequences;
+pub mod state;
+pub mod statement;

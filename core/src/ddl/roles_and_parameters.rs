@@ -24,6 +24,7 @@ use basalt_session::settings::{LoginInfo, Settings};
 use basalt_types::object_kind::DefaultAclKind;
 use sqlparser::ast::ObjectName;
 
+use super::ring_view::RingView;
 use crate::state::State;
 
 /// Returns the ring entries for a statement that manages roles or privileges. Fails if the
@@ -36,7 +37,7 @@ pub fn access_entries(
     let by = context.user;
     let iterations = state.config.limits.scram_iterations;
     let mut rng = Rng::from_seed(state.random());
-    let ring = ring_of(state)?;
+    let ring = &*RingView::new(state.ring.as_ref(), context.transaction.as_deref())?;
     match stmt {
         AccessStmt::CreateUser { name, if_not_exists, options } => {
             ring.catalog.check(by, Access::CreateUser)?;
@@ -184,13 +185,6 @@ fn createrole_entries(
 
 fn grant_entry(grant: roles::Grant, grantor: UserId, revoke: bool) -> RingEntry {
     if revoke { RingEntry::Revoke { grant } } else { RingEntry::Grant { grantor, grant } }
-}
-
-fn ring_of(state: &State) -> SqlResult<&RingState> {
-    match &state.ring {
-        Some(ring) => Ok(&ring.state),
-        None => Err(SqlError::new(SqlState::CannotConnectNow, "the instance is starting up")),
-    }
 }
 
 /// Returns whether users may apply `change` to their own role without further privileges. This is

@@ -13,7 +13,6 @@ use basalt_cluster::topology::{Instance, ReplicasetState};
 use basalt_consensus::raft::MemberChange;
 
 use super::state::GovernorState;
-use crate::ddl::validate;
 use crate::membership::phase::Phase;
 use crate::membership::registration::{STEP_TIMEOUT, bootstrap_if_due, register_if_changed};
 use crate::rpc::client;
@@ -162,15 +161,7 @@ fn same_step(a: &Step, b: &Step) -> bool {
 async fn execute_step(instance: InstanceHandle, term: Term, step: Step) {
     tracing::debug!(%step, "governor");
     instance.borrow_mut().monitor.collector.metrics.governor_steps += 1;
-    let next = match &step {
-        Step::ValidateGlobally { version, check } => {
-            validate::validate_change(&instance, *version, check).await.map(Step::ProposeRing)
-        }
-        step => Some(step.clone()),
-    };
-    if let Some(next) = next {
-        send_step(&instance, next).await;
-    }
+    send_step(&instance, step.clone()).await;
     let state = &mut *instance.borrow_mut();
     let Some(driver) = state.governor.get_mut(term) else { return };
     driver.in_flight.retain(|other| !same_step(other, &step));
@@ -203,11 +194,6 @@ async fn send_step(instance: &InstanceHandle, step: Step) {
                 },
             )
         }
-        Step::PushSchema { group, change } => {
-            let (version, change) = (change.version, change.encode().into());
-            (group, RequestKind::Schema { group, version, change })
-        }
-        Step::ValidateGlobally { .. } => return,
     };
     let outcome =
         async { Some(client::call_leader(instance, request.0, request.1, deadline).await) };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term};
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
@@ -238,13 +238,7 @@ impl InstanceLiveness {
 fn merge_schema_facts(facts: &mut ObservedGroup, report: &GroupReport) -> bool {
     let is_newer = report.schema > facts.schema_version;
     facts.schema_version = facts.schema_version.max(report.schema);
-    let version = |refused: &Option<(CatalogVersion, SqlError)>| refused.as_ref().map(|r| r.0);
-    let is_refused = version(&report.refused)
-        > version(&facts.rejected_schema_change).max(Some(facts.schema_version));
-    if is_refused {
-        facts.rejected_schema_change.clone_from(&report.refused);
-    }
-    is_newer || is_refused
+    is_newer
 }
 
 /// Converts a leader's report into the governor's view of its Raft group. Follower lag is measured
@@ -264,7 +258,6 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
             .collect(),
         schema_version: report.schema,
         is_needed: report.is_needed,
-        rejected_schema_change: report.refused.clone(),
     }
 }
 
@@ -324,7 +317,6 @@ mod tests {
             changing: false,
             is_needed: true,
             progress: vec![(InstanceId(2), LogIndex(committed.min(7)), true)],
-            refused: None,
         }
     }
 

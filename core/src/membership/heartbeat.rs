@@ -85,7 +85,6 @@ impl State {
                 .into_iter()
                 .map(|p| (p.id, p.matched, p.recent_active))
                 .collect(),
-            refused: shard.and_then(|s| s.rejected_schema.clone()),
         }
     }
 
@@ -118,7 +117,6 @@ impl State {
                 && last.changing == (leads && group.change_pending(applied))
                 && last.is_needed == shard.is_some_and(|s| self.is_needed(s))
                 && last.schema == shard.map_or_else(Default::default, |s| s.schema)
-                && last.refused.as_ref() == shard.and_then(|s| s.rejected_schema.as_ref())
         };
         self.local_groups().count() != last.len() || !self.local_groups().zip(last).all(same)
     }

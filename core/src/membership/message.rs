@@ -1,7 +1,7 @@
 //! Membership messages: join requests, status reports, reachability gossip and relay envelopes.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term, Wire};
+use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire};
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
 use basalt_runtime::memory::MemoryUse;
@@ -177,10 +177,6 @@ impl Report {
             });
             w.bool(g.changing);
             w.bool(g.is_needed);
-            w.option(g.refused.as_ref(), |w, (version, error)| {
-                w.varint(version.0);
-                error.write(w);
-            });
         });
     }
 
@@ -203,7 +199,6 @@ impl Report {
                     })?,
                     changing: r.bool()?,
                     is_needed: r.bool()?,
-                    refused: r.option(|r| Ok((CatalogVersion(r.varint()?), Wire::read(r)?)))?,
                 })
             })?,
         })
@@ -230,8 +225,6 @@ pub struct GroupReport {
     pub changing: bool,
     /// Whether the replica set owns buckets or has two-phase commit records that others may query.
     pub is_needed: bool,
-    /// The version of the last schema change that the replica set rejected, with the error.
-    pub refused: Option<(CatalogVersion, SqlError)>,
 }
 
 /// Reachability gossip: the peers that the sender hears, plus the latest such lists from other

@@ -117,7 +117,7 @@ async fn fetch_ring_index(instance: &InstanceHandle, deadline: Mono) -> Option<L
 
 /// Waits until this instance has applied the ring log up to `index`. Returns `false` if `deadline`
 /// passes or the instance stops first.
-async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex, deadline: Mono) -> bool {
+pub async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex, deadline: Mono) -> bool {
     loop {
         {
             let state = instance.borrow();

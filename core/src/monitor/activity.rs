@@ -91,6 +91,7 @@ impl State {
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             holders: self.transactions.lock_holders(),
+            table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table
                 .filter(|_| leads_ring)
                 .map_or_else(Vec::new, |table| table.list_claims()),

@@ -101,8 +101,7 @@ pub struct HeldResources {
 /// because it cannot apply one.
 fn schema_is_stale(state: &State) -> bool {
     let (Some(ring), Some(shard)) = (&state.ring, &state.shard) else { return false };
-    let is_current =
-        ring.state.ddl.pending.is_none() && shard.schema == ring.state.catalog.schema_version;
+    let is_current = shard.drafts().is_empty() && shard.schema == ring.state.catalog.schema_version;
     shard.group.leader().is_some() && !is_current
 }
 
@@ -134,7 +133,7 @@ impl Instance {
             superseded: of_store(Store::superseded),
             pending_free: of_store(Store::pending_free),
             schema_lag: u64::from(schema_is_stale(&state)),
-            indexes_under_way: shard.map_or(0, |s| u64::from(s.index_build().is_some())),
+            indexes_under_way: shard.map_or(0, |s| u64::from(s.is_building_indexes())),
             snapshots_under_way: state.replication.snapshots.in_progress() as u64,
             snapshots_staged: state.replication.snapshots.staged() as u64,
             snapshot_readers: state.replication.snapshots.readers() as u64,
@@ -280,7 +279,7 @@ impl Instance {
         }
         if let Some(shard) = &state.shard
             && !shard.has_speculative_entries()
-            && shard.index_build().is_none()
+            && !shard.is_building_indexes()
             && wanted(shard.group.id(), shard.applied)
         {
             visit(shard.group.id(), shard.applied, shard.state_hash());

@@ -12,6 +12,8 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::async_calls::{ActivitySnapshot, AsyncCall, AsyncCallState};
+use crate::ddl::message::SequenceOperation;
+use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown, starting};
 use crate::monitor::activity::collect_activity;
 use crate::monitor::signals;
@@ -61,6 +63,7 @@ impl AsyncCallState {
     pub async fn resolve(
         &self,
         instance: &InstanceHandle,
+        context: &SessionContext,
         pending_call: AsyncCall,
         interrupt: &Interrupt,
     ) -> SqlResult<()> {
@@ -84,9 +87,19 @@ impl AsyncCallState {
             }
             AsyncCall::SetSequence { sequence, at } => {
                 let SequenceValue { last, is_called } = at;
-                let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
-                let deadline = instance.borrow().leader_wait_deadline();
-                query_sequence(instance, sequence, &set, deadline, interrupt).await?;
+                let owners = (context.transaction.as_deref()).map(|transaction| Owners {
+                    instance,
+                    transaction,
+                    interrupt,
+                });
+                if let Some(owners) = owners.filter(|owners| owners.has_changed(sequence)) {
+                    let operation = SequenceOperation::Set { last, is_called };
+                    owners.change_sequence(sequence, operation).await?;
+                } else {
+                    let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
+                    let deadline = instance.borrow().leader_wait_deadline();
+                    query_sequence(instance, sequence, &set, deadline, interrupt).await?;
+                }
                 self.set_sequences.borrow_mut().push((sequence, at));
             }
             AsyncCall::Lock(call, waiter) => {

@@ -1,5 +1,6 @@
 //! One attempt at executing a statement locally: its inputs, snapshot and progress.
 
+use crate::txn::table_admission;
 use std::cell::RefCell;
 use std::task::Poll;
 
@@ -213,6 +214,12 @@ impl State {
             .is_some_and(|progress| self.transactions.has_pinned_snapshot(progress.id))
     }
 
+    /// Returns whether a table lock that was taken during the attempt forbids its writes.
+    pub fn is_locked_out(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let uses = table_admission::uses_of(&attempt.statement.prepared.access);
+        self.blocked_table(attempt.transaction.map(|progress| progress.id), uses).is_some()
+    }
+
     /// Returns whether the attempt must restart, because since it began its tables were written,
     /// redefined or closed to writers, or a bucket migrated away.
     ///
@@ -228,7 +235,7 @@ impl State {
                 .snapshot_pin
                 .as_ref()
                 .is_some_and(|pin| pin.table_versions != self.table_versions(attempt))
-            || touches.writes.iter().any(|table| shard.is_write_blocked(*table))
+            || self.is_locked_out(attempt)
             || shard.ledger.departures() != attempt.departures;
         if changed {
             basalt_runtime::sometimes!("statement: tables changed concurrently");

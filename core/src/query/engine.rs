@@ -3,13 +3,13 @@
 //!
 //! A statement that reads only system tables derived from the ring can run on any instance. A
 //! statement that touches one replica set runs on its leader, against one snapshot. DDL and
-//! privilege changes are proposed to the ring.
+//! privilege changes go into the transaction's draft of the catalog.
 
 use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
-use basalt_catalog::ddl::SchemaOp;
+use basalt_catalog::catalog::Access;
 use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::{CancelKey, scram};
 use basalt_plan::{Plan, Prepared};
@@ -19,8 +19,7 @@ use basalt_session::{
     LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext, Transaction,
 };
 use basalt_types::SqlType;
-use basalt_types::lock_tag::AdvisoryLock;
-use basalt_types::schema::TableRef;
+use basalt_types::lock_tag::TableLockMode;
 
 use super::async_calls::{AsyncCallState, Statement};
 use super::attempt::StatementResult;
@@ -30,14 +29,16 @@ use super::route::Route;
 use super::shared_resources::WaitReason;
 use super::{forward, local};
 use crate::advisory::service;
-use crate::ddl::propose;
+use crate::ddl;
+use crate::ddl::owners::Owners;
+use crate::ddl::ring_view::RingView;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, own_ddl};
+use crate::txn::{commit, table_admission};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -63,10 +64,10 @@ impl Engine for InstanceEngine {
         })
     }
 
-    fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
+    fn role(&self, context: &SessionContext, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.instance.borrow();
-        let Some(ring) = &state.ring else { return Err(starting()) };
-        let role = ring.state.catalog.assumable_role(member, name)?;
+        let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref())?;
+        let role = ring.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.superuser })
     }
 
@@ -78,8 +79,10 @@ impl Engine for InstanceEngine {
         self.instance.borrow().greeting()
     }
 
-    fn catalog_version(&self) -> CatalogVersion {
-        self.instance.borrow().catalog_version()
+    fn catalog_version(&self, context: &SessionContext) -> CatalogVersion {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref());
+        ring.map_or(CatalogVersion(0), |ring| ring.catalog.version)
     }
 
     fn prepare(
@@ -117,6 +120,10 @@ impl Engine for InstanceEngine {
             return FastPathResult::MustWait;
         }
         let transaction = call.context.transaction.as_ref();
+        let uses = table_admission::uses_of(&call.prepared.access);
+        if state.blocked_table(transaction.map(|own| own.id()), uses).is_some() {
+            return FastPathResult::MustWait;
+        }
         if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
             && !reads_ring_only(call.prepared)
         {
@@ -156,48 +163,33 @@ impl Engine for InstanceEngine {
     }
 
     fn try_commit(&self, transaction: &Transaction) -> FastPathResult {
+        if transaction.has_draft() {
+            return FastPathResult::MustWait;
+        }
         commit::try_commit(&self.instance, transaction)
     }
 
-    fn commit<'a>(
+    async fn commit<'a>(
         &'a self,
         transaction: &'a Transaction,
         interrupt: &'a Interrupt,
-    ) -> impl Future<Output = Outcome> + 'a {
-        commit::commit(&self.instance, transaction, interrupt)
+    ) -> Outcome {
+        if !transaction.has_draft() {
+            return commit::commit(&self.instance, transaction, interrupt).await;
+        }
+        let done = Box::pin(ddl::commit::commit(&self.instance, transaction, interrupt)).await;
+        Outcome { result: done.and_then(|()| commit::committed()), barrier: None }
     }
 
     fn roll_back(&self, transaction: &Transaction) {
-        commit::roll_back(&self.instance, transaction);
+        match transaction.has_draft() {
+            true => ddl::commit::roll_back(&self.instance, transaction),
+            false => commit::roll_back(&self.instance, transaction),
+        }
     }
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
         commit::rollback_to_savepoint(&self.instance, transaction);
-    }
-
-    fn definition(&self, table: TableId) -> Option<TableRef> {
-        let state = self.instance.borrow();
-        state.ring.as_ref()?.state.catalog.by_id(table).cloned()
-    }
-
-    fn dry_run(&self, call: &Call<'_>) -> SqlResult<Option<SchemaOp>> {
-        self.instance.borrow().dry_run_schema_change(call)
-    }
-
-    async fn expect_change(
-        &self,
-        transaction: &Transaction,
-        tables: &[(TableId, CatalogVersion)],
-    ) -> SqlResult<()> {
-        own_ddl::expect_change(&self.instance, transaction, tables).await
-    }
-
-    async fn adopt(
-        &self,
-        transaction: &Transaction,
-        tables: &[(TableId, CatalogVersion)],
-    ) -> SqlResult<()> {
-        own_ddl::adopt(&self.instance, transaction, tables).await
     }
 
     fn admit_prepared(&self) -> SqlResult<()> {
@@ -228,14 +220,35 @@ impl Engine for InstanceEngine {
         self.instance.borrow_mut().advisory.claims.mark()
     }
 
-    fn take_lock(
+    async fn lock_table(
         &self,
-        pid: i32,
-        lock: AdvisoryLock,
+        context: &SessionContext,
+        table: TableId,
+        mode: TableLockMode,
         wait: LockWait,
         interrupt: &Interrupt,
-    ) -> impl Future<Output = SqlResult<bool>> {
-        service::acquire_for_transaction(&self.instance, pid, lock, wait, interrupt)
+    ) -> SqlResult<bool> {
+        let instance = &self.instance;
+        let Some(transaction) = &context.transaction else { return Ok(true) };
+        let table = {
+            let state = instance.borrow();
+            let ring = RingView::new(state.ring.as_ref(), Some(transaction))?;
+            if let Some(table) = ring.catalog.by_id(table)
+                && mode > TableLockMode::AccessShare
+            {
+                ring.catalog.check(context.user, Access::Write(table))?;
+            }
+            // Other transactions cannot see a table that is not in the committed catalog.
+            RingView::new(state.ring.as_ref(), None)?.catalog.by_id(table).cloned()
+        };
+        let Some(table) = table.filter(|table| table.has_rows()) else { return Ok(true) };
+        let owners = Owners { instance, transaction, interrupt };
+        let locked = owners.lock(context.values.backend_pid, &table, mode, wait).await;
+        if locked != Ok(true) {
+            transaction.roll_back_to(transaction.completed_statements());
+            commit::rollback_to_savepoint(instance, transaction);
+        }
+        locked
     }
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
@@ -301,11 +314,12 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
     let began = instance.borrow().now.mono;
     let access = AsyncCallState::default();
     let outcome = match &call.prepared.plan {
-        Plan::Ddl(ddl, options) => {
-            propose::execute_schema_change(instance, call, ddl, options).await
-        }
-        Plan::Access(_) | Plan::AlterSystem(_) => {
-            propose::execute_catalog_change(instance, call).await
+        Plan::Ddl(..) | Plan::Access(_) => Outcome {
+            result: Box::pin(ddl::statement::execute(instance, call)).await,
+            barrier: None,
+        },
+        Plan::AlterSystem(_) => {
+            Outcome { result: ddl::statement::alter_system(instance, call).await, barrier: None }
         }
         _ => match run_and_finish(instance, call, &access, rows).await {
             ExecutionResult::Local(local_result) => {
@@ -388,6 +402,12 @@ async fn execute_on_leader(
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
+    if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {
+        let owners = Owners { instance, transaction, interrupt: call.interrupt };
+        if let Err(error) = Box::pin(ddl::statement::prepare_for(owners, call.prepared)).await {
+            return failed(error);
+        }
+    }
     let timeout = instance.borrow().config.times.leader_wait_timeout;
     let mut deadline = instance.borrow().now.mono + timeout;
     let mut attempts = 0;

@@ -136,11 +136,11 @@ impl State {
         attempt: &mut StatementAttempt<'_>,
         outcome: ExecOutcome,
     ) -> AttemptOutcome {
+        if self.is_locked_out(attempt) {
+            basalt_runtime::sometimes!("statement: restarted by a table lock");
+            return AttemptOutcome::Outdated;
+        }
         match self.write_delay(attempt.statement.prepared) {
-            Some(WriteDelay::UniqueIndex) => {
-                basalt_runtime::sometimes!("statement: restarted by a unique index build");
-                return AttemptOutcome::Outdated;
-            }
             Some(WriteDelay::LargeTransaction) => {
                 basalt_runtime::sometimes!("statement: restarted by a large commit");
                 return AttemptOutcome::Outdated;
@@ -218,6 +218,9 @@ pub async fn buffer_large_writes(
             || !state.transactions.is_latest_attempt(progress)
         {
             return AttemptOutcome::LeadershipLost;
+        }
+        if batch_number == 0 && state.is_locked_out(&attempt) {
+            return AttemptOutcome::Outdated;
         }
         let batch: Vec<RowWrite> = writes.by_ref().take(basalt_shard::TURN_ROWS).collect();
         let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));

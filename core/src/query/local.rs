@@ -19,6 +19,7 @@
 //! writes in the transaction. A statement that needs a row locked by another transaction waits for
 //! the lock and then restarts.
 
+use crate::txn::table_admission;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::Poll;
@@ -106,6 +107,24 @@ pub async fn run(
     loop {
         if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
+        }
+        let (uses, context) =
+            (table_admission::uses_of(&statement.prepared.access), statement.context);
+        let transaction = context.transaction.as_ref().map(|own| own.id());
+        if instance.borrow().blocked_table(transaction, uses.clone()).is_some() {
+            // The holder of the table lock may need what this statement has locked so far.
+            (exclusive, locks) = (None, None);
+            let waiter = WaitingSession::from_context(context);
+            let waited =
+                table_admission::wait_for_tables(instance, transaction, uses, waiter, interrupt);
+            if let Err(error) = waited.await {
+                return Some((Err(error), None));
+            }
+            deadline = instance.borrow().now.mono + timeout;
+            if instance.borrow().leading_term().is_err() {
+                return None;
+            }
+            continue;
         }
         // Wait for write admission.
         loop {
@@ -200,8 +219,10 @@ pub async fn run(
                 deadline = instance.borrow().now.mono + timeout;
             }
             AttemptOutcome::Suspended(pending_call) => {
-                if let Err(error) =
-                    statement.async_calls.resolve(instance, pending_call, interrupt).await
+                if let Err(error) = statement
+                    .async_calls
+                    .resolve(instance, statement.context, pending_call, interrupt)
+                    .await
                 {
                     return Some((Err(error), None));
                 }

@@ -1,6 +1,8 @@
 //! Statement planning on an instance: the plan cache, privilege checks, and refreshing a stale
 //! catalog.
 
+use crate::ddl::ring_view::RingView;
+use basalt_cluster::draft::is_draft_version;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,15 +42,15 @@ impl State {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
+        let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_distributed = self.bucket_map.groups().len() > 1;
-        let catalog = CatalogView { ring: &ring.state, store, is_distributed };
+        let catalog = CatalogView { ring: &ring, store, is_distributed };
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
             search_path: context.search_path.clone(),
-            catalog_version: ring.state.catalog.version,
+            catalog_version: ring.catalog.version,
             style: context.values.style.clone(),
         };
         let known = self.query.resources.plans.get(&key);
@@ -74,7 +76,7 @@ impl State {
                 let plan = Arc::new(plan);
                 // Do not cache DDL plans, because they embed the creating user as the owner and are
                 // rarely repeated.
-                if !matches!(plan.plan, Plan::Ddl(..)) {
+                if !matches!(plan.plan, Plan::Ddl(..)) && !is_draft_version(key.catalog_version) {
                     self.query.resources.plans.insert(key, plan.clone());
                 }
                 plan
@@ -85,8 +87,8 @@ impl State {
     }
 
     fn check_privileges(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
-        let catalog = &ring.state.catalog;
+        let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
+        let catalog = &ring.catalog;
         let touches = &plan.access;
         for (id, owner) in touches.view_reads.iter().filter(|(id, _)| !is_virtual(id)) {
             if let Some(table) = catalog.by_id(*id) {

@@ -11,7 +11,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, GroupId, SqlResult};
-use basalt_cluster::RingState;
 use basalt_exec::{
     Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource, Slice,
 };
@@ -22,7 +21,7 @@ use bytes::Bytes;
 
 use super::async_calls::{AsyncCallState, Statement};
 use super::planning::{is_set_constraints, reads_ring_only};
-use crate::errors::starting;
+use crate::ddl::ring_view::RingView;
 use crate::state::State;
 
 /// The destination of a statement.
@@ -36,6 +35,10 @@ pub enum Route {
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
+        if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
+            // Only this instance has the catalog that the statement was planned against.
+            return Route::Several;
+        }
         if let Some(only) = self.bucket_map.sole_owner() {
             return Route::One(only);
         }
@@ -86,7 +89,7 @@ impl State {
     }
 
     fn dry_run_routing(&self, statement: &Statement<'_>) -> SqlResult<BucketRecorder<'_>> {
-        let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
+        let ring = RingView::new(self.ring.as_ref(), statement.context.transaction.as_deref())?;
         let recorder = BucketRecorder {
             ring,
             buckets: RefCell::default(),
@@ -98,7 +101,7 @@ impl State {
         // Use throwaway state, because async calls are resolved only during real execution.
         let statement = Statement { async_calls: &AsyncCallState::default(), ..*statement };
         let time = self.now.wall.since_2000();
-        self.with_eval_context(ring, &statement, time, &slice, |eval| {
+        self.with_eval_context(&recorder.ring, &statement, time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
         Ok(recorder)
@@ -107,7 +110,7 @@ impl State {
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.
 struct BucketRecorder<'a> {
-    ring: &'a RingState,
+    ring: RingView<'a>,
     buckets: RefCell<BTreeSet<BucketId>>,
     scans_all_buckets: Cell<bool>,
 }

@@ -238,8 +238,8 @@ impl State {
         };
         self.shard.as_ref().is_some_and(|shard| {
             !is_postponed
-                && shard.index_build().is_none()
-                && !self.is_backfilling()
+                && shard.drafts().is_empty()
+                && !self.transactions.forbid_migrations()
                 && self.now.mono >= not_before
                 && shard.ledger.leaving().next().is_none()
         })
@@ -442,10 +442,11 @@ pub async fn pin(
 }
 
 /// Checks that rows encoded for `schema` may be ingested. A truncation on only one side would
-/// resurrect or lose rows, and a running backfill or unique index build would miss them.
+/// resurrect or lose rows.
 fn check_may_ingest(state: &State, schema: CatalogVersion) -> SqlResult<()> {
-    let is_building = state.shard.as_ref().is_some_and(|shard| shard.index_build().is_some());
-    if state.is_at_schema(schema) && !state.is_backfilling() && !is_building {
+    let is_changing =
+        |shard: &ShardReplica| shard.is_building_indexes() || shard.has_pending_schema_change();
+    if state.is_at_schema(schema) && !state.shard.as_ref().is_some_and(is_changing) {
         return Ok(());
     }
     Err(migration_error("a schema change is in progress"))
@@ -851,13 +852,6 @@ fn contiguous_ranges(buckets: &[BucketId]) -> Vec<(u16, u16)> {
 }
 
 impl State {
-    /// Returns whether a schema change is rewriting or validating rows, and would miss rows that
-    /// migrate.
-    fn is_backfilling(&self) -> bool {
-        let is_closed = |shard: &ShardReplica| !shard.write_blocked_tables().is_empty();
-        self.backfill_version().is_some() || self.shard.as_ref().is_some_and(is_closed)
-    }
-
     /// Returns whether the local shard is at the schema version `schema`.
     fn is_at_schema(&self, schema: CatalogVersion) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.schema == schema)

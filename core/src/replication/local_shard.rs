@@ -84,11 +84,6 @@ impl State {
         self.ring.as_ref().is_some_and(|ring| ring.state.is_replicaset_expelled(group))
     }
 
-    /// Returns whether this replica set owns every bucket.
-    pub fn owns_all_buckets(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| shard.ledger.owns_all())
-    }
-
     /// Returns whether this replica set owns the buckets of all `writes`.
     pub fn owns_all_of(&self, writes: &[RowWrite]) -> bool {
         let ledger = self.shard.as_ref().map(|shard| &shard.ledger);

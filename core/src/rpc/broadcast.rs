@@ -136,22 +136,16 @@ pub async fn confirm_propagation(instance: &InstanceHandle, deadline: Mono) -> V
     }
 }
 
-/// Waits for a schema change to propagate as its `WAIT APPLIED` option requires. Without the
-/// option, waits for the other instances until `soon`. Returns a warning if a global wait ends
-/// before every instance has confirmed.
+/// Waits for a committed schema change to propagate as its `WAIT APPLIED` option requires. Returns
+/// a warning if a global wait ends before every instance has confirmed.
 pub async fn wait_applied_option(
     instance: &InstanceHandle,
     interrupt: &Interrupt,
     wait: Option<WaitApplied>,
-    soon: Mono,
     deadline: Mono,
 ) -> Option<String> {
     let lagging = match wait {
-        None => {
-            wait_for_propagation(instance, soon).await;
-            return None;
-        }
-        Some(WaitApplied::Locally) => return None,
+        None | Some(WaitApplied::Locally) => return None,
         Some(WaitApplied::Globally) => confirm_propagation(instance, deadline),
     };
     let reason = match wait::unless_interrupted(interrupt, lagging).await {

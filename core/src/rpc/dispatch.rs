@@ -4,25 +4,22 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use basalt_base::codec::CodecError;
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState};
-use basalt_catalog::ddl::SchemaChange;
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_cluster::RingEntry;
-use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_consensus::raft::{MemberChange, ProposeError};
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
 use super::inflight_requests;
-use super::message::{Body, RequestKind, Response, ResponseKind};
+use super::message::{Body, RequestKind, Response, ResponseKind, ShardRequest};
 use crate::advisory::service;
-use crate::ddl::backfill;
+use crate::ddl::{self, decision};
 use crate::errors::outcome_unknown;
 use crate::monitor::signals;
 use crate::query::forward;
 use crate::replication::ring_replica::ProposalOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::txn::write_admission::drain_writers;
 use crate::txn::{commit, participant};
 use crate::wait::with_timeout;
 
@@ -59,9 +56,10 @@ pub async fn dispatch(
             forward::run_forwarded(instance, &statement, interrupt).await
         }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
-        RequestKind::Schema { group, version, change } => {
-            apply_schema_change(instance, group, version, change).await
+        RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {
+            not_leader(instance, GroupId::RING)
         }
+        RequestKind::CommitDraft(request) => decision::handle_commit(instance, *request).await,
         RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
         RequestKind::RingIndex => ring_index(instance).await,
@@ -83,6 +81,9 @@ pub async fn dispatch(
         RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
         RequestKind::Shard { group, .. } if !instance.borrow().serves_group(group) => {
             not_leader(instance, group)
+        }
+        RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
+            ddl::participant::handle_request(instance, request).await
         }
         RequestKind::Shard { request: kind, .. } => {
             participant::handle_request(instance, kind, interrupt).await
@@ -130,69 +131,6 @@ async fn propose_ring_entry(instance: &InstanceHandle, entry: Bytes) -> Response
     }
 }
 
-async fn apply_schema_change(
-    instance: &InstanceHandle,
-    group: GroupId,
-    version: CatalogVersion,
-    change: Bytes,
-) -> ResponseKind {
-    let change = match SchemaChange::decode(change) {
-        Ok(change) => change,
-        Err(error) => return malformed(&error),
-    };
-    // The guard blocks new writers until the change is in the log.
-    let _writer_lock = drain_writers(instance, &change).await;
-    let waiting = {
-        let state = &mut *instance.borrow_mut();
-        let (now, memory) = (state.now, state.memory_use());
-        let Some(shard) = state.shard.as_mut().filter(|s| s.group.id() == group) else {
-            return ResponseKind::NotLeader(None);
-        };
-        if shard.schema >= version && shard.group.may_serve(now.mono) {
-            return ResponseKind::Done;
-        }
-        if let Some((refused, error)) = &shard.rejected_schema
-            && *refused == version
-        {
-            return ResponseKind::Failed(error.clone());
-        }
-        // Only a leader that has applied its whole log can tell that the change is not already in
-        // it.
-        if !shard.may_serve(now) {
-            return ResponseKind::NotLeader(shard.group.leader());
-        }
-        // Do not append a change whose index build is in progress. The sender learns the outcome
-        // from a status report or a retry.
-        if shard.index_build().is_some() {
-            return ResponseKind::NotLeader(shard.group.leader());
-        }
-        if let Err(error) = shard.admit_schema(memory, &change) {
-            return ResponseKind::Failed(error);
-        }
-        if change.op.blocks_writes() && state.is_migrating_buckets() {
-            // The sender retries after the migration.
-            return ResponseKind::NotLeader(state.shard.as_ref().and_then(|s| s.group.leader()));
-        }
-        let Some(shard) = &mut state.shard else { return ResponseKind::NotLeader(None) };
-        if change.op.backfill().is_some() {
-            let leader = shard.group.leader();
-            backfill::begin(instance, state, change);
-            return ResponseKind::NotLeader(leader);
-        }
-        match shard.propose_schema(version, &change) {
-            Ok(index) => shard.wait_committed(&state.spawner, index),
-            Err(_) => {
-                state.pause_preparing();
-                return ResponseKind::NotLeader(None);
-            }
-        }
-    };
-    match waiting.await {
-        Some(EntryOutcome::Committed) => ResponseKind::Done,
-        _ => ResponseKind::NotLeader(None),
-    }
-}
-
 fn change_membership(
     instance: &InstanceHandle,
     group: GroupId,
@@ -233,7 +171,7 @@ fn must_keep_leadership(state: &State) -> bool {
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
         || state.query.scheduler.exclusive_locks() > 0
         || state.has_large_commit()
-        || state.backfill_version().is_some();
+        || state.transactions.forbid_migrations();
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 

@@ -479,7 +479,6 @@ mod tests {
                 progress: vec![(InstanceId(1), LogIndex(3), true)],
                 changing: true,
                 is_needed: true,
-                refused: Some((CatalogVersion(2), SqlError::internal("no"))),
             }],
         }));
         let kind = RequestKind::EndTransaction {

@@ -1,5 +1,6 @@
 //! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
+use crate::ddl::message::DraftStatus;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, TransactionId, TransactionProgress,
@@ -7,6 +8,7 @@ use basalt_base::{
 };
 use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
+use basalt_cluster::draft::CommitRequest;
 use basalt_consensus::raft;
 use basalt_session::{Notification, SessionSequences};
 use basalt_shard::row_locks::RowWait;
@@ -41,8 +43,8 @@ pub enum RequestKind {
     Statement { group: GroupId, statement: ForwardedStatement },
     /// Proposes an encoded ring entry, and responds once it is applied.
     Ring { entry: Bytes },
-    /// Appends a schema change to the group's log, unless it is already there.
-    Schema { group: GroupId, version: CatalogVersion, change: Bytes },
+    /// To the ring leader: commits a transaction that has changed the catalog.
+    CommitDraft(Box<CommitRequest>),
     /// Changes the Raft membership of the group. With no changes, leaves the joint configuration.
     Membership { group: GroupId, changes: Vec<raft::MemberChange> },
     /// Transfers leadership of the group to instance `to`.
@@ -84,11 +86,9 @@ impl RequestKind {
                 w.u8(2);
                 w.bytes(entry);
             }
-            RequestKind::Schema { group, version, change } => {
+            RequestKind::CommitDraft(request) => {
                 w.u8(3);
-                w.varint(group.0);
-                w.varint(version.0);
-                w.bytes(change);
+                request.write(w);
             }
             RequestKind::Membership { group, changes } => {
                 w.u8(4);
@@ -149,11 +149,7 @@ impl RequestKind {
         Ok(match r.u8()? {
             1 => RequestKind::Statement { group: GroupId(r.varint()?), statement: Wire::read(r)? },
             2 => RequestKind::Ring { entry: r.bytes()? },
-            3 => RequestKind::Schema {
-                group: GroupId(r.varint()?),
-                version: CatalogVersion(r.varint()?),
-                change: r.bytes()?,
-            },
+            3 => RequestKind::CommitDraft(Wire::read(r)?),
             4 => RequestKind::Membership {
                 group: GroupId(r.varint()?),
                 changes: r.list(read_change)?,
@@ -320,6 +316,8 @@ pub enum ResponseKind {
     Registered(Registration),
     /// Whether each requested row could be locked without waiting.
     RowsLocked(Vec<bool>),
+    /// The progress of a table lock or of an uncommitted schema change.
+    Draft(DraftStatus),
 }
 
 impl ResponseKind {
@@ -348,6 +346,10 @@ impl ResponseKind {
                 w.option(leader.map(|id| id.0), Writer::varint);
             }
             ResponseKind::StillRunning => w.u8(6),
+            ResponseKind::Draft(status) => {
+                w.u8(40);
+                status.write(w);
+            }
             ResponseKind::WrongBootId(boot) => {
                 w.u8(19);
                 w.u64(boot.0);
@@ -420,6 +422,7 @@ impl ResponseKind {
             4 => ResponseKind::Failed(Wire::read(r)?),
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
+            40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),

@@ -32,7 +32,8 @@ use crate::wait::{self, unless_interrupted};
 /// The timeout for a session's instance to confirm that a transaction is still open.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn committed() -> SqlResult<CommandCompletion> {
+/// Returns the result of a successful `COMMIT`.
+pub fn committed() -> SqlResult<CommandCompletion> {
     Ok(CommandCompletion { tag: Tag { command: "COMMIT", rows: None }, notices: Vec::new() })
 }
 
@@ -197,7 +198,7 @@ pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
         (state.is_shard_leader().then(|| state.own_group()), state.spawner.clone())
     };
     let parts = transaction.participants();
-    if parts.len() > 1 {
+    if transaction.involved().len() > 1 {
         return coordinator::roll_back(instance, transaction);
     }
     let Some((group, _)) = parts.first().copied().filter(|(group, _)| leads != Some(*group)) else {

@@ -67,9 +67,8 @@ pub async fn commit(
     // A large transaction gets the full timeout for each phase.
     let phase_deadline =
         || if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
-    let (writers, mut readers): (Vec<_>, Vec<_>) =
-        transaction.participants().into_iter().partition(|(_, has_written)| *has_written);
-    let writers: Vec<GroupId> = writers.into_iter().map(|(group, _)| group).collect();
+    let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
+    let writers: Vec<GroupId> = writers.map(|(group, _)| group).collect();
     let is_consistent = transaction.has_consistent_reads() || basalt_runtime::canary!(TornSnapshot);
     if writers.is_empty() && is_consistent && !transaction.has_locked() {
         broadcast_outcome(instance, transaction, None);
@@ -77,6 +76,48 @@ pub async fn commit(
     }
     let own = instance.borrow().own_group();
     let primary = writers.iter().find(|group| **group == own).or(writers.first()).copied();
+    let ready = prepare(instance, transaction, &writers, primary, interrupt).await;
+    let (Ok(()), Some(primary)) = (&ready, primary) else {
+        // Notify read-only participants too, so that they release the transaction's state.
+        broadcast_outcome(instance, transaction, None);
+        return ready;
+    };
+    let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
+    let deadline = phase_deadline();
+    loop {
+        let request =
+            ShardRequest::Decide { transaction: transaction.id(), others: others.clone() };
+        match call_shard(instance, primary, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Done) => {
+                broadcast_outcome(instance, transaction, Some(primary));
+                return Ok(());
+            }
+            RpcOutcome::Response(ResponseKind::Failed(error)) => {
+                broadcast_outcome(instance, transaction, None);
+                return Err(error);
+            }
+            // Retrying is safe, because the primary remembers its decision.
+            _ if instance.borrow().now.mono < deadline => wait::pause(instance).await,
+            _ => return Err(outcome_unknown()),
+        }
+    }
+}
+
+/// Runs the first phase of the commit: prepares the transaction on `writers`, with `primary` to
+/// decide its outcome, and then validates its reads on all participants.
+pub async fn prepare(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    writers: &[GroupId],
+    primary: Option<GroupId>,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let deadline = instance.borrow().leader_wait_deadline();
+    let is_large = instance.borrow().may_be_large(transaction);
+    let phase_deadline =
+        || if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
+    let mut readers = transaction.participants();
+    readers.retain(|(group, _)| !writers.contains(group));
     let ready = async {
         if let Some(primary) = primary {
             let prepare = |group: &GroupId| {
@@ -119,33 +160,9 @@ pub async fn commit(
         let valid = validate(instance, transaction, &readers, phase_deadline()).await;
         valid.map_err(|error| if error.is_statement_outdated() { read_conflict() } else { error })
     };
-    let ready = match unless_interrupted(interrupt, ready).await {
+    match unless_interrupted(interrupt, ready).await {
         Some(ready) => ready,
         None => interrupt.check(),
-    };
-    let (Ok(()), Some(primary)) = (&ready, primary) else {
-        // Notify read-only participants too, so that they release the transaction's state.
-        broadcast_outcome(instance, transaction, None);
-        return ready;
-    };
-    let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
-    let deadline = phase_deadline();
-    loop {
-        let request =
-            ShardRequest::Decide { transaction: transaction.id(), others: others.clone() };
-        match call_shard(instance, primary, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Done) => {
-                broadcast_outcome(instance, transaction, Some(primary));
-                return Ok(());
-            }
-            RpcOutcome::Response(ResponseKind::Failed(error)) => {
-                broadcast_outcome(instance, transaction, None);
-                return Err(error);
-            }
-            // Retrying is safe, because the primary remembers its decision.
-            _ if instance.borrow().now.mono < deadline => wait::pause(instance).await,
-            _ => return Err(outcome_unknown()),
-        }
     }
 }
 
@@ -225,7 +242,7 @@ pub async fn validate(
 /// Sends the outcome to all participants in the background: a commit if `committed_by` names the
 /// primary, and otherwise an abort. The primary is notified last, once all others have
 /// acknowledged, so that it can forget the decision.
-fn broadcast_outcome(
+pub fn broadcast_outcome(
     instance: &InstanceHandle,
     transaction: &Transaction,
     committed_by: Option<GroupId>,
@@ -243,7 +260,8 @@ fn broadcast_outcome(
         };
         let others = involved.into_iter().filter(|group| Some(*group) != committed_by);
         let ended = wait::join(others.map(end)).await;
-        if let Some(primary) = committed_by.filter(|_| ended.iter().all(is_done)) {
+        let primary = committed_by.filter(|primary| *primary != GroupId::RING);
+        if let Some(primary) = primary.filter(|_| ended.iter().all(is_done)) {
             end(primary).await;
         }
     });

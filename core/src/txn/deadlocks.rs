@@ -1,4 +1,4 @@
-//! Distributed deadlock detection for row locks.
+//! Distributed deadlock detection for row and table locks.
 //!
 //! Each leader detects cycles among its own row locks. A cycle that spans leaders is complete when
 //! its last transaction starts to wait, and that transaction holds locks on another replica set.
@@ -44,8 +44,10 @@ pub fn advance(instance: &InstanceHandle) {
     let is_due = {
         let state = &mut *instance.borrow_mut();
         let now = state.now.mono;
-        let is_idle =
-            state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters();
+        state.transactions.table_locks.expire_waits(now);
+        // A leader finds cycles of its own row locks at once, but not those with a table lock.
+        let is_idle = !state.transactions.table_locks.has_waiters()
+            && (state.bucket_map.sole_owner().is_some() || !state.transactions.locks.has_waiters());
         let Some(leader) = state.current_leader_state_mut() else { return };
         if is_idle {
             leader.deadlocks.next_search = now + SEARCH_INTERVAL;
@@ -139,7 +141,16 @@ async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
         }
         _ => Vec::new(),
     };
-    wait::join(routes.groups().iter().map(collect)).await.into_iter().flatten().collect()
+    let mut all = ClusterWaits::new();
+    for (waiter, (group, wait)) in
+        wait::join(routes.groups().iter().map(collect)).await.into_iter().flatten()
+    {
+        // A table lock can wait on several replica sets at once.
+        let blockers = &wait.blockers;
+        let merge = |(_, known): &mut (GroupId, RowWait)| known.blockers.extend(blockers);
+        all.entry(waiter).and_modify(merge).or_insert_with(|| (group, wait.clone()));
+    }
+    all
 }
 
 fn waits_for(waits: &ClusterWaits) -> WaitsFor {

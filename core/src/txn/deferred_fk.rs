@@ -5,11 +5,14 @@
 //! whose reads are validated at commit. If one replica set owns all data, its leader runs the
 //! checks locally instead.
 
-use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
-use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice};
+use crate::ddl::ring_view::RingView;
+use basalt_base::{SqlError, SqlResult, TableId, Timestamp, UserId};
+use basalt_exec::{DeferredFkCheck, Memory, Slice};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::reader::StoreReader;
+use basalt_types::schema::{TableDef, TableRef};
+use std::collections::BTreeMap;
 
 use crate::errors::starting;
 use crate::query::distributed::fetch::RemoteExecutor;
@@ -33,12 +36,16 @@ pub async fn set_constraints(
     is_deferred: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let names = instance.borrow().resolve_deferrable(names, is_deferred)?;
+    let names = instance.borrow().resolve_deferrable(Some(transaction), names, is_deferred)?;
     if !is_deferred {
-        check_named(instance, transaction, &names, interrupt).await?;
+        check_if(
+            instance,
+            transaction,
+            |check| names.is_empty() || check.matches_any(&names),
+            interrupt,
+        )
+        .await?;
     }
-    let when = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
-    transaction.set_constraint_modes(transaction.constraint_modes().set(names, when));
     transaction.next_statement();
     Ok(())
 }
@@ -53,20 +60,42 @@ pub async fn check(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    check_named(instance, transaction, &[], interrupt).await
+    check_if(instance, transaction, |_| true, interrupt).await
 }
 
-/// Runs the deferred checks of `transaction` for the foreign keys in `names`, or for all foreign
-/// keys if it is empty, reading the parent rows from the replica sets that own them. Fails with
-/// `23503` on a violation. The checks remain pending afterward.
-async fn check_named(
+/// Runs the transaction's deferred checks that were planned for any of `tables`. They are skipped
+/// once the transaction has changed those tables' definitions.
+pub async fn check_before_change(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    names: &[ConstraintName],
+    tables: &BTreeMap<TableId, TableRef>,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let is_affected = |check: &DeferredFkCheck| check.tables().any(|t| tables.contains_key(&t.id));
+    check_if(instance, transaction, is_affected, interrupt).await
+}
+
+/// Runs the deferred checks of `transaction` that `is_selected` accepts, reading the parent rows
+/// from the replica sets that own them. Fails with `23503` on a violation. The checks remain pending
+/// afterward.
+async fn check_if(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    is_selected: impl Fn(&DeferredFkCheck) -> bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let mut checks = transaction.deferred_checks();
-    checks.retain(|pending| names.is_empty() || pending.matches_any(names));
+    checks.retain(is_selected);
+    if !checks.is_empty() && transaction.has_draft() {
+        let state = instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), Some(transaction))?;
+        let draft = transaction.draft.borrow();
+        let is_superseded = |table: &TableDef| {
+            draft.as_ref().is_some_and(|draft| draft.relations().contains_key(&table.id))
+                && ring.catalog.by_id(table.id).is_none_or(|now| now.version != table.version)
+        };
+        checks.retain(|check| !check.tables().any(is_superseded));
+    }
     if checks.is_empty() {
         return Ok(());
     }

@@ -132,6 +132,11 @@ pub async fn pin_snapshot(
         let state = instance.borrow();
         (state.prepared_by_primary(), state.now.mono + FREEZE_MAX)
     };
+    if by_primary.contains_key(&GroupId::RING) {
+        // The ring is not frozen, so it could commit the schema change between two snapshots.
+        basalt_runtime::sometimes!("statement: global snapshot meets a prepared schema change");
+        return Err(transaction_lost());
+    }
     let committed = by_primary.into_iter().map(async |(primary, transactions)| {
         match call_shard(instance, primary, ShardRequest::ListCommitted { transactions }, deadline)
             .await
@@ -151,6 +156,18 @@ pub async fn pin_snapshot(
     let state = &mut *instance.borrow_mut();
     state.pin_global_snapshot(progress)?;
     Ok(state.shard.as_ref().and_then(|shard| shard.uncommitted_index()))
+}
+
+/// Waits, with a timeout, until no schema change is prepared on this replica set.
+pub async fn wait_for_schema_changes(instance: &InstanceHandle) {
+    let deadline = instance.borrow().now.mono + 4 * FREEZE_MAX;
+    let is_waiting = |state: &State| {
+        let mut drafts = state.shard.iter().flat_map(|shard| shard.drafts().values());
+        state.now.mono < deadline && drafts.any(|draft| !draft.fenced.is_empty())
+    };
+    while is_waiting(&instance.borrow()) {
+        wait::pause(instance).await;
+    }
 }
 
 /// Waits until writers have had as much time as the last freeze cost them. This differs between

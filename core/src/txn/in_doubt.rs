@@ -47,7 +47,9 @@ pub fn advance(instance: &InstanceHandle) {
         let mut in_doubt = Vec::new();
         for (id, prepared) in shard.ledger.prepared() {
             let age = now.mono.since(*last_contact.entry(id).or_insert(now.mono));
+            // The outcome of a schema change arrives through the ring.
             if age >= IN_DOUBT_TIMEOUT
+                && prepared.primary != GroupId::RING
                 && !basalt_runtime::canary!(NeverResolveInDoubt)
                 && resolving.insert(id)
             {

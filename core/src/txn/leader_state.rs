@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
-use basalt_base::{CatalogVersion, GroupId, TableId, TransactionId};
+use basalt_base::{GroupId, TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
 
 /// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
@@ -15,8 +15,6 @@ pub struct LeaderState {
     pub freezes: CommitFreezes,
     pub large_commit_lock: LockedTables,
     pub migration: MigrationState,
-    /// The version of the schema change whose backfill is running.
-    pub backfill_version: Option<CatalogVersion>,
 }
 
 /// The leader's volatile state for the two-phase commit records in its ledger.
@@ -31,9 +29,6 @@ pub struct TwoPhaseState {
     /// The tasks waiting for a prepared transaction to be resolved.
     pub waiting: Vec<(TransactionId, Resolver<()>)>,
     pub next_poll: Mono,
-    /// The time until which prepares are delayed, so that a schema change can find a moment with no
-    /// prepared transactions.
-    pub paused_until: Mono,
 }
 
 /// The commit decisions that this replica set holds as a primary participant. There can be very

@@ -12,6 +12,8 @@ use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
+use crate::ddl::message::DraftRequest;
+
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,11 +57,8 @@ pub enum ShardRequest {
     Prepare { transaction: TransactionProgress, primary: GroupId },
     /// Checks that the transaction's read set on this replica set is unchanged.
     Validate { transaction: TransactionProgress },
-    /// Announces that the transaction is about to run DDL on some of these tables, given with their
-    /// current versions.
-    ExpectChange { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
-    /// Switches the transaction to the table versions that its own DDL has created.
-    Adopt { transaction: TransactionProgress, tables: Vec<(TableId, CatalogVersion)> },
+    /// Locks a table, or prepares storage for an uncommitted schema change.
+    Draft(DraftRequest),
     /// To the primary participant: logs the commit decision. `others` are the other prepared
     /// participants.
     Decide { transaction: TransactionId, others: Vec<GroupId> },
@@ -275,8 +274,7 @@ impl Wire for ShardRequest {
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
             ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
-            ShardRequest::ExpectChange { transaction, tables } => put!(w, 22, transaction, tables),
-            ShardRequest::Adopt { transaction, tables } => put!(w, 23, transaction, tables),
+            ShardRequest::Draft(request) => put!(w, 22, request),
             ShardRequest::Decide { transaction, others } => put!(w, 5, transaction, others),
             ShardRequest::End { transaction, commit } => put!(w, 6, transaction, commit),
             ShardRequest::ResolveOutcome { transaction } => put!(w, 7, transaction),
@@ -314,10 +312,7 @@ impl Wire for ShardRequest {
             },
             3 => ShardRequest::Prepare { transaction: Wire::read(r)?, primary: Wire::read(r)? },
             4 => ShardRequest::Validate { transaction: Wire::read(r)? },
-            22 => {
-                ShardRequest::ExpectChange { transaction: Wire::read(r)?, tables: Wire::read(r)? }
-            }
-            23 => ShardRequest::Adopt { transaction: Wire::read(r)?, tables: Wire::read(r)? },
+            22 => ShardRequest::Draft(Wire::read(r)?),
             5 => ShardRequest::Decide { transaction: Wire::read(r)?, others: Wire::read(r)? },
             6 => ShardRequest::End { transaction: Wire::read(r)?, commit: Wire::read(r)? },
             7 => ShardRequest::ResolveOutcome { transaction: Wire::read(r)? },
@@ -378,8 +373,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::AbortWaiter { transaction: id, wait: 3 },
         ShardRequest::Prepare { transaction, primary: other },
         ShardRequest::Validate { transaction },
-        ShardRequest::ExpectChange { transaction, tables: vec![(TableId(9), CatalogVersion(3))] },
-        ShardRequest::Adopt { transaction, tables: vec![(TableId(9), CatalogVersion(4))] },
+        ShardRequest::Draft(DraftRequest::Fill { transaction, writes: arrival.rows.clone() }),
         ShardRequest::Decide { transaction: id, others: vec![other] },
         ShardRequest::End { transaction: id, commit: true },
         ShardRequest::ResolveOutcome { transaction: id },

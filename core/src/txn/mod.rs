@@ -5,7 +5,7 @@
 //! |---|---|
 //! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`deferred_fk`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
-//! | waiting | [`write_admission`], [`lock_wait`], [`deadlocks`] |
+//! | waiting | [`write_admission`], [`table_admission`], [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`] |
 //!
 //! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
@@ -23,7 +23,7 @@ pub mod leader_state;
 pub mod lock_wait;
 pub mod message;
 pub mod open_transactions;
-pub mod own_ddl;
 pub mod participant;
 pub mod remote_read;
+pub mod table_admission;
 pub mod write_admission;

@@ -3,12 +3,15 @@
 //! The shard's [`Transactions`] stores their state. This module adds the parts that need the
 //! catalog, the clock or memory accounting.
 
+use crate::ddl::ring_view::RingView;
+use basalt_session::Transaction;
 use std::cell::RefCell;
 
 use basalt_base::{
-    LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId, TransactionProgress,
+    CatalogVersion, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
+    TransactionProgress,
 };
-use basalt_exec::{ConstraintMode, ConstraintName, Memory};
+use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_runtime::WorkKind;
 use basalt_shard::ShardReplica;
@@ -54,6 +57,25 @@ impl State {
         let compared = shard.store.work().units(WorkKind::Validate) - before;
         self.query.scheduler.rows_this_turn.update(|rows| rows.saturating_add(compared as usize));
         at
+    }
+
+    /// Returns the definition through which the transaction `id` reads `table` at `version`, or `None`
+    /// if this leader has another version. Its ID is that of the stored table.
+    pub fn stored_table(
+        &self,
+        id: TransactionId,
+        table: TableId,
+        version: CatalogVersion,
+    ) -> Option<TableRef> {
+        let is_wanted = |found: &&TableRef| found.version == version;
+        if let Some(own) = self.transactions.draft_definition(id, table) {
+            return Some(own).filter(is_wanted).cloned();
+        }
+        let shard = self.shard.as_ref()?;
+        let stored = shard.store.table(table).filter(is_wanted)?;
+        // The stored definition may have the columns of another transaction's schema change.
+        let committed = || self.ring.as_ref()?.state.catalog.by_id(table).filter(is_wanted);
+        if shard.is_claimed(table) { committed().cloned() } else { Some(stored.clone()) }
     }
 
     /// Pins a transaction's snapshot on this replica set at the current timestamp, as part of a
@@ -142,7 +164,7 @@ impl State {
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<()> {
-        let names = self.resolve_deferrable(names, is_deferred)?;
+        let names = self.resolve_deferrable(None, names, is_deferred)?;
         if !is_deferred {
             self.check_deferred_fks(progress.id, &names)?;
         }
@@ -159,20 +181,26 @@ impl State {
     /// attempt to defer a unique or primary key constraint.
     pub fn resolve_deferrable(
         &self,
+        transaction: Option<&Transaction>,
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<Vec<ConstraintName>> {
         let named = |name: &QualifiedName| {
-            self.check_deferrable(name, is_deferred)?;
+            self.check_deferrable(transaction, name, is_deferred)?;
             Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
         };
         names.iter().map(named).collect()
     }
 
-    fn check_deferrable(&self, name: &QualifiedName, is_deferred: bool) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(transaction_lost()) };
+    fn check_deferrable(
+        &self,
+        transaction: Option<&Transaction>,
+        name: &QualifiedName,
+        is_deferred: bool,
+    ) -> SqlResult<()> {
+        let ring = RingView::new(self.ring.as_ref(), transaction)?;
         let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
-        let tables = || ring.state.catalog.tables.iter();
+        let tables = || ring.catalog.tables.iter();
         let has_constraint = |table: &&TableRef| {
             table.constraint_names().any(|known| constraint.matches(table, known))
         };
@@ -205,6 +233,15 @@ impl State {
     /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
     /// empty. The checks remain pending, because the transaction may roll back to a savepoint.
     pub fn check_deferred_fks(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
+        self.check_deferred_fks_if(id, |check| names.is_empty() || check.matches_any(names))
+    }
+
+    /// Runs those of a transaction's deferred foreign key checks that `is_selected` accepts.
+    pub fn check_deferred_fks_if(
+        &self,
+        id: TransactionId,
+        is_selected: impl Fn(&DeferredFkCheck) -> bool,
+    ) -> SqlResult<()> {
         let checks = self.transactions.deferred_checks(id);
         let Some(writes) = self.transactions.writes_of(id).filter(|_| !checks.is_empty()) else {
             return Ok(());
@@ -214,7 +251,7 @@ impl State {
         let overlay = TxnOverlay { writes, reads: &reads, locking: None };
         self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
             let checks = checks.iter().map(|(_, pending)| pending);
-            let mut selected = checks.filter(|o| names.is_empty() || o.matches_any(names));
+            let mut selected = checks.filter(|check| is_selected(check));
             selected.try_for_each(|pending| pending.check(context))
         })
     }

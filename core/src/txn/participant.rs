@@ -15,13 +15,15 @@ use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
-use basalt_types::RowWrite;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
 use super::global_snapshot;
 use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
 use super::lock_wait::wait_for_row;
 use super::remote_read::{ReadMode, read};
+use super::table_admission::{TableUse, wait_for_tables};
 use super::write_admission::{self, WriteDelay, wait_for_resolution};
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
@@ -34,9 +36,6 @@ use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
 /// wait is bounded because the lock holder may be waiting for this transaction on another replica
 /// set.
 const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long prepares are paused for a schema change, which needs a moment with no prepared
-/// transactions. It is also the minimum interval between pauses.
-const PREPARE_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which a blocked request checks whether its tables are writable.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The cost of buffering one write, in units of scanned rows.
@@ -58,7 +57,14 @@ pub async fn handle_request(
         ShardRequest::RunFragment { transaction, part: batch_number } => {
             return fragment::run(instance, transaction, &batch_number, interrupt).await;
         }
-        ShardRequest::BufferWrites { transaction, waiter, part: batch_number, is_last, writes } => {
+        ShardRequest::BufferWrites {
+            transaction,
+            waiter,
+            part: batch_number,
+            is_last,
+            mut writes,
+        } => {
+            instance.borrow().redirect_to_draft_storage(transaction.id, &mut writes);
             let pending = LockRequest { instance, transaction, waiter, shares: false, interrupt };
             let buffer = |state: &mut State| {
                 state.try_buffer_writes(transaction, batch_number, is_last, &writes)
@@ -90,10 +96,15 @@ pub async fn handle_request(
             }
         }
         ShardRequest::ListWaits => {
-            return ResponseKind::Waits(instance.borrow().transactions.locks.waits());
+            let state = instance.borrow();
+            let mut waits = state.transactions.locks.waits();
+            waits.extend(state.transactions.table_locks.long_waits(state.now.mono));
+            return ResponseKind::Waits(waits);
         }
         ShardRequest::AbortWaiter { transaction, wait } => {
-            instance.borrow_mut().transactions.locks.abort_waiter(transaction, wait);
+            let transactions = &mut instance.borrow_mut().transactions;
+            transactions.locks.abort_waiter(transaction, wait);
+            transactions.table_locks.abort_waiter(transaction, wait);
             Ok(None)
         }
         ShardRequest::Prepare { transaction, primary } => {
@@ -104,17 +115,7 @@ pub async fn handle_request(
             // The validation may depend on uncommitted entries, so respond only after they commit.
             state.validate(transaction).map(|()| state.last_uncommitted_index())
         }
-        ShardRequest::ExpectChange { transaction, tables } => {
-            let state = &mut *instance.borrow_mut();
-            let open = state.transactions_and_shard();
-            open.and_then(|(open, shard)| open.expect_change(shard, transaction, &tables))
-                .map(|()| None)
-        }
-        ShardRequest::Adopt { transaction, tables } => {
-            let state = &mut *instance.borrow_mut();
-            let open = state.transactions_and_shard();
-            open.and_then(|(open, shard)| open.adopt(shard, transaction, &tables)).map(|()| None)
-        }
+        ShardRequest::Draft(_) => Err(SqlError::internal("misrouted schema change request")),
         ShardRequest::Decide { transaction, others } => {
             write_admission::wait_until_thawed(instance).await;
             if !instance.borrow().is_shard_leader() {
@@ -135,6 +136,7 @@ pub async fn handle_request(
             .await;
         }
         ShardRequest::PinBuckets { transaction } => {
+            global_snapshot::wait_for_schema_changes(instance).await;
             global_snapshot::wait_for_freeze_cooldown(instance).await;
             migration::pin(instance, transaction, interrupt).await.map(|()| None)
         }
@@ -208,6 +210,11 @@ impl LockRequest<'_> {
                 Some(LockConflict::Prepared(id)) => {
                     wait_for_resolution(self.instance, id, deadline, self.interrupt).await?;
                 }
+                Some(LockConflict::TableLock(used)) => {
+                    let (id, uses) = (Some(self.transaction.id), std::iter::once(used));
+                    wait_for_tables(self.instance, id, uses, self.waiter, self.interrupt).await?;
+                    deadline = self.instance.borrow().leader_wait_deadline();
+                }
                 Some(LockConflict::Table) => {
                     self.instance.borrow().check_large_in_doubt(deadline)?;
                     wait::pause_for(self.instance, LOCK_POLL_INTERVAL).await;
@@ -225,6 +232,8 @@ enum LockConflict {
     Prepared(TransactionId),
     /// Write admission currently blocks one of the tables.
     Table,
+    /// A table lock of another transaction conflicts with this use of a table.
+    TableLock(TableUse),
 }
 
 /// Prepares a transaction, and responds with a yes vote only once the prepare entry is committed.
@@ -244,7 +253,8 @@ async fn prepare(
     }
     let mut waited = false;
     loop {
-        if let Err(error) = wait_until_may_prepare(instance, progress.id, interrupt).await {
+        if let Err(error) = wait_until_may_prepare(instance, progress.id, primary, interrupt).await
+        {
             return ResponseKind::Failed(error);
         }
         let prepared = instance.borrow_mut().try_prepare(progress, primary);
@@ -280,8 +290,8 @@ async fn prepare(
     }
 }
 
-/// Waits until the transaction `id` may prepare: its tables are not locked, the log has capacity,
-/// and prepares are not paused.
+/// Waits until the transaction `id` may prepare: its tables are not locked, and the log has
+/// capacity.
 ///
 /// # Errors
 /// `40P01` after a timeout, because the blocker may be waiting for this transaction on another
@@ -289,15 +299,15 @@ async fn prepare(
 async fn wait_until_may_prepare(
     instance: &InstanceHandle,
     id: TransactionId,
+    primary: GroupId,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().now.mono + PREPARE_WAIT_TIMEOUT;
     let has_to_wait = |state: &State| {
         state.is_commit_locked_out(id)
             || state.is_log_full()
-            || state
-                .current_leader_state()
-                .is_some_and(|leader| state.now.mono < leader.two_phase.paused_until)
+            // A global snapshot cannot keep the ring from deciding, so it holds back the vote.
+            || primary == GroupId::RING && state.has_freeze()
     };
     while has_to_wait(&instance.borrow()) {
         interrupt.check()?;
@@ -365,6 +375,25 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
 }
 
 impl State {
+    /// Redirects the writes of the transaction `id` to the private storage of the tables that it
+    /// has truncated or rewritten.
+    fn redirect_to_draft_storage(&self, id: TransactionId, writes: &mut [RowWrite]) {
+        for write in writes {
+            if let Some(stored) = self.transactions.draft_definition(id, write.table) {
+                write.table = stored.id;
+            }
+        }
+    }
+
+    /// Returns whether the row of `write` was encoded with the definition under which the
+    /// transaction `id` uses its table on this leader. The coordinator's catalog may be stale.
+    fn has_current_version(&self, id: TransactionId, write: &RowWrite) -> bool {
+        let Some(row) = &write.row else { return true };
+        let own = self.transactions.writes_of(id).and_then(|own| own.table(write.table));
+        let table = own.or_else(|| self.shard.as_ref()?.store.table(write.table));
+        table.is_some_and(|table| row::schema_version(row) == Some(table.version.0 as u16))
+    }
+
     /// Buffers one batch of a statement's writes in its transaction. Returns the conflict instead
     /// if the batch must wait.
     fn try_buffer_writes(
@@ -375,6 +404,10 @@ impl State {
         writes: &[RowWrite],
     ) -> SqlResult<Option<LockConflict>> {
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
+        let uses = tables.iter().map(|table| (*table, TableLockMode::RowExclusive));
+        if let Some((used, _)) = self.blocked_table(Some(progress.id), uses) {
+            return Ok(Some(LockConflict::TableLock(used)));
+        }
         let rows: Vec<LockKey> = writes.iter().flat_map(|write| self.lock_keys_of(write)).collect();
         if batch_number == 0 {
             self.begin_statement(progress, tables.iter().copied())?;
@@ -385,7 +418,12 @@ impl State {
             return Ok(Some(conflict));
         }
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        if !writes.iter().all(|write| shard.matches_table_version(write)) {
+        let is_redefined = |table: &TableId| {
+            self.transactions.is_redefined_during_attempt(&shard.store, progress.id, *table)
+        };
+        if tables.iter().any(is_redefined)
+            || !writes.iter().all(|w| self.has_current_version(progress.id, w))
+        {
             basalt_runtime::sometimes!("transaction: write uses a stale table definition");
             return Err(SqlError::table_changed());
         }
@@ -493,6 +531,10 @@ impl State {
             return Err(SqlError::bucket_not_owned());
         }
         let (locks, locker) = (&self.transactions.locks, Some(progress.id));
+        let uses = tables.iter().map(|table| (*table, TableLockMode::RowShare));
+        if let Some((used, _)) = self.blocked_table(locker, uses) {
+            return Ok(Some(LockConflict::TableLock(used)));
+        }
         let row = locks.first_conflict_in_mode(rows.iter().cloned(), locker, shares);
         if let Some(row) = row {
             return Ok(Some(LockConflict::Row(row)));
@@ -559,16 +601,6 @@ impl State {
             leader.two_phase.last_contact.insert(id, now);
         }
         is_known
-    }
-
-    /// Delays new prepares for [`PREPARE_PAUSE`], unless a pause is active or has just ended.
-    pub fn pause_preparing(&mut self) {
-        let now = self.now.mono;
-        let Some(leader) = self.current_leader_state_mut() else { return };
-        if now >= leader.two_phase.paused_until + PREPARE_PAUSE {
-            basalt_runtime::sometimes!("transaction: prepares paused for a schema change");
-            leader.two_phase.paused_until = now + PREPARE_PAUSE;
-        }
     }
 
     /// Validates a transaction and appends its prepare entry. Returns the index to wait for, and

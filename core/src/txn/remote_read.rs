@@ -1,6 +1,7 @@
 //! Row lookups and range scans that a replica set's leader serves for a distributed statement's
 //! coordinator.
 
+use super::table_admission::wait_for_tables;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
@@ -15,12 +16,13 @@ use basalt_shard::row_locks::Locker;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::inline_key::Key;
+use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
 use super::write_admission::wait_for_resolution;
-use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind};
+use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
 
@@ -61,7 +63,10 @@ pub async fn read(
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
         yield_if_slice_spent(instance).await;
-        if let Err(error) = interrupt.check() {
+        let uses = lookups.iter().map(|lookup| (lookup.table, TableLockMode::Read));
+        let waiter = WaitingSession { pid: 0, timeout_ms: None };
+        let admitted = wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await;
+        if let Err(error) = admitted.and_then(|()| interrupt.check()) {
             return ResponseKind::Failed(error);
         }
         if !instance.borrow().is_shard_leader() {
@@ -125,8 +130,8 @@ impl State {
         let mut found = Vec::with_capacity(lookups.len());
         let mut scanned = 0;
         for lookup in lookups {
-            let table = shard.store.table(lookup.table).filter(|t| t.version == lookup.version);
-            let table = table.ok_or_else(SqlError::table_changed)?;
+            let table = self.stored_table(progress.id, lookup.table, lookup.version);
+            let table = &*table.ok_or_else(SqlError::table_changed)?;
             found.push(match &lookup.kind {
                 LookupKind::Key { bucket, key } => {
                     scanned += 1;

@@ -1,12 +1,10 @@
 //! Write admission: the conditions that delay a write, such as table locks, global snapshots and
 //! replication backpressure.
 
-use std::collections::BTreeSet;
-use std::rc::{Rc, Weak};
+use std::rc::Weak;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, TransactionId};
-use basalt_catalog::ddl::SchemaChange;
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_plan::Prepared;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
@@ -18,16 +16,12 @@ use crate::wait::{self, INTERRUPT_POLL_INTERVAL, unless_interrupted};
 
 /// The interval at which a delayed writer checks whether it may proceed.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// How long a schema change waits for open transactions that have written to its tables.
-const WRITER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason that a write must wait.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteDelay {
     /// A long-running statement has locked one of the tables.
     ExclusiveStatement,
-    /// A unique index is being built on one of the tables and cannot enforce uniqueness yet.
-    UniqueIndex,
     /// Too much of the log is waiting for replication.
     Replication,
     /// A large transaction is committing and has locked one of the tables.
@@ -45,9 +39,6 @@ impl WriteDelay {
                 SqlState::LockNotAvailable,
                 "a long-running statement is modifying the same tables",
             ),
-            WriteDelay::UniqueIndex => {
-                (SqlState::LockNotAvailable, "a unique index of the same table is being built")
-            }
             WriteDelay::LargeTransaction => {
                 (SqlState::LockNotAvailable, "a large transaction is writing to the same tables")
             }
@@ -75,10 +66,6 @@ impl State {
     pub fn write_delay_for_tables(&self, writes: &[TableId]) -> Option<WriteDelay> {
         if writes.is_empty() {
             return None;
-        }
-        let shard = self.shard.as_ref()?;
-        if writes.iter().any(|table| shard.is_write_blocked(*table)) {
-            return Some(WriteDelay::UniqueIndex);
         }
         if writes.iter().any(|table| self.is_table_locked(*table)) {
             return Some(WriteDelay::LargeTransaction);
@@ -119,6 +106,12 @@ impl State {
         frozen.any(|tables| tables.is_empty() || tables.contains(&table))
     }
 
+    /// Returns whether a global snapshot currently blocks commits to any table.
+    pub fn has_freeze(&self) -> bool {
+        self.current_leader_state()
+            .is_some_and(|leader| leader.freezes.tables(self.now.mono).next().is_some())
+    }
+
     /// Returns whether a large prepared transaction is in doubt and its primary is being queried.
     /// Its tables may then stay locked for a long time.
     pub fn has_large_in_doubt(&self) -> bool {
@@ -135,11 +128,6 @@ impl State {
     /// Returns whether a large commit holds the locks on its tables.
     pub fn has_large_commit(&self) -> bool {
         self.current_leader_state().is_some_and(|leader| !leader.large_commit_lock.is_free())
-    }
-
-    /// Returns the version of the schema change whose backfill is running on this leader.
-    pub fn backfill_version(&self) -> Option<CatalogVersion> {
-        self.current_leader_state()?.backfill_version
     }
 
     /// Fails with SQLSTATE `55P03` if `deadline` has passed and [a large transaction is in
@@ -181,50 +169,9 @@ pub async fn pause(instance: &InstanceHandle) {
     }
 }
 
-/// Waits up to [`WRITER_DRAIN_TIMEOUT`] for the open transactions that `change` would abort,
-/// because they have written to tables that it redefines incompatibly.
-///
-/// Until the returned guard is dropped, these tables are locked against new writers, but not
-/// against transactions that already hold row locks. Returns `None` if there is nothing to wait
-/// for.
-pub async fn drain_writers(
-    instance: &InstanceHandle,
-    change: &SchemaChange,
-) -> Option<Rc<BTreeSet<TableId>>> {
-    let (tables, deadline) = {
-        let state = &mut *instance.borrow_mut();
-        let shard = state.shard.as_ref().filter(|shard| shard.schema == change.previous)?;
-        let is_in_progress =
-            shard.index_build().is_some() || state.backfill_version() == Some(change.version);
-        let tables = shard.tables_redefined_by(&change.op);
-        if is_in_progress || !state.transactions.has_writers_in(&tables) {
-            return None;
-        }
-        basalt_runtime::sometimes!("schema: a change waits for open transactions");
-        (state.query.scheduler.lock_tables(tables), state.now.mono + WRITER_DRAIN_TIMEOUT)
-    };
-    let is_waiting = |state: &State| {
-        state.now.mono < deadline
-            && state.is_shard_leader()
-            && state.transactions.has_writers_in(&tables)
-    };
-    while is_waiting(&instance.borrow()) {
-        wait::pause_for(instance, POLL_INTERVAL).await;
-    }
-    Some(tables)
-}
-
 /// Waits until no freeze is active, so that this replica set may log commit decisions.
 pub async fn wait_until_thawed(instance: &InstanceHandle) {
-    loop {
-        let is_frozen = {
-            let state = instance.borrow();
-            let Some(leader) = state.current_leader_state() else { return };
-            leader.freezes.tables(state.now.mono).next().is_some()
-        };
-        if !is_frozen {
-            return;
-        }
+    while instance.borrow().has_freeze() {
         wait::pause_for(instance, POLL_INTERVAL).await;
     }
 }

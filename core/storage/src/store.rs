@@ -218,7 +218,8 @@ impl Store {
     }
 
     /// Applies a changed table definition. New indexes are built synchronously unless already
-    /// backfilled, and removed ones are freed incrementally. Columns may only have been appended.
+    /// backfilled, and removed ones are freed incrementally. The stored rows must be readable with
+    /// the new columns, so only columns that no row has may be removed, from the end.
     pub fn alter_table(&mut self, def: TableRef) {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };

@@ -438,10 +438,6 @@ fn properties(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     add("system_catalog_version", ring.catalog.version.to_string());
     add("global_schema_version", ring.catalog.schema_version.to_string());
     add("next_schema_version", CatalogVersion(ring.catalog.version.0 + 1).to_string());
-    if let Some(pending) = &ring.ddl.pending {
-        add("pending_schema_version", pending.change.version.to_string());
-        add("pending_schema_change", pending.change.op.to_string());
-    }
     rows
 }
 

@@ -1,30 +1,21 @@
-//! Lock tags for advisory locks and for `LOCK TABLE`.
+//! The keys and modes of advisory locks, and the modes of table locks.
 
-use basalt_base::{TableId, wire_struct};
+use basalt_base::{wire_struct, wire_tags};
 
-/// The object that an advisory lock protects: one `bigint` key, a pair of `integer` keys, or a
-/// table. The fields correspond to the `classid`, `objid` and `objsubid` columns of `pg_locks`.
+/// The object that an advisory lock protects: one `bigint` key or a pair of `integer` keys.
+/// The fields correspond to the `classid`, `objid` and `objsubid` columns of `pg_locks`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AdvisoryKey {
     /// The high 32 bits of a `bigint` key, or the first key of a pair.
     pub class: u32,
-    /// The low 32 bits of a `bigint` key, the second key of a pair, or a table OID.
+    /// The low 32 bits of a `bigint` key, or the second key of a pair.
     pub object: u32,
-    /// The key space: 1 for a `bigint` key, 2 for a pair, [`AdvisoryKey::TABLE`] for a table. Keys
+    /// The key space: 1 for a `bigint` key and 2 for a pair. Keys
     /// in different key spaces never conflict.
     pub key_space: u8,
 }
 
 impl AdvisoryKey {
-    /// The [`AdvisoryKey::key_space`] of table locks.
-    pub const TABLE: u8 = 3;
-
-    /// Returns the key that `LOCK TABLE` locks. The advisory lock functions cannot produce this
-    /// key.
-    pub fn for_table(table: TableId) -> AdvisoryKey {
-        AdvisoryKey { class: 0, object: table.0, key_space: AdvisoryKey::TABLE }
-    }
-
     pub fn from_bigint(number: i64) -> AdvisoryKey {
         let [class, object] = [number >> 32, number].map(|half| half as u32);
         AdvisoryKey { class, object, key_space: 1 }
@@ -56,12 +47,115 @@ impl AdvisoryLock {
     }
 }
 
+/// The mode of a table lock, from weakest to strongest. See "Explicit Locking" in the PostgreSQL
+/// documentation.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum TableLockMode {
+    /// The implicit mode of a query. It differs from `AccessShare` in that it is compatible with
+    /// `Redefine`.
+    Read,
+    AccessShare,
+    RowShare,
+    RowExclusive,
+    ShareUpdateExclusive,
+    Share,
+    ShareRowExclusive,
+    Exclusive,
+    /// The mode of most schema changes. It is `AccessExclusive`, except that queries continue to
+    /// read the committed definition and rows.
+    Redefine,
+    AccessExclusive,
+}
+
+impl TableLockMode {
+    /// Returns the mode that `LOCK TABLE … IN keywords MODE` requests. `keywords` is in uppercase.
+    pub fn from_keywords(keywords: &str) -> Option<TableLockMode> {
+        Some(match keywords {
+            "ACCESS SHARE" => TableLockMode::AccessShare,
+            "ROW SHARE" => TableLockMode::RowShare,
+            "ROW EXCLUSIVE" => TableLockMode::RowExclusive,
+            "SHARE UPDATE EXCLUSIVE" => TableLockMode::ShareUpdateExclusive,
+            "SHARE" => TableLockMode::Share,
+            "SHARE ROW EXCLUSIVE" => TableLockMode::ShareRowExclusive,
+            "EXCLUSIVE" => TableLockMode::Exclusive,
+            "ACCESS EXCLUSIVE" => TableLockMode::AccessExclusive,
+            _ => return None,
+        })
+    }
+
+    /// Returns whether different transactions cannot hold the two modes on one table.
+    pub fn conflicts_with(self, other: TableLockMode) -> bool {
+        use TableLockMode::*;
+        let (weaker, stronger) = (self.min(other), self.max(other));
+        match weaker {
+            Read => stronger == AccessExclusive,
+            AccessShare => stronger >= Redefine,
+            RowShare => stronger >= Exclusive,
+            RowExclusive => stronger >= Share,
+            Share => stronger > Share,
+            ShareUpdateExclusive | ShareRowExclusive | Exclusive | Redefine | AccessExclusive => {
+                true
+            }
+        }
+    }
+
+    /// Returns whether the mode conflicts with writes to the table.
+    pub fn blocks_writes(self) -> bool {
+        self.conflicts_with(TableLockMode::RowExclusive)
+    }
+
+    /// Returns PostgreSQL's name for the mode, as shown in `pg_locks`.
+    pub fn name(self) -> &'static str {
+        match self {
+            TableLockMode::Read | TableLockMode::AccessShare => "AccessShareLock",
+            TableLockMode::RowShare => "RowShareLock",
+            TableLockMode::RowExclusive => "RowExclusiveLock",
+            TableLockMode::ShareUpdateExclusive => "ShareUpdateExclusiveLock",
+            TableLockMode::Share => "ShareLock",
+            TableLockMode::ShareRowExclusive => "ShareRowExclusiveLock",
+            TableLockMode::Exclusive => "ExclusiveLock",
+            TableLockMode::Redefine | TableLockMode::AccessExclusive => "AccessExclusiveLock",
+        }
+    }
+}
+
+wire_tags!(TableLockMode {
+    Read = 0,
+    AccessShare = 1,
+    RowShare = 2,
+    RowExclusive = 3,
+    ShareUpdateExclusive = 4,
+    Share = 5,
+    ShareRowExclusive = 6,
+    Exclusive = 7,
+    Redefine = 8,
+    AccessExclusive = 9,
+});
 wire_struct!(AdvisoryKey { class, object, key_space });
 wire_struct!(AdvisoryLock { key, is_shared });
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn table_lock_conflicts_match_postgresql() {
+        use TableLockMode::*;
+        let modes = [
+            (AccessShare, ".......X"),
+            (RowShare, "......XX"),
+            (RowExclusive, "....XXXX"),
+            (ShareUpdateExclusive, "...XXXXX"),
+            (Share, "..XX.XXX"),
+            (ShareRowExclusive, "..XXXXXX"),
+            (Exclusive, ".XXXXXXX"),
+            (AccessExclusive, "XXXXXXXX"),
+        ];
+        for (mode, expected) in modes {
+            let row = modes.map(|(other, _)| if mode.conflicts_with(other) { 'X' } else { '.' });
+            assert_eq!(String::from_iter(row), expected, "{mode:?}");
+        }
+    }
 
     #[test]
     fn bigint_key_is_split_into_class_and_object() {

@@ -410,39 +410,22 @@ impl TableDef {
         matches!(self.kind, RelationKind::Table | RelationKind::MaterializedView { .. })
     }
 
-    /// Returns whether a transaction that used the table under the definition `before` can continue
-    /// under this one. Compatible changes include renames, changed defaults, new non-unique
-    /// indexes, and new columns that are nullable or have a default. New foreign keys that
-    /// reference the table are not considered, because they affect only transactions that delete
-    /// its rows or update their keys.
+    /// Returns whether a transaction that read the table under the definition `before` can continue
+    /// under this one. It cannot if an index was dropped, because its reads of that index could no
+    /// longer be validated. Indexes of uncommitted schema changes, which come and go without a new
+    /// version, are invisible to other transactions.
     pub fn is_compatible_with(&self, before: &TableDef) -> bool {
-        let is_same = |(new, old): (&ColumnDef, &ColumnDef)| {
-            (new.ty, new.typmod, &new.domain, &new.generated, &new.missing)
-                == (old.ty, old.typmod, &old.domain, &old.generated, &old.missing)
-                && (new.nullable || !old.nullable)
-        };
-        let needs_no_backfill = |new: &ColumnDef| {
-            (new.nullable || new.missing.is_some())
-                && new.domain.is_none()
-                && new.generated.is_none()
-        };
-        let known = |index: &IndexDef| before.indexes.iter().any(|old| old.id == index.id);
-        let still_exists = |old: &IndexDef| self.indexes.iter().any(|index| index.id == old.id);
-        let (new, old) = (&self.constraints, &before.constraints);
-        self.id == before.id
-            && self.kind == before.kind
-            && (&self.primary_key, &self.distribution)
-                == (&before.primary_key, &before.distribution)
-            && self.columns.len() >= before.columns.len()
-            && self.columns.iter().zip(&before.columns).all(is_same)
-            && self.columns[before.columns.len()..].iter().all(needs_no_backfill)
-            && self.indexes.iter().all(|index| !index.unique || known(index))
-            && before.indexes.iter().all(still_exists)
-            && new.checks.iter().all(|check| old.checks.iter().any(|old| old.id == check.id))
-            && new
-                .foreign_keys
-                .iter()
-                .all(|key| old.foreign_keys.iter().any(|old| old.id == key.id))
+        self.version == before.version || before.indexes.iter().all(|old| self.has_index(old.id))
+    }
+
+    /// Returns whether the table has the secondary index `id`.
+    pub fn has_index(&self, id: IndexId) -> bool {
+        self.indexes.iter().any(|index| index.id == id)
+    }
+
+    /// Returns whether replica sets store the relation, which is true of all but plain views.
+    pub fn has_storage(&self) -> bool {
+        self.view().is_none()
     }
 
     /// Returns the columns whose hash determines a row's bucket. Empty for a global table.

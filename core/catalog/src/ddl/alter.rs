@@ -2,29 +2,26 @@
 //! determines whether existing rows must be validated or rewritten.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
-use basalt_expr::Expr;
 use basalt_types::SqlType;
 use basalt_types::schema::{
-    ColumnIndex, Distribution, Identity, IndexDef, RelationKind, TableDef, TableRef, ViewDef,
+    ColumnIndex, Distribution, Identity, RelationKind, TableDef, TableRef, ViewDef,
 };
 use basalt_types::sequence::SequenceOptions;
-use bytes::Bytes;
 
 use super::constraints::{
     check_condition, dependent_generated_columns, indexes_of_column, reads_column,
 };
 use super::drop::describe_relation;
-use super::foreign_keys::key_class;
 use super::relation_names::NameAllocator;
 use super::resolve::{
     add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value,
     undefined_column, undefined_table_column,
 };
 use super::sequences::referenced_sequences;
-use super::table_builder::{ColumnValueSource, TableBuilder, is_cross_shard_unique};
+use super::table_builder::{ColumnValueSource, TableBuilder};
 use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
-    DropOptions, Resolver, SchemaOp, TableAlteration, check_name,
+    DropOptions, IndexExpression, Resolver, SchemaOp, TableAlteration, check_name,
 };
 use crate::catalog::Access;
 
@@ -89,16 +86,6 @@ impl Resolver<'_> {
                     DropOptions { if_exists: *if_exists, cascade: *cascade },
                 );
             }
-            TableAlteration::DeferDropColumn { column, hidden_name } => {
-                self.defer_drop_column(builder, column, hidden_name)?;
-            }
-            TableAlteration::UndoDropColumn { hidden_name, column } => {
-                self.undo_drop_column(table, hidden_name, column)?;
-            }
-            TableAlteration::FinishDropColumn { hidden_name } => {
-                let Some(position) = table.column(hidden_name) else { return Ok(false) };
-                self.drop_column_and_sequences(builder, position);
-            }
             TableAlteration::SetDefault { column, default } => {
                 let position =
                     table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
@@ -131,7 +118,7 @@ impl Resolver<'_> {
                 );
             }
             TableAlteration::ValidateConstraint(name) => {
-                return validate(builder, name, self.has_multiple_replicasets);
+                return validate(builder, name);
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
@@ -186,7 +173,7 @@ impl Resolver<'_> {
             let sequence = ColumnSequence { column: position, ..sequence.clone() };
             let sequence = self.create_column_sequence(&mut builder.table, &sequence)?;
             builder.set_values(position, ColumnValueSource::Sequence(sequence.id));
-            builder.new_sequences.push(sequence);
+            builder.related_ops.push(SchemaOp::CreateTable(sequence.into()));
         }
         Ok(true)
     }
@@ -233,7 +220,6 @@ impl Resolver<'_> {
     /// dropped.
     fn drop_column_and_sequences(&self, builder: &mut TableBuilder, position: ColumnIndex) {
         self.drop_owned_sequences(builder, position);
-        builder.discards_values = true;
         builder.drop_column(position);
     }
 
@@ -248,7 +234,7 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let name = &builder.table.columns[usize::from(position)].name.clone();
         let dropped = self.drop_dependent_views(builder, name, cascade)?;
-        builder.final_ops.extend(dropped);
+        builder.related_ops.extend(dropped);
         let generated = dependent_generated_columns(&builder.table, position);
         self.drop_generated(builder, name, &generated, cascade)?;
         let table = &mut builder.table;
@@ -314,14 +300,13 @@ impl Resolver<'_> {
         })
     }
 
-    /// Drops the sequences owned by a column. The drop runs in the final stage, because a
-    /// sequence's state cannot be restored if an earlier stage fails.
+    /// Drops the sequences owned by a column.
     fn drop_owned_sequences(&self, builder: &mut TableBuilder, column: ColumnIndex) {
         let owned = self.owned_sequences(builder.table.id).filter(|relation| {
             let owner = relation.sequence().and_then(|sequence| sequence.owner);
             owner.is_some_and(|owner| owner.column == column)
         });
-        builder.final_ops.extend(owned.map(|relation| SchemaOp::DropTable(relation.id)));
+        builder.related_ops.extend(owned.map(|relation| SchemaOp::DropTable(relation.id)));
     }
 
     /// Drops the primary key and replaces it with a hidden key column.
@@ -387,7 +372,7 @@ impl Resolver<'_> {
     }
 
     fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
-        let ColumnTypeChange { column, ty, typmod, default, value, conditions } = new;
+        let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
         if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
         {
             let message = "cannot alter type of a column used by a view or rule";
@@ -402,13 +387,6 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         let def = &mut table.columns[usize::from(position)];
-        // A numeric modifier packs the precision above the scale, so it can grow while the scale
-        // shrinks, which rounds the values.
-        let scale = |typmod| basalt_types::numeric::typmod_parts(typmod).map(|(_, scale)| scale);
-        let loses_scale =
-            *ty == basalt_types::SqlType::Numeric && scale(*typmod) < scale(def.typmod);
-        let is_wider = *typmod == -1 || (0..=*typmod).contains(&def.typmod) && !loses_scale;
-        let same_key_class = key_class(def.ty) == key_class(*ty) && is_wider;
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
         self.refresh_column_type(def)?;
         def.default.clone_from(default);
@@ -423,49 +401,17 @@ impl Resolver<'_> {
         if is_key {
             check_key(&[position], &table.columns)?;
         }
+        for (hidden, IndexExpression { value, ty, typmod, calls }) in expressions {
+            let Some(def) = builder.table.columns.get_mut(usize::from(*hidden)) else { continue };
+            (def.ty, def.typmod, def.generated) = (*ty, *typmod, Some(value.clone()));
+            def.calls.clone_from(calls);
+            check_key(&[*hidden], &builder.table.columns)?;
+            builder.convert(*hidden, ColumnValueSource::Null);
+        }
         if let Some(value) = value {
-            if !same_key_class || !is_conversion_of(value, position)? {
-                self.check_conversion_supported(&builder.table, position)?;
-                builder.revalidate_foreign_keys(position);
-            }
-            builder.has_new_key |= is_key;
-            builder.discards_values = true;
-            builder.set_values(position, ColumnValueSource::Computed(value.clone()));
+            builder.convert(position, ColumnValueSource::Computed(value.clone()));
         }
         Ok(())
-    }
-
-    /// Fails with 0A000 if `ALTER COLUMN … TYPE` cannot safely convert the values of the column at
-    /// `position`, because a constraint on it could be rechecked only after the old values are
-    /// discarded. This applies to a column referenced by a foreign key and, with multiple replica
-    /// sets, to a column in a foreign key or a cross-shard unique index.
-    fn check_conversion_supported(&self, table: &TableDef, position: ColumnIndex) -> SqlResult<()> {
-        let mut children = table.constraints.referenced_by.iter();
-        let is_referenced = children.any(|child| {
-            let child = match *child == table.id {
-                true => Some(table),
-                false => self.catalog.tables.get(*child).map(|child| &**child),
-            };
-            let keys = child.into_iter().flat_map(|child| &child.constraints.foreign_keys);
-            keys.into_iter()
-                .any(|key| key.references == table.id && key.referenced.contains(&position))
-        });
-        let needs_global_validation = self.has_multiple_replicasets && {
-            let has_column =
-                |index: &&IndexDef| index.columns.iter().any(|key| key.column == position);
-            let mut unique = table.indexes.iter().filter(has_column);
-            unique.any(|index| is_cross_shard_unique(table, index))
-                || table.constraints.foreign_keys.iter().any(|key| key.columns.contains(&position))
-        };
-        let description = match (is_referenced, needs_global_validation) {
-            (true, _) => "converting the values of a column referenced by a foreign key",
-            (_, true) => {
-                "converting the values of a unique or foreign key column across multiple replica sets"
-            }
-            _ => return Ok(()),
-        };
-        let hint = "Drop the constraint, change the column, and add the constraint again.";
-        Err(SqlError::unsupported(description).with_hint(hint))
     }
 
     fn add_identity(
@@ -636,7 +582,6 @@ fn may_affect_views(alteration: &TableAlteration) -> bool {
             | TableAlteration::RenameColumn { .. }
             | TableAlteration::SetSchema(_)
             | TableAlteration::DropColumn { .. }
-            | TableAlteration::DeferDropColumn { .. }
             | TableAlteration::SetType(_)
     )
 }
@@ -663,9 +608,8 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
 }
 
 /// Implements `VALIDATE CONSTRAINT` by scheduling a check of the existing rows against the
-/// constraint `name`. If the cluster has several replica sets (`has_several_sets`), a foreign key
-/// is validated across all of them. Returns `false` if the constraint is already valid.
-fn validate(builder: &mut TableBuilder, name: &str, has_several_sets: bool) -> SqlResult<bool> {
+/// constraint `name`. Returns `false` if the constraint is already valid.
+fn validate(builder: &mut TableBuilder, name: &str) -> SqlResult<bool> {
     let table = &mut builder.table;
     let checks = &mut table.constraints.checks;
     if let Some(check) = checks.iter_mut().find(|check| check.name == name) {
@@ -674,17 +618,7 @@ fn validate(builder: &mut TableBuilder, name: &str, has_several_sets: bool) -> S
     }
     let keys = &mut table.constraints.foreign_keys;
     if let Some(key) = keys.iter_mut().find(|key| key.name == name) {
-        if key.is_validated || has_several_sets {
-            builder
-                .global_validation
-                .existing_foreign_keys
-                .extend((!key.is_validated).then_some(key.id));
-            return Ok(!key.is_validated);
-        }
-        builder.new_foreign_keys.push(key.id);
-        builder.needs_validation = true;
-        key.is_validated = true;
-        return Ok(true);
+        return Ok(!std::mem::replace(&mut key.is_validated, true));
     }
     if table.constraint_names().any(|existing| existing == name) {
         let message = format!(
@@ -701,15 +635,4 @@ pub(super) fn duplicate_column(name: &str, table: &TableDef) -> SqlError {
         SqlState::DuplicateColumn,
         format!("column \"{name}\" of relation \"{}\" already exists", table.name),
     )
-}
-
-/// Returns whether an encoded expression is a reference to `column`, with at most one cast.
-fn is_conversion_of(value: &Bytes, column: ColumnIndex) -> SqlResult<bool> {
-    let value = Expr::from_bytes(value.clone());
-    let value = value.map_err(|error| SqlError::internal(error.to_string()))?;
-    let input = match &value {
-        Expr::Cast { input, .. } => &**input,
-        value => value,
-    };
-    Ok(matches!(input, Expr::Column { index, .. } if *index == usize::from(column)))
 }

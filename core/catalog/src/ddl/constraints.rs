@@ -9,16 +9,12 @@ use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_types::SqlType;
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
 
 use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
 use super::table_builder::TableBuilder;
 use super::{CheckRequest, ConstraintRequest, DropOptions, Resolver, check_name};
-
-/// The name prefix of `CHECK` constraints that substitute for `NOT NULL`.
-const NOT_NULL_PREFIX: &str = "pg_not_null_";
 
 impl Resolver<'_> {
     /// Adds `CHECK` constraints to a table, keeping its checks sorted by name.
@@ -68,7 +64,6 @@ impl Resolver<'_> {
                 }
                 let deferrable = unique.is_deferrable.then_some(index.id);
                 builder.table.constraints.deferrable.extend(deferrable);
-                builder.new_indexes.push(index.id);
                 builder.table.indexes.push(index);
                 check_index_count(&builder.table)
             }
@@ -84,19 +79,9 @@ impl Resolver<'_> {
             }
             ConstraintRequest::ForeignKey { key, is_validated } => {
                 let parent = self.add_foreign_key(&mut builder.table, key)?;
-                // With multiple replica sets, the referenced row may be in another one, so the key
-                // needs global validation.
-                let validates_locally = *is_validated && !self.has_multiple_replicasets;
                 if let Some(new) = builder.table.constraints.foreign_keys.last_mut() {
-                    new.is_validated = validates_locally;
-                    builder.new_foreign_keys.extend(validates_locally.then_some(new.id));
-                    let validates_globally = *is_validated && !validates_locally;
-                    builder
-                        .global_validation
-                        .new_foreign_keys
-                        .extend(validates_globally.then_some(new.id));
+                    new.is_validated = *is_validated;
                 }
-                builder.needs_validation |= validates_locally;
                 builder.alter_related_table(parent);
                 Ok(())
             }
@@ -239,26 +224,6 @@ pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
             column.generated = None;
             column.calls.clear();
         }
-    }
-}
-
-/// Returns a `CHECK` constraint equivalent to `NOT NULL` on the column at `position`. Unlike
-/// `NOT NULL`, a `CHECK` can be added as `NOT VALID`.
-pub fn not_null_check(position: usize, ty: SqlType) -> CheckRequest {
-    let condition = Expr::IsNull { input: Box::new(Expr::column(position, ty)), negated: true };
-    let name = Some(format!("{NOT_NULL_PREFIX}{}", position + 1));
-    CheckRequest { name, condition: condition.to_bytes(), calls: Vec::new() }
-}
-
-/// Returns the constrained column if the constraint `name` was created by [`not_null_check`], and
-/// `None` otherwise.
-pub fn not_null_column(table: &TableDef, name: &str) -> Option<ColumnIndex> {
-    name.strip_prefix(NOT_NULL_PREFIX)?;
-    let check = table.constraints.checks.iter().find(|check| check.name == name)?;
-    let Expr::IsNull { input, negated: true } = check_condition(check).ok()? else { return None };
-    match *input {
-        Expr::Column { index, .. } if index < table.columns.len() => Some(index as ColumnIndex),
-        _ => None,
     }
 }
 

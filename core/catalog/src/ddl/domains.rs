@@ -1,8 +1,6 @@
 //! `ALTER DOMAIN`: defaults and constraints.
 //!
-//! When a domain becomes stricter, existing rows are validated by the schema change that updates
-//! their table's definition. One schema change validates only one table, so a domain that several
-//! tables use cannot be made stricter (0A000).
+//! When a domain becomes stricter, the rows of every table that uses it are checked.
 
 use std::sync::Arc;
 
@@ -11,7 +9,7 @@ use basalt_types::schema::{CheckDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 
 use super::relation_names::choose_name;
-use super::table_builder::TableBuilder;
+use super::table_builder::check_rows;
 use super::user_types::with_altered_type;
 use super::{CheckRequest, DomainAlteration, Resolver, SchemaOp, check_name};
 
@@ -27,22 +25,12 @@ impl Resolver<'_> {
         };
         let is_stricter = self.change_domain(Arc::make_mut(domain), alteration)?;
         let tables = self.catalog.tables.iter().filter_map(|table| with_altered_type(table, &def));
-        let mut tables: Vec<TableDef> = tables.collect();
-        let put = SchemaOp::PutType(def.into());
-        let Some(checked) = tables.pop_if(|_| is_stricter) else {
-            let altered = tables.into_iter().map(|table| SchemaOp::AlterTable(table.into()));
-            return Ok(SchemaOp::batch([put].into_iter().chain(altered).collect()));
+        let alter = |table: TableDef| match is_stricter && table.has_rows() {
+            true => check_rows(table.into()),
+            false => SchemaOp::AlterTable(table.into()),
         };
-        if !tables.is_empty() {
-            return Err(SqlError::unsupported(
-                "adding a constraint to a domain that is used by multiple tables",
-            )
-            .with_hint("Add a CHECK constraint to each table."));
-        }
-        let mut builder = TableBuilder::new(checked);
-        builder.needs_validation = true;
-        builder.related_ops.push(put);
-        builder.finish(self).map(Some)
+        let altered: Vec<SchemaOp> = tables.map(alter).collect();
+        Ok(SchemaOp::batch([SchemaOp::PutType(def.into())].into_iter().chain(altered).collect()))
     }
 
     /// Applies an `ALTER DOMAIN` action. Returns whether the domain became stricter, so that

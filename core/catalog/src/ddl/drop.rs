@@ -23,9 +23,7 @@ use basalt_types::user_type::TypeDef;
 
 use super::constraints::disable_unused_expression_columns;
 use super::namespaces::{self, Namespace};
-use super::pending_drop::is_pending_drop;
 use super::table_builder::TableBuilder;
-use super::user_types::uses_type;
 use super::{
     DependentView, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp, sequences,
 };
@@ -134,7 +132,6 @@ impl<'a> Resolver<'a> {
         let (mut dependents, mut columns) = (named, Vec::new());
         let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
         let DropSet { functions, types, .. } = dropped;
-        gone.extend(self.pending_drop_tables_using(&types, &functions));
         let dependent_columns = self.columns_of_types(&types, &gone);
         if cascade && !dependent_columns.is_empty() {
             return Err(SqlError::unsupported(
@@ -148,9 +145,7 @@ impl<'a> Resolver<'a> {
         let mut dependent_views = Vec::new();
         self.add_views(&mut gone, &mut dependent_views);
         let mut changed = Vec::new();
-        // Tables that are pending drop are skipped, because their foreign keys are checked again if
-        // the dropping transaction rolls back.
-        let survives = |table: &&TableRef| !gone.contains(&table.id) && !is_pending_drop(table);
+        let survives = |table: &&TableRef| !gone.contains(&table.id);
         for table in self.catalog.tables.iter().filter(survives) {
             let without = self.without_defaults(table, &gone, &mut dependents)?;
             let without = self.without_foreign_keys(table, without, &gone, &mut dependents);
@@ -173,28 +168,6 @@ impl<'a> Resolver<'a> {
         let types = types.iter().map(|def| SchemaOp::DropType(def.oid()));
         let functions = functions.iter().map(|def| SchemaOp::DropFunction(def.oid));
         Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
-    }
-
-    /// Returns the pending-drop tables that use one of the dropped types or functions, along with
-    /// their sequences. Such tables do not block the drop, but they cannot be restored afterward.
-    fn pending_drop_tables_using(
-        &self,
-        types: &[&Arc<TypeDef>],
-        functions: &[&Arc<FunctionDef>],
-    ) -> Vec<TableId> {
-        let needs = |table: &&TableRef| {
-            types.iter().any(|def| table.columns.iter().any(|column| uses_type(column, def)))
-                || self
-                    .without_calls(table, None, functions, &mut Vec::new(), &mut Vec::new())
-                    .is_some()
-        };
-        let tables =
-            self.catalog.tables.iter().filter(|table| is_pending_drop(table)).filter(needs);
-        let with_sequences = |table: &TableRef| {
-            let sequences = self.owned_sequences(table.id).map(|sequence| sequence.id);
-            sequences.chain([table.id]).collect::<Vec<TableId>>()
-        };
-        tables.flat_map(with_sequences).collect()
     }
 
     /// Adds the domains and functions that call a dropped function, directly or transitively, to

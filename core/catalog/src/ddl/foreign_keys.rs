@@ -249,7 +249,7 @@ fn referenced_key(
 
 /// Maps a type to its key encoding class. Types in the same class encode equal values as identical
 /// keys.
-pub(super) fn key_class(ty: SqlType) -> SqlType {
+fn key_class(ty: SqlType) -> SqlType {
     match ty {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
         SqlType::Text | SqlType::Varchar => SqlType::Text,
@@ -259,7 +259,7 @@ pub(super) fn key_class(ty: SqlType) -> SqlType {
 
 /// Fails with 42804 unless the referencing column `own` and the referenced `parent_column` encode
 /// equal values as identical keys. `key` is the foreign key's name, for the error message.
-fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
+pub(super) fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
     if key_class(own.ty) == key_class(parent_column.ty) {
         return Ok(());
     }

@@ -4,6 +4,7 @@
 //! constraint and `t_a_b_idx` for an index. They are truncated to 63 bytes, and 1, 2, … is appended
 //! on a conflict.
 
+use super::Relation;
 use std::collections::BTreeSet;
 
 use basalt_base::limits::NAME_BYTES_MAX;
@@ -102,9 +103,20 @@ impl Catalog {
     ///
     /// # Errors
     /// `42P07` for the first duplicate.
-    pub fn check_names<'o>(&self, ops: impl Iterator<Item = &'o SchemaOp>) -> SqlResult<()> {
-        let mut tables = self.tables.clone();
-        for op in ops.flat_map(SchemaOp::ops) {
+    pub(super) fn check_names(&self, change: &SchemaOp) -> SqlResult<()> {
+        // Copy only the relations that have one of the names, because the catalog may be large.
+        let mut tables = Tables::default();
+        for table in change.ops().iter().filter_map(SchemaOp::new_definition) {
+            for (name, _) in super::tables::names(table) {
+                if let Some(Relation::Table(id) | Relation::Index(id, _)) =
+                    self.tables.relation(&table.schema, name)
+                    && let Some(owner) = self.tables.get(id)
+                {
+                    tables.put(owner.clone());
+                }
+            }
+        }
+        for op in change.ops() {
             if let SchemaOp::DropTable(id) = op {
                 tables.remove(*id);
             }

@@ -2,6 +2,7 @@
 //! assigned.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::wire_enum;
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeField;
@@ -40,18 +41,6 @@ pub enum DdlRequest {
         restart_identity: bool,
     },
     Drop(DropRequest),
-    /// A `DROP` of relations or types inside a transaction block. The objects move to the
-    /// pending-drop schema `schema` until the transaction ends.
-    DeferDrop {
-        drop: DropRequest,
-        schema: String,
-    },
-    /// Undoes a deferred drop on rollback by moving each object from `schema` back to its original
-    /// schema in `origins`.
-    UndoDrop {
-        schema: String,
-        origins: Vec<(TableId, String)>,
-    },
     CreateSequence(CreateSequenceRequest),
     AlterSequence(AlterSequenceRequest),
     CreateView(CreateViewRequest),
@@ -377,22 +366,6 @@ pub enum TableAlteration {
         if_exists: bool,
         cascade: bool,
     },
-    /// `DROP COLUMN` inside a transaction block. The column is hidden under the name `hidden_name`
-    /// until the transaction ends.
-    DeferDropColumn {
-        column: String,
-        hidden_name: String,
-    },
-    /// Undoes a deferred `DROP COLUMN` on rollback by renaming the hidden column `hidden_name` back
-    /// to `column`.
-    UndoDropColumn {
-        hidden_name: String,
-        column: String,
-    },
-    /// Completes a deferred `DROP COLUMN` after commit by removing the hidden column `hidden_name`.
-    FinishDropColumn {
-        hidden_name: String,
-    },
     /// Sets the default for future inserts, or drops it if `default` is `None`.
     SetDefault {
         column: String,
@@ -474,6 +447,9 @@ pub struct ColumnTypeChange {
     /// The encoded conditions of the `CHECK` constraints that reference the column, rebound to its
     /// new type.
     pub conditions: Vec<(ConstraintId, Bytes)>,
+    /// The index expressions and predicates that reference the column, rebound to its new type,
+    /// each with the position of the hidden column that stores it.
+    pub expressions: Vec<(ColumnIndex, IndexExpression)>,
 }
 
 /// A constraint to add to an existing table.
@@ -620,16 +596,6 @@ impl Wire for DdlRequest {
                 table.write(w);
                 view.write(w);
             }
-            DdlRequest::DeferDrop { drop, schema } => {
-                w.u8(16);
-                drop.write(w);
-                schema.write(w);
-            }
-            DdlRequest::UndoDrop { schema, origins } => {
-                w.u8(17);
-                schema.write(w);
-                origins.write(w);
-            }
             DdlRequest::CreateFunction { def, or_replace } => {
                 w.u8(18);
                 def.write(w);
@@ -690,8 +656,6 @@ impl Wire for DdlRequest {
                 is_populated: tag == 14,
             },
             15 => DdlRequest::Comment(Wire::read(r)?),
-            16 => DdlRequest::DeferDrop { drop: Wire::read(r)?, schema: Wire::read(r)? },
-            17 => DdlRequest::UndoDrop { schema: Wire::read(r)?, origins: Wire::read(r)? },
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
@@ -763,34 +727,6 @@ impl Wire for DistributionRequest {
     }
 }
 
-/// Implements `Wire` for an enum. A variant is encoded as its tag followed by its fields in the
-/// listed order.
-macro_rules! wire_enum {
-    ($name:ident { $($tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)* }) => {
-        impl Wire for $name {
-            fn write(&self, w: &mut Writer) {
-                match self {
-                    $($name::$variant $({ $($field),* })? $(($one))? => {
-                        w.u8($tag);
-                        $($($field.write(w);)*)?
-                        $($one.write(w);)?
-                    })*
-                }
-            }
-            fn read(r: &mut Reader) -> CodecResult<Self> {
-                Ok(match r.u8()? {
-                    $($tag => {
-                        $($(let $field = Wire::read(r)?;)*)?
-                        $(let $one = Wire::read(r)?;)?
-                        $name::$variant $({ $($field),* })? $(($one))?
-                    })*
-                    tag => return r.unknown_tag(tag),
-                })
-            }
-        }
-    };
-}
-
 wire_enum!(TableAlteration {
     0 = RenameTo(to),
     1 = RenameColumn { from, to },
@@ -809,9 +745,6 @@ wire_enum!(TableAlteration {
     14 = DropConstraint { name, if_exists, cascade },
     15 = ValidateConstraint(name),
     30 = SetPopulated(is_populated),
-    16 = DeferDropColumn { column, hidden_name },
-    17 = UndoDropColumn { hidden_name, column },
-    18 = FinishDropColumn { hidden_name },
     19 = AlterIdentity { column, identity, options },
 });
 wire_enum!(TypeAlteration {
@@ -847,7 +780,7 @@ wire_struct!(ForeignKeyRequest {
     deferral,
 });
 wire_struct!(AddedColumn { column, value, sequence, if_not_exists });
-wire_struct!(ColumnTypeChange { column, ty, typmod, default, value, conditions });
+wire_struct!(ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions });
 wire_struct!(CreateTableRequest {
     schema,
     name,

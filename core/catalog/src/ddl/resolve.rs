@@ -1,10 +1,10 @@
 //! Resolves a DDL request into definitions: assigns IDs, generates names and validates the request.
 //!
-//! Every instance runs the resolver when it applies the request from the ring's log, so resolution
-//! must be deterministic. It reads only the request and the ring's state, and allocates IDs from a
-//! counter in that state.
+//! A request is resolved when its statement runs, and again by the ring leader if the catalog has
+//! changed before the transaction commits. Resolution must therefore be deterministic: it reads only
+//! the request and the catalog, and takes OIDs from a range that the transaction has reserved.
 //!
-//! Privileges are also checked at this point, against the roles and grants in the ring's state.
+//! Privileges are checked both times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,11 +43,6 @@ const RESERVED_PREFIX: &str = "_pico_";
 pub struct Resolver<'a> {
     pub catalog: &'a Catalog,
     pub tiers: &'a BTreeMap<String, Tier>,
-    /// Whether rows are currently stored in more than one replica set.
-    pub is_distributed: bool,
-    /// Whether the cluster has more than one replica set, so that rows can become distributed at
-    /// any time.
-    pub has_multiple_replicasets: bool,
     /// The user that issued the request, whose privileges are checked.
     pub requester: UserId,
     /// The catalog version assigned to the changed definitions.
@@ -63,11 +58,17 @@ impl Resolver<'_> {
     /// Resolves a request into a schema change. Returns `None` if the request is a no-op, in which
     /// case `notices` may explain why. All errors are deterministic.
     pub fn resolve(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
+        let Some(mut op) = self.resolve_request(request)? else { return Ok(None) };
+        // Replica sets recognize a definition by its version, so every change needs a new one.
+        op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
+        self.catalog.check_names(&op)?;
+        Ok(Some(op))
+    }
+
+    fn resolve_request(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
         match request {
             DdlRequest::CreateTable(request) => self.create_table(request),
             DdlRequest::Drop(request) => self.drop(request),
-            DdlRequest::DeferDrop { drop, schema } => self.defer_drop(drop, schema),
-            DdlRequest::UndoDrop { schema, origins } => self.undo_drop(schema, origins),
             DdlRequest::AlterTable(request) => self.alter_table(request),
             DdlRequest::CreateIndex(request) => self.create_index(request),
             DdlRequest::RenameIndex { schema, name, to } => self.rename_index(schema, name, to),
@@ -310,7 +311,6 @@ impl Resolver<'_> {
         for expression in expressions {
             builder.add_column(expression, ColumnValueSource::Null)?;
         }
-        builder.new_indexes.push(index.id);
         builder.table.indexes.push(index);
         check_index_count(&builder.table)?;
         builder.finish(self).map(Some)
@@ -378,24 +378,23 @@ impl Resolver<'_> {
         Ok(Some(SchemaOp::AlterTable(Arc::new(table))))
     }
 
-    fn truncate(&self, tables: &[ObjectName], restart: bool) -> SqlResult<Option<SchemaOp>> {
+    fn truncate(&mut self, tables: &[ObjectName], restart: bool) -> SqlResult<Option<SchemaOp>> {
         let mut ops = Vec::with_capacity(tables.len());
         for ObjectName { schema, name } in tables {
-            let table = self.table(schema, name)?;
+            let table = &self.table(schema, name)?.clone();
             check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
             self.catalog.check(self.requester, Access::Write(table))?;
-            if self.is_distributed {
-                // The new table version keeps statements from seeing the table truncated in one
-                // replica set before it is truncated in all of them.
-                let emptied = TableDef { version: self.version, ..TableDef::clone(table) };
-                ops.push(SchemaOp::AlterTable(Arc::new(emptied)));
-            }
-            ops.push(SchemaOp::Truncate(table.id));
+            ops.push(self.with_empty_storage(table.clone()));
             if restart {
                 ops.extend(self.restart_sequences(table.id));
             }
         }
         Ok(SchemaOp::batch(ops))
+    }
+
+    /// Returns the change that installs the definition `table` and discards the relation's rows.
+    pub(super) fn with_empty_storage(&mut self, table: TableRef) -> SchemaOp {
+        SchemaOp::Truncate { table, storage: TableId(self.allocate_oid()) }
     }
 
     /// Queues the client notice "`reason`, skipping" with the SQLSTATE `state`, for a statement

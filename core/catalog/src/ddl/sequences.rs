@@ -156,10 +156,10 @@ impl Resolver<'_> {
         if let Some(owned_by) = &request.owned_by {
             self.set_owned_by(&mut relation, owned_by)?;
         }
-        let id = relation.id;
-        let restart = request.options.restart.map(|_| SchemaOp::Truncate(id));
-        let alter = SchemaOp::AlterTable(Arc::new(relation));
-        Ok(SchemaOp::batch([alter].into_iter().chain(restart).collect()))
+        Ok(Some(match request.options.restart {
+            Some(_) => self.with_empty_storage(relation.into()),
+            None => SchemaOp::AlterTable(relation.into()),
+        }))
     }
 
     fn set_owned_by(&self, relation: &mut TableDef, owned_by: &OwnedBy) -> SqlResult<()> {
@@ -204,14 +204,14 @@ impl Resolver<'_> {
     }
 
     /// Returns the changes that reset a table's owned sequences, for `TRUNCATE … RESTART IDENTITY`.
-    pub(super) fn restart_sequences(&self, table: TableId) -> Vec<SchemaOp> {
+    pub(super) fn restart_sequences(&mut self, table: TableId) -> Vec<SchemaOp> {
         let restarted = |relation: &TableRef| {
             let sequence = relation.sequence().expect("an owned relation is a sequence");
             let sequence = SequenceDef { first: sequence.start, ..sequence.clone() };
             let kind = RelationKind::Sequence(sequence);
-            let changed = TableDef { kind, version: self.version, ..TableDef::clone(relation) };
-            [SchemaOp::AlterTable(Arc::new(changed)), SchemaOp::Truncate(relation.id)]
+            Arc::new(TableDef { kind, ..TableDef::clone(relation) })
         };
-        self.owned_sequences(table).flat_map(restarted).collect()
+        let restarted: Vec<TableRef> = self.owned_sequences(table).map(restarted).collect();
+        restarted.into_iter().map(|sequence| self.with_empty_storage(sequence)).collect()
     }
 }

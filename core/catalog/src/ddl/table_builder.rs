@@ -16,25 +16,26 @@
 //!
 //! | existing rows | schema change |
 //! |---|---|
-//! | need no work | [`SchemaOp::AlterTable`] |
-//! | need one new index | [`SchemaOp::CreateIndex`] |
-//! | must satisfy a new constraint | [`SchemaOp::Backfill`] without a shadow copy |
-//! | must be rewritten | [`SchemaOp::Backfill`] into a shadow copy that replaces the table |
-//! | may move to other replica sets | the same, reading from all replica sets; see [`ddl`](super) |
+//! | need no work, or only new indexes | [`SchemaOp::AlterTable`] |
+//! | must each satisfy a new constraint | [`SchemaOp::Backfill`] without a copy |
+//! | must be rewritten | [`SchemaOp::Backfill`] into a copy that replaces the table's storage |
+//!
+//! New unique and foreign keys are not part of the change. The caller finds them by comparing the
+//! definitions, and validates them with queries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, IndexDef, TableDef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
 use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
 
 use super::constraints::{check_condition, generation_expr, remap_columns};
-use super::pending_drop::is_column_pending_drop;
+use super::foreign_keys::check_types;
 use super::resolve::check_column_count;
-use super::{BackfillSpec, DependentView, GlobalValidation, Resolver, SchemaOp};
+use super::{BackfillSpec, DependentView, Resolver, SchemaOp};
 
 /// The source of a column's values in existing rows.
 #[derive(Clone, Debug)]
@@ -81,28 +82,16 @@ pub(super) struct TableBuilder {
     /// The source of each column's values, in the order of `table.columns`.
     values: Vec<ColumnValueSource>,
     dropped: BTreeSet<ColumnIndex>,
-    pub new_indexes: Vec<IndexId>,
+    /// The columns whose values are converted to a new type.
+    converted: BTreeSet<ColumnIndex>,
     /// Whether existing rows must be scanned because they may violate a new constraint.
     pub needs_validation: bool,
-    /// The foreign keys that each replica set must validate locally against its existing rows.
-    pub new_foreign_keys: Vec<ConstraintId>,
-    /// The constraints that can be validated only across all replica sets. They are validated last.
-    pub global_validation: GlobalValidation,
-    /// Whether the primary key or its values change.
+    /// Whether the primary key changes.
     pub has_new_key: bool,
     /// Whether a generated column was added, whose values must be computed for existing rows.
     pub has_new_generated_columns: bool,
-    /// Whether the rewrite discards existing values. If so, no later stage may fail, because the
-    /// values cannot be restored.
-    pub discards_values: bool,
-    /// The sequences that must exist before the new columns can be backfilled.
-    pub new_sequences: Vec<TableDef>,
-    /// The changes to other relations that must commit atomically with the new definition of the
-    /// altered table.
+    /// The changes to other relations that accompany the new definition of the altered table.
     pub related_ops: Vec<SchemaOp>,
-    /// Changes that destroy data and therefore run only after the table's change can no longer
-    /// fail.
-    pub final_ops: Vec<SchemaOp>,
     /// The views that read the table, if the statement can affect them.
     pub views: Vec<DependentView>,
 }
@@ -111,18 +100,13 @@ impl TableBuilder {
     pub fn new(table: TableDef) -> TableBuilder {
         TableBuilder {
             values: vec![ColumnValueSource::Unchanged; table.columns.len()],
-            global_validation: GlobalValidation { table: table.id, ..GlobalValidation::default() },
             table,
             dropped: BTreeSet::new(),
-            new_indexes: Vec::new(),
+            converted: BTreeSet::new(),
             needs_validation: false,
-            new_foreign_keys: Vec::new(),
             has_new_key: false,
             has_new_generated_columns: false,
-            discards_values: false,
-            new_sequences: Vec::new(),
             related_ops: Vec::new(),
-            final_ops: Vec::new(),
             views: Vec::new(),
         }
     }
@@ -147,12 +131,10 @@ impl TableBuilder {
         self.values[usize::from(column)] = values;
     }
 
-    /// Schedules a recheck of the existing rows against the validated foreign keys that contain
-    /// `column`, for use when the statement changes that column's values.
-    pub fn revalidate_foreign_keys(&mut self, column: ColumnIndex) {
-        let keys = self.table.constraints.foreign_keys.iter();
-        let affected = keys.filter(|key| key.is_validated && key.columns.contains(&column));
-        self.new_foreign_keys.extend(affected.map(|key| key.id));
+    /// Sets the source of the values of a column whose type changes.
+    pub fn convert(&mut self, column: ColumnIndex, values: ColumnValueSource) {
+        self.set_values(column, values);
+        self.converted.insert(column);
     }
 
     /// Returns the new definition that this statement gives another table, if any.
@@ -185,39 +167,17 @@ impl TableBuilder {
         let is_new = |values: &ColumnValueSource| {
             matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
         };
-        let is_constant =
-            |values: &ColumnValueSource| matches!(values, ColumnValueSource::Constant(..));
-        let indexes = self.new_indexes.len() + usize::from(self.needs_validation);
         self.has_new_key
             || self.has_new_generated_columns
             || !self.dropped.is_empty()
+            || !self.converted.is_empty()
             || self.values.iter().any(is_new)
-            || (!self.new_indexes.is_empty() && indexes > 1)
-            // An index build reads rows with the current definition, which lacks the new constant
-            // column.
-            || (!self.new_indexes.is_empty() && self.values.iter().any(is_constant))
     }
 
-    /// Returns the new unique indexes whose duplicates could be in different replica sets.
-    fn cross_shard_unique_indexes(&self) -> Vec<IndexId> {
-        let is_cross_shard = |index: &&IndexDef| {
-            self.new_indexes.contains(&index.id) && is_cross_shard_unique(&self.table, index)
-        };
-        self.table.indexes.iter().filter(is_cross_shard).map(|index| index.id).collect()
-    }
-
-    /// Returns the schema change, possibly with several stages, that installs the new table
-    /// definition and validates or rewrites the existing rows as needed.
+    /// Returns the schema change that installs the new table definition and checks or rewrites the
+    /// existing rows as needed.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
-        if resolver.has_multiple_replicasets {
-            self.global_validation.indexes = self.cross_shard_unique_indexes();
-        }
-        if self.discards_values && self.global_validation.has_new_constraints() {
-            let description = "adding a unique or foreign key while dropping or converting a column \
-                        across multiple replica sets";
-            return Err(SqlError::unsupported(description)
-                .with_hint("Use a separate statement for each action."));
-        }
+        self.check_foreign_key_types(resolver)?;
         let needs_rewrite = self.needs_rewrite();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {
@@ -226,92 +186,49 @@ impl TableBuilder {
                 _ => {}
             }
         }
-        if !needs_rewrite {
+        let op = if needs_rewrite {
+            self.drop_unused_hidden_columns();
+            let copy = Some(TableId(resolver.allocate_oid()));
+            let (columns, sequences) = self.rewrite_projection();
+            let retained = self.converted.difference(&self.dropped);
+            let converted =
+                retained.map(|at| at - self.dropped.range(..at).count() as ColumnIndex).collect();
+            self.renumber_columns(resolver)?;
             let table = Arc::new(self.table);
-            let check = self.global_validation.stages(&table);
-            let op = match self.new_indexes.first() {
-                Some(index) => SchemaOp::CreateIndex { table, index: *index },
-                None if self.needs_validation => SchemaOp::Backfill(Box::new(BackfillSpec {
-                    table,
-                    copy: None,
-                    columns: Vec::new(),
-                    sequences: Vec::new(),
-                    foreign_keys: self.new_foreign_keys,
-                    is_staged: false,
-                    redistributes: false,
-                })),
-                None => SchemaOp::AlterTable(table),
-            };
-            // An index build cannot be batched with other changes, so they run in a later stage.
-            let is_index = matches!(op, SchemaOp::CreateIndex { .. });
-            if is_index && !self.related_ops.is_empty() {
-                self.final_ops.splice(0..0, self.related_ops.drain(..));
-            }
-            let first = SchemaOp::batch([op].into_iter().chain(self.related_ops).collect());
-            return Ok(stages(first.into_iter().collect(), self.final_ops, check));
-        }
-        let is_sharded = matches!(self.table.distribution, Distribution::Sharded { .. });
-        // Any replica set can reject the rewrite, so none may swap in its copy until all have one.
-        let is_staged = is_sharded && resolver.has_multiple_replicasets;
-        let redistributes = self.has_new_key && is_staged;
-        if redistributes {
-            self.check_redistribution()?;
-        }
-        self.drop_unused_hidden_columns();
-        let copy = TableId(resolver.allocate_oid());
-        let (columns, sequences) = self.rewrite_projection();
-        self.renumber_columns(resolver)?;
-        let table = Arc::new(self.table);
-        let check = self.global_validation.stages(&table);
-        let mut prepared = vec![Arc::new(TableDef { id: copy, ..TableDef::clone(&table) })];
-        let new_sequences: Vec<_> = self.new_sequences.into_iter().map(Arc::new).collect();
-        prepared.extend(new_sequences.iter().cloned());
-        let change = SchemaOp::Backfill(Box::new(BackfillSpec {
-            table: table.clone(),
-            copy: Some(copy),
-            columns,
-            sequences,
-            foreign_keys: self.new_foreign_keys,
-            is_staged,
-            redistributes,
-        }));
-        let mut steps = vec![SchemaOp::PrepareCopy(prepared)];
-        let mut last_step = if is_staged {
-            steps.extend([SchemaOp::BlockWrites(table.id), change]);
-            vec![SchemaOp::SwapInCopy { table, copy }]
+            SchemaOp::Backfill(Box::new(BackfillSpec {
+                table,
+                copy,
+                columns,
+                sequences,
+                converted,
+            }))
+        } else if self.needs_validation {
+            check_rows(Arc::new(self.table))
         } else {
-            vec![change]
+            SchemaOp::AlterTable(Arc::new(self.table))
         };
-        last_step.extend(new_sequences.into_iter().map(SchemaOp::CreateTable));
-        last_step.extend(self.related_ops);
-        steps.extend(SchemaOp::batch(last_step));
-        Ok(stages(steps, self.final_ops, check))
+        self.related_ops.insert(0, op);
+        Ok(SchemaOp::batch(self.related_ops).expect("the batch has the table's change"))
     }
 
-    /// Rejects a redistributing rewrite whose result is not deterministic. Each replica set
-    /// computes the new distribution keys independently to select its rows, so all of them must get
-    /// the same values.
-    fn check_redistribution(&self) -> SqlResult<()> {
-        let multi_shard_table = "a table that spans multiple replica sets";
-        if self.values.iter().any(|values| matches!(values, ColumnValueSource::Sequence(_))) {
-            let description = format!(
-                "changing the primary key while adding a sequence-backed column to {multi_shard_table}"
-            );
-            return Err(SqlError::unsupported(description));
+    /// Fails with 42804 if a converted column can no longer be compared with the other side of one
+    /// of its foreign keys.
+    fn check_foreign_key_types(&self, resolver: &Resolver<'_>) -> SqlResult<()> {
+        if self.converted.is_empty() {
+            return Ok(());
         }
-        let Distribution::Sharded { columns, .. } = &self.table.distribution else { return Ok(()) };
-        for column in columns {
-            let ColumnValueSource::Computed(value) = &self.values[usize::from(*column)] else {
-                continue;
-            };
-            let value = Expr::from_bytes(value.clone());
-            let value = value.map_err(|error| SqlError::internal(error.to_string()))?;
-            let mut is_volatile = false;
-            value.walk(&mut |node| is_volatile |= node.is_volatile_call());
-            if is_volatile {
-                let description =
-                    format!("a volatile or hidden new primary key on {multi_shard_table}");
-                return Err(SqlError::unsupported(description));
+        let definition = |id: TableId| match id == self.table.id {
+            true => Some(&self.table),
+            false => self.related_table(id).or(resolver.catalog.tables.get(id).map(|def| &**def)),
+        };
+        let children = self.table.constraints.referenced_by.iter().filter_map(|id| definition(*id));
+        for child in children.chain([&self.table]) {
+            for key in &child.constraints.foreign_keys {
+                let Some(parent) = definition(key.references) else { continue };
+                for (own, other) in key.columns.iter().zip(&key.referenced) {
+                    let (own, other) = (usize::from(*own), usize::from(*other));
+                    check_types(&key.name, &child.columns[own], &parent.columns[other])?;
+                }
             }
         }
         Ok(())
@@ -343,12 +260,11 @@ impl TableBuilder {
         (row, sequences)
     }
 
-    /// Drops the hidden columns that no key or index uses, except columns that are pending drop.
+    /// Drops the hidden columns that no key or index uses.
     fn drop_unused_hidden_columns(&mut self) {
         let table = &self.table;
         let is_used = |position: ColumnIndex| {
             table.primary_key.contains(&position)
-                || is_column_pending_drop(&table.columns[usize::from(position)])
                 || table.distribution_columns().contains(&position)
                 || table
                     .indexes
@@ -423,20 +339,9 @@ impl TableBuilder {
     }
 }
 
-/// Returns whether an index is unique but lacks part of the distribution key, so that duplicates
-/// can be in different replica sets.
-pub(super) fn is_cross_shard_unique(table: &TableDef, index: &IndexDef) -> bool {
-    let has = |column: &ColumnIndex| index.columns.iter().any(|key| key.column == *column);
-    index.unique && !table.distribution_columns().iter().all(has)
-}
-
-/// Builds one multi-stage schema change that runs `stages`, then the changes in `last` as one
-/// atomic batch, then the constraint validation stages in `check`.
-fn stages(mut stages: Vec<SchemaOp>, last: Vec<SchemaOp>, check: Vec<SchemaOp>) -> SchemaOp {
-    stages.extend(SchemaOp::batch(last));
-    stages.extend(check);
-    match stages.len() {
-        1 => stages.remove(0),
-        _ => SchemaOp::Stages(stages),
-    }
+/// Returns the change that installs the definition `table` after checking each existing row against
+/// its `NOT NULL`, `CHECK` and domain constraints.
+pub(super) fn check_rows(table: TableRef) -> SchemaOp {
+    let (columns, sequences, converted) = (Vec::new(), Vec::new(), Vec::new());
+    SchemaOp::Backfill(Box::new(BackfillSpec { table, copy: None, columns, sequences, converted }))
 }

@@ -1,13 +1,10 @@
 //! The catalog's relations, indexed by ID and by name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{IndexId, TableId, Wire};
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
-
-use super::pending_drop::is_pending_drop;
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +75,10 @@ impl Tables {
         names.find(|(name, _)| !own.insert(*name) || is_taken(name)).map(|(name, _)| name)
     }
 
-    /// Returns the views whose queries reference `relation`, excluding views that are pending drop.
+    /// Returns the views whose queries reference `relation`.
     pub fn dependent_views(&self, relation: TableId) -> impl Iterator<Item = &TableRef> {
         let references_relation = move |view: &&TableRef| {
             view.query().is_some_and(|view| view.sources.contains(&relation))
-                && !is_pending_drop(view)
         };
         self.iter().filter(references_relation)
     }
@@ -122,13 +118,6 @@ impl Tables {
         }
         if taken.is_empty() {
             self.by_name.remove(&table.schema);
-        }
-    }
-
-    /// Sets whether statements may use a table. Does nothing if the table does not exist.
-    pub fn set_operable(&mut self, id: TableId, operable: bool) {
-        if let Some(table) = self.by_id.get_mut(&id) {
-            Arc::make_mut(table).operable = operable;
         }
     }
 }

@@ -16,7 +16,6 @@ use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
 use super::constraints::generation_expr;
-use super::pending_drop::is_column_pending_drop;
 use super::resolve::{check_column, check_column_count};
 use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::catalog::Access;
@@ -319,10 +318,7 @@ impl Resolver<'_> {
     ) -> impl Iterator<Item = (&'t ColumnDef, &'t TableDef)> {
         let tables = self.catalog.tables.iter().filter(|table| !dropped.contains(&table.id));
         tables.flat_map(move |table| {
-            let of_type = table
-                .columns
-                .iter()
-                .filter(move |column| uses_type(column, def) && !is_column_pending_drop(column));
+            let of_type = table.columns.iter().filter(move |column| uses_type(column, def));
             of_type.map(move |column| (column, &**table))
         })
     }

@@ -117,10 +117,6 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
-    if let Some((_, refused)) = facts.and_then(|facts| facts.rejected_schema_change.as_ref()) {
-        let text = format!("replica set {name} rejected a schema change: {}", refused.message);
-        alerts.push(Alert::new(AlertSeverity::Notice, text));
-    }
 }
 
 /// Returns the alert text for the replica set `name`, which needs `missing` more instances before

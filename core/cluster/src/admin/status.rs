@@ -56,13 +56,9 @@ fn ring(view: &ClusterView<'_>) -> String {
 fn schema(view: &ClusterView<'_>) -> String {
     let tables = view.ring.catalog.tables.len();
     let text = format!("{tables} tables, catalog version {}", view.ring.catalog.version);
-    match &view.ring.ddl.pending {
-        Some(pending) => format!(
-            "{text}, in progress: {} ({} queued)",
-            pending.change.op,
-            view.ring.ddl.queue.len()
-        ),
-        None => text,
+    match view.ring.drafts.open.len() {
+        0 => text,
+        open => format!("{text}, uncommitted schema changes: {open}"),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId, SqlError};
+use basalt_base::{CatalogVersion, GroupId, InstanceId};
 use basalt_runtime::Now;
 use basalt_runtime::memory::MemoryUse;
 
@@ -63,8 +63,6 @@ pub struct ObservedGroup {
     /// Whether the replica set owns buckets or holds transaction state that other replica sets may
     /// ask for.
     pub is_needed: bool,
-    /// The version of the schema change that the group rejected, and the error.
-    pub rejected_schema_change: Option<(CatalogVersion, SqlError)>,
 }
 
 impl GovernorView<'_> {
@@ -111,10 +109,6 @@ pub(super) fn describe(entry: &RingEntry) -> String {
         }
         RingEntry::SetReplicasetState { id, state, weight } => {
             format!("replica set {id} {} weight {weight}", state.name())
-        }
-        RingEntry::DdlCommit { version } => format!("commit schema {version}"),
-        RingEntry::DdlAbort { version, error } => {
-            format!("abort schema {version}: {}", error.message)
         }
         RingEntry::SetClusterVersion { version } => format!("cluster version {version}"),
         other => format!("{other:?}"),

@@ -15,8 +15,6 @@
 //!   drain     weight 0 ─► MoveBuckets until the replica set has none ─► expel its instances
 //!   retire    last instances become ring learners ─ no commit decisions left, or down too long
 //!             ─► replica set Expelled ─► continue as for expel
-//!   DDL       pending ─► PushSchema to each lagging shard ─► DdlCommit, or DdlAbort if rejected
-//!             cross-shard constraints ─► ValidateGlobally ─► DdlCommit or DdlAbort
 //! ```
 //!
 //! Failover within a replica set is handled by Raft and does not involve the governor, which only
@@ -29,11 +27,9 @@ pub mod cluster_view;
 mod leader_balancing;
 mod membership;
 mod rebalance;
-mod schema_change;
 mod state_transitions;
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId};
-use basalt_catalog::ddl::{GlobalValidation, SchemaChange};
+use basalt_base::{GroupId, InstanceId};
 
 use crate::ring_entry::RingEntry;
 pub use cluster_view::{
@@ -81,17 +77,6 @@ pub enum Step {
         group: GroupId,
         to: InstanceId,
     },
-    /// Asks the group's leader to append a schema change to its log, unless the log already has it.
-    PushSchema {
-        group: GroupId,
-        change: SchemaChange,
-    },
-    /// Runs on the ring leader: validates the rows of all replica sets against the pending schema
-    /// change with this version, then proposes to commit or abort it.
-    ValidateGlobally {
-        version: CatalogVersion,
-        check: GlobalValidation,
-    },
     /// Asks the leader of `from` to move the buckets `first..=last` to `to`.
     MoveBuckets {
         from: GroupId,
@@ -109,7 +94,6 @@ pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
     }
     state_transitions::plan(view, &mut steps);
     membership::plan(view, &mut steps);
-    schema_change::plan(view, &mut steps);
     rebalance::plan(view, &mut steps);
     steps.truncate(STEPS_MAX);
     steps
@@ -142,17 +126,9 @@ impl fmt::Display for Step {
             Step::TransferLeader { group, to } => {
                 write!(f, "group {group} transfer leadership to {to}")
             }
-            Step::ValidateGlobally { version, check } => {
-                write!(f, "validate constraints of table {} for schema {version}", check.table)
-            }
             Step::MoveBuckets { from, to, first, last } => {
                 write!(f, "move buckets {first}..={last} from {from} to {to}")
             }
-            Step::PushSchema { group, change } => write!(
-                f,
-                "group {group} schema {} to {} {}",
-                change.previous, change.version, change.op
-            ),
         }
     }
 }

@@ -28,7 +28,7 @@ const STEP_BYTES: u64 = 1 << 20;
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let ring = view.ring;
-    if !ring.config_bool(parameters::MOVE_BUCKETS) || ring.ddl.pending.is_some() {
+    if !ring.config_bool(parameters::MOVE_BUCKETS) {
         return;
     }
     // The rows of all tiers are placed according to the default tier's bucket map.

@@ -8,7 +8,8 @@
 use basalt_base::{ConstraintId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{
     AddedColumn, ColumnTypeChange, ConstraintRequest, CreateTableRequest, DdlRequest,
-    DistributionRequest, DropOptions, ObjectName, TableAlteration, dependent_generated_columns,
+    DistributionRequest, DropOptions, IndexExpression, ObjectName, TableAlteration,
+    dependent_generated_columns, generation_expr,
 };
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
@@ -139,6 +140,12 @@ impl Binder<'_> {
                 return self.add_constraint(state, constraint, *not_valid);
             }
             AlterTableOperation::DropConstraint { if_exists, name, drop_behavior } => {
+                if !state.draft.primary_key.is_empty() && fold(name) == table.primary_key_name {
+                    // A hidden key column takes the key's place, and shifts the columns added later.
+                    state.draft.primary_key.clear();
+                    let key = ColumnDef::plain("", SqlType::Uuid, -1);
+                    state.draft.columns.push(ColumnDef { hidden: true, ..key });
+                }
                 TableAlteration::DropConstraint {
                     name: fold(name),
                     if_exists: *if_exists,
@@ -379,6 +386,7 @@ impl Binder<'_> {
             default,
             value: (!skips_rewrite).then(|| value.to_bytes()),
             conditions: self.rebind_checks(state, at)?,
+            expressions: self.rebind_index_expressions(state, at)?,
         }))
     }
 
@@ -436,6 +444,29 @@ impl Binder<'_> {
             }
         }
         Ok(conditions)
+    }
+
+    /// Binds the index expressions and predicates that reference the column at index `column` again,
+    /// for its new type. Returns each with the position of the hidden column that stores it.
+    fn rebind_index_expressions(
+        &mut self,
+        state: &AlterTableState,
+        column: usize,
+    ) -> SqlResult<Vec<(ColumnIndex, IndexExpression)>> {
+        let names = |at: usize| {
+            state.draft.columns.get(at).map_or_else(String::new, |c| quote_identifier(&c.name))
+        };
+        let mut expressions = Vec::new();
+        for position in dependent_generated_columns(&state.table, column as ColumnIndex) {
+            let def = &state.table.columns[usize::from(position)];
+            let Some(old) = generation_expr(def)? else { continue };
+            let text = Deparser { column: &names, style: DeparseStyle::Definition }.text(&old);
+            let new = self.index_expression(&parse_expression(&text)?, &state.draft)?;
+            let (value, calls) = (new.to_bytes(), def.calls.clone());
+            expressions
+                .push((position, IndexExpression { value, ty: new.ty(), typmod: -1, calls }));
+        }
+        Ok(expressions)
     }
 
     fn owner(&self, owner: &Owner) -> SqlResult<UserId> {
@@ -552,21 +583,15 @@ fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
 }
 
 /// Rejects (`0A000`) a type change of the column at index `at` if the column is generated, or is
-/// used by a generated column, an index expression or an index predicate.
+/// used by a generated column.
 fn check_no_generated_dependency(table: &TableRef, at: usize) -> SqlResult<()> {
     let Some(column) = table.columns.get(at) else { return Ok(()) };
     if column.generated.is_some() {
         return Err(SqlError::unsupported("changing the type of a generated column"));
     }
     let generated = dependent_generated_columns(table, at as ColumnIndex);
-    let Some(other) = generated.first().map(|other| &table.columns[usize::from(*other)]) else {
-        return Ok(());
-    };
-    if other.hidden {
-        let subject = "changing the type of a column used in an index expression or predicate";
-        return Err(SqlError::unsupported(subject)
-            .with_hint("Drop the index first and recreate it afterward."));
-    }
+    let mut columns = generated.iter().map(|other| &table.columns[usize::from(*other)]);
+    let Some(other) = columns.find(|other| !other.hidden) else { return Ok(()) };
     let message = "cannot alter type of a column used by a generated column";
     let detail =
         format!("Column \"{}\" is used by generated column \"{}\".", column.name, other.name);

@@ -51,12 +51,9 @@ impl Binder<'_> {
             unlogged: stmt.unlogged,
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
-        let kind = if stmt.is_view { "MATERIALIZED VIEW" } else { "TABLE" };
-        let populate = stmt.with_data.then(|| Populate {
-            clear: None,
-            insert: format!("INSERT INTO {table} {query}"),
-            undo: Some(format!("DROP {kind} {table}")),
-        });
+        let populate = stmt
+            .with_data
+            .then(|| Populate { clear: None, insert: format!("INSERT INTO {table} {query}") });
         let request = match stmt.is_view {
             true => {
                 let query = named_query(query, &bound.columns, &request.columns);
@@ -91,11 +88,9 @@ impl Binder<'_> {
         };
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let query = if with_data { &*view.query } else { "SELECT WHERE false" };
-        let populates = with_data && !table.is_populated();
         let populate = Populate {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
-            undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
         };
         let request = (with_data != table.is_populated()).then(|| {
             self.access.alters.push(table.id);

@@ -140,7 +140,7 @@ impl Engine for FakeEngine {
         [9; 32]
     }
 
-    fn catalog_version(&self) -> CatalogVersion {
+    fn catalog_version(&self, _: &SessionContext) -> CatalogVersion {
         self.db.borrow().version()
     }
 

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use basalt_base::LogIndex;
-use basalt_catalog::ddl::SchemaChange;
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Mono, WorkKind};
 
 use super::{ShardReplica, UncommittedEntries};
-use crate::index_build::IndexBuild;
 use crate::txn::ShardEntry;
 use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
 
@@ -75,15 +73,8 @@ impl ShardReplica {
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
         let starts_large_transaction =
             ShardEntry::is_intents(&next.data) && !self.store.has_intents();
-        if is_change && self.index_build.is_some() {
-            // The index build advances in every turn and must finish before the next schema change.
-            return false;
-        }
-        let builds_unique_index =
-            self.index_build.as_ref().and_then(IndexBuild::write_blocked_table).is_some();
-        if builds_unique_index && ShardEntry::is_buckets(&next.data) {
-            // The change may drop rows, but every replica must check the same rows for duplicates.
-            basalt_runtime::sometimes!("shard: bucket change waits for a unique index build");
+        if is_change && self.waits_for_index_build(&next.data) {
+            basalt_runtime::sometimes!("shard: a schema entry waits for an index build");
             return false;
         }
         if starts_large_transaction && self.snapshot_is_due && next.index > self.speculated {
@@ -126,6 +117,9 @@ impl ShardReplica {
         }
         if ShardEntry::is_buckets(&entry.data) {
             self.apply_buckets(entry);
+        }
+        if entry.kind == EntryKind::Normal && ShardEntry::is_schema(&entry.data) {
+            self.apply_schema(&entry.data);
         }
         self.ledger.committed(entry.index);
         self.applied = entry.index;
@@ -205,14 +199,7 @@ impl ShardReplica {
                 self.ledger.forget(index, &transactions);
                 1
             }
-            Ok(ShardEntry::Buckets(_)) => 1,
-            Ok(ShardEntry::Schema { version, change }) => match SchemaChange::decode(change) {
-                Ok(change) => {
-                    self.apply_schema(index, version, &change);
-                    1
-                }
-                Err(error) => panic!("could not decode schema log entry {index}: {error}"),
-            },
+            Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. }) => 1,
             Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
         self.budget.spend(rows, bytes);
@@ -247,6 +234,7 @@ impl ShardReplica {
     /// marks their replies as in-doubt. The replies wait for their outcome until the time `until`.
     fn step_down(&mut self, until: Mono) {
         self.uncommitted = UncommittedEntries::default();
+        self.last_schema_entry = LogIndex(0);
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");

@@ -1,198 +1,261 @@
-//! Schema changes on a replica. They take effect when they commit, and every replica
-//! deterministically accepts or rejects them.
+//! Schema entries on a replica: how a leader plans them, and how every replica applies them.
+//!
+//! A draft passes through these steps on each replica set that stores one of its tables:
+//!
+//! ```text
+//!   install   create its private tables; give committed tables its new columns and indexes
+//!   fence     keep other statements away from the tables that it changes, before it is prepared
+//!   sync      once the ring has closed the draft, make the stored tables match the catalog
+//! ```
+//! Installing changes no committed row and no definition version, so other transactions are not
+//! affected. An abort needs no undo log, because the sync removes whatever the catalog does not have.
+//! The sync also creates the tables of drafts in which this replica set took no part.
+//!
+//! A schema entry takes effect when it commits. The leader keeps serving until then, which is safe
+//! because locks and fences keep later entries from depending on it, and it proposes only one at a
+//! time.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, LogIndex, SqlResult, TableId};
-use basalt_catalog::ddl::{SchemaChange, SchemaOp};
+use basalt_base::{CatalogVersion, LogIndex, SqlError, SqlResult, TableId, TransactionId};
+use basalt_cluster::RingState;
 use basalt_consensus::raft::ProposeError;
-use basalt_runtime::memory::{MemoryDemand, MemoryRequest, MemoryUse};
-use basalt_types::schema::TableRef;
+use basalt_runtime::Now;
+use basalt_types::schema::{TableDef, TableRef};
 
 use super::ShardReplica;
 use crate::index_build::IndexBuild;
+use crate::schema_change::{FENCED, SchemaChange, ShardDraft, StorageOp};
 use crate::txn::ShardEntry;
 
 impl ShardReplica {
-    /// Checks that the index that `change` creates, if any, fits within the limit given the current
-    /// `memory` use, before any replica starts the build. A rejection is also recorded, so that the
-    /// governor learns of it.
-    ///
-    /// # Errors
-    /// SQLSTATE `53200` (out of memory).
-    pub fn admit_schema(&mut self, memory: MemoryUse, change: &SchemaChange) -> SqlResult<()> {
-        let SchemaOp::CreateIndex { table, .. } = &change.op else { return Ok(()) };
-        let wanted =
-            MemoryRequest { bytes: self.store.index_bytes(table.id), demand: MemoryDemand::Growth };
-        let admitted = memory.admit(wanted);
-        admitted.inspect_err(|error| self.rejected_schema = Some((change.version, error.clone())))
+    /// Returns the drafts that have state on this replica set.
+    pub fn drafts(&self) -> &BTreeMap<TransactionId, ShardDraft> {
+        &self.drafts
     }
 
-    /// Returns the tables that `op` drops, truncates, rewrites or alters incompatibly, and thereby
-    /// invalidates for transactions that have used them.
-    pub fn tables_redefined_by(&self, op: &SchemaOp) -> BTreeSet<TableId> {
-        let redefines = |table: &TableRef| {
-            self.store.table(table.id).is_some_and(|known| !table.is_compatible_with(known))
-        };
-        let redefined = |op: &SchemaOp| match op {
-            SchemaOp::DropTable(table)
-            | SchemaOp::Truncate(table)
-            | SchemaOp::BlockWrites(table) => Some(*table),
-            SchemaOp::Backfill(change) if change.copy.is_some() => {
-                (!change.is_staged).then_some(change.table.id)
-            }
-            // Writes to the table were already blocked by an earlier `BlockWrites`.
-            SchemaOp::SwapInCopy { .. } => None,
-            op => op.new_definition().filter(|table| redefines(table)).map(|table| table.id),
-        };
-        op.ops().iter().filter_map(redefined).collect()
+    /// Returns the transaction whose prepared schema change has fenced `table`, if any.
+    pub fn fenced_by(&self, table: TableId) -> Option<TransactionId> {
+        let found = self.drafts.iter().find(|(_, draft)| draft.fenced.contains_key(&table));
+        found.map(|(id, _)| *id)
     }
 
-    /// Proposes the log entry that applies `change` as schema version `version`, and returns its
-    /// log index.
+    /// Returns whether the stored definition of `table` has been extended for a draft.
+    pub fn is_claimed(&self, table: TableId) -> bool {
+        self.drafts.values().any(|draft| draft.tables.contains(&table))
+    }
+
+    /// Returns whether this leader has proposed a schema entry that is not applied yet. Its store
+    /// then does not show what the next schema entry must build on.
+    pub fn has_pending_schema_change(&self) -> bool {
+        self.applied < self.last_schema_entry
+    }
+
+    /// Returns whether any index is being built.
+    pub fn is_building_indexes(&self) -> bool {
+        !self.index_builds.is_empty()
+    }
+
+    /// Returns whether an index of `table` is being built.
+    pub fn is_building_index_of(&self, table: TableId) -> bool {
+        self.index_builds.iter().any(|build| build.table.id == table)
+    }
+
+    /// Proposes `change`, after which the replica set is at the schema version `version`.
     ///
     /// # Errors
-    /// `NotLeader` if this replica is not the leader, or `Busy` while intents or prepared
-    /// transactions exist.
+    /// Fails without any effect if this replica is not the leader.
     pub fn propose_schema(
         &mut self,
+        now: Now,
         version: CatalogVersion,
         change: &SchemaChange,
     ) -> Result<LogIndex, ProposeError> {
-        if self.store.has_intents() || self.ledger.has_prepared() {
-            // Table definitions must not change until these transactions end. The caller retries.
-            return Err(ProposeError::Busy);
-        }
-        self.group.propose(ShardEntry::Schema { version, change: change.encode().into() }.encode())
+        assert!(!self.has_pending_schema_change(), "two schema entries are in flight");
+        let entry = ShardEntry::Schema { version, change: change.encode() };
+        self.last_schema_entry = self.append(now, entry.encode())?;
+        Ok(self.last_schema_entry)
     }
 
-    /// Applies `change`, committed at log index `at` as schema version `version`, or starts its
-    /// index build. Ignores a change that was already applied or that does not follow the current
-    /// schema version.
-    pub(super) fn apply_schema(
-        &mut self,
-        at: LogIndex,
-        version: CatalogVersion,
-        change: &SchemaChange,
+    /// Returns the next operations that give a stored table the definition `wanted`, or none if it
+    /// has it. New indexes are built one at a time, after the columns that they may need.
+    pub fn plan_install(&self, wanted: TableRef) -> Vec<StorageOp> {
+        let Some(stored) = self.store.table(wanted.id) else {
+            return vec![StorageOp::PutTable(wanted)];
+        };
+        let missing = wanted.indexes.iter().map(|index| index.id).find(|id| !stored.has_index(*id));
+        let with_indexes = |added| {
+            let mut table = TableDef::clone(&wanted);
+            table.indexes.retain(|index| stored.has_index(index.id) || Some(index.id) == added);
+            Arc::new(table)
+        };
+        let put = Some(with_indexes(None)).filter(|table| table != stored).map(StorageOp::PutTable);
+        let build =
+            missing.map(|index| StorageOp::BuildIndex { table: with_indexes(missing), index });
+        put.into_iter().chain(build).collect()
+    }
+
+    /// Returns the operations that fence the stored tables among `tables`.
+    pub fn plan_fence(&self, tables: &BTreeMap<TableId, TableId>) -> Vec<StorageOp> {
+        let stored = tables.keys().filter_map(|id| self.store.table(*id));
+        let fence = |table: &TableRef| TableDef { version: FENCED, ..TableDef::clone(table) };
+        stored.map(|table| StorageOp::PutTable(fence(table).into())).collect()
+    }
+
+    /// Returns the drafts that `ring` has committed or aborted.
+    pub fn closed_drafts<'a>(
+        &'a self,
+        ring: &'a RingState,
+    ) -> impl Iterator<Item = (TransactionId, &'a ShardDraft)> {
+        let drafts = self.drafts.iter().map(|(id, draft)| (*id, draft));
+        drafts.filter(|(id, draft)| {
+            ring.applied >= draft.opened_at && !ring.drafts.is_open(*id, draft.opened_at)
+        })
+    }
+
+    /// Returns the change that makes the stored tables match the catalog in `ring` and finishes the
+    /// closed drafts. Returns `None` if there is nothing to do, or if that must wait for the rows of
+    /// a closed draft. `has_buckets` tells whether this replica set owns any bucket.
+    pub fn plan_sync(&self, ring: &RingState, has_buckets: bool) -> Option<SchemaChange> {
+        let mut finished = BTreeSet::new();
+        let mut swaps: BTreeMap<TableId, TableId> = BTreeMap::new();
+        for (id, draft) in self.closed_drafts(ring) {
+            let mut tables = draft.tables.iter().chain(draft.fenced.keys());
+            if self.ledger.transaction(id).is_some()
+                || tables.any(|t| self.store.has_intents_in(*t))
+            {
+                return None;
+            }
+            // An aborted draft keeps its tables until their index builds end.
+            if !draft.tables.iter().any(|table| self.is_building_index_of(*table)) {
+                finished.insert(id);
+                let is_committed = ring.drafts.committed.contains_key(&id);
+                swaps.extend(draft.fenced.iter().filter(|(id, to)| is_committed && id != to));
+            }
+        }
+        let version = ring.catalog.schema_version;
+        if version < self.schema || version == self.schema && finished.is_empty() {
+            return None;
+        }
+        let live = || self.drafts.iter().filter(|(id, _)| !finished.contains(id)).map(|(_, d)| d);
+        let claimed: BTreeSet<&TableId> = live().flat_map(|draft| &draft.tables).collect();
+        let fenced: BTreeSet<&TableId> = live().flat_map(|draft| draft.fenced.keys()).collect();
+        let mut ops = Vec::new();
+        for table in ring.catalog.tables.iter().filter(|table| table.has_storage()) {
+            if let Some(storage) = swaps.get(&table.id).copied() {
+                ops.push(StorageOp::SwapIn { table: table.clone(), storage });
+            } else if !fenced.contains(&table.id) {
+                self.plan_table_sync(table, claimed.contains(&table.id), has_buckets, &mut ops);
+            }
+        }
+        let is_obsolete = |id: &TableId| {
+            ring.catalog.by_id(*id).is_none() && !claimed.contains(id) && !fenced.contains(id)
+        };
+        // This includes the storage that was swapped in, for which the drop has no effect.
+        let obsolete = self.store.tables().map(|table| table.id).filter(is_obsolete);
+        ops.extend(obsolete.map(StorageOp::DropTable));
+        let forget = |transaction| StorageOp::PutDraft { transaction, draft: None };
+        ops.extend(finished.iter().copied().map(forget));
+        Some(SchemaChange(ops))
+    }
+
+    /// Appends the operations that give the stored table the committed definition `table`.
+    /// `is_claimed` tells whether an open draft may have added columns or indexes to it.
+    fn plan_table_sync(
+        &self,
+        table: &TableRef,
+        is_claimed: bool,
+        has_buckets: bool,
+        ops: &mut Vec<StorageOp>,
     ) {
-        if self.index_build.as_ref().is_some_and(|build| build.version == version) {
-            return;
+        match self.store.table(table.id) {
+            Some(stored) if stored.version == table.version && (is_claimed || stored == table) => {
+                return;
+            }
+            // This replica set took no part in the change, so it has none of the table's rows. It
+            // may still have rows of a failed migration, which the new definition might not fit.
+            Some(stored)
+                if ![table.version, FENCED].contains(&stored.version)
+                    && (!has_buckets || self.store.table_keys(table.id) == 0) =>
+            {
+                ops.push(StorageOp::DropTable(table.id));
+            }
+            _ => {}
         }
+        ops.push(StorageOp::PutTable(table.clone()));
+    }
+
+    /// Returns the definition that a committed table must be stored under, so that it can also hold
+    /// the rows and indexes of its uncommitted definition `draft`.
+    ///
+    /// # Errors
+    /// [`SqlError::table_changed`] if this replica does not have the definition `committed`.
+    pub fn extended_definition(
+        &self,
+        committed: &TableDef,
+        draft: &TableDef,
+    ) -> SqlResult<TableRef> {
+        if self.store.table(committed.id).is_none_or(|stored| stored.version != committed.version) {
+            return Err(SqlError::table_changed());
+        }
+        let mut table = TableDef { columns: draft.columns.clone(), ..committed.clone() };
+        let added = draft.indexes.iter().filter(|index| !committed.has_index(index.id));
+        table.indexes.extend(added.cloned());
+        Ok(Arc::new(table))
+    }
+
+    /// Returns whether the committed schema entry `data` changes a table whose index this replica
+    /// is still building. The leader proposed it after its own build had ended.
+    pub(super) fn waits_for_index_build(&self, data: &bytes::Bytes) -> bool {
+        self.is_building_indexes() && {
+            let (_, SchemaChange(ops)) = decode_schema_entry(data);
+            self.index_builds.iter().any(|build| ops.iter().any(|op| op.changes(build.table.id)))
+        }
+    }
+
+    /// Applies the committed schema entry `data`.
+    pub(super) fn apply_schema(&mut self, data: &bytes::Bytes) {
+        let (version, SchemaChange(ops)) = decode_schema_entry(data);
         assert!(
-            self.index_build.is_none(),
-            "schema version {version} applied during an index build"
+            version >= self.schema,
+            "schema version decreases from {} to {version}",
+            self.schema
         );
-        if version <= self.schema {
-            return;
-        }
-        let current =
-            matches!(change.op, SchemaOp::FullSchema(_)) || change.previous == self.schema;
-        if !current {
-            return;
-        }
-        self.index_build = IndexBuild::begin(&mut self.store, &self.ledger, change, at);
-        if self.index_build.is_some() {
-            self.build_index(self.index_rows);
-        } else {
-            self.change_tables(&change.op);
-            self.set_schema_version(version);
-        }
-    }
-
-    fn set_schema_version(&mut self, version: CatalogVersion) {
-        self.rejected_schema = None;
         self.schema = version;
-    }
-
-    /// Advances the current index build, if any, by `rows` rows. A failure is recorded for the
-    /// governor.
-    pub(super) fn build_index(&mut self, rows: usize) {
-        let Some(mut build) = self.index_build.take() else { return };
-        match build.advance(&mut self.store, rows) {
-            None if rows == usize::MAX => unreachable!("an unbounded index build must finish"),
-            None => self.index_build = Some(build),
-            Some(Ok(())) => {
-                self.store.alter_table(build.table.clone());
-                self.set_schema_version(build.version);
-            }
-            Some(Err(error)) => {
-                self.store.abandon_index(build.table.id);
-                self.rejected_schema = Some((build.version, error));
-            }
-        }
-    }
-
-    /// Returns whether writes to `table` must wait, because a unique index is being built on it or
-    /// the table is being rewritten.
-    pub fn is_write_blocked(&self, table: TableId) -> bool {
-        self.index_build().and_then(IndexBuild::write_blocked_table) == Some(table)
-            || self.write_blocked.contains(&table)
-    }
-
-    /// Returns the tables whose writes are blocked until their rewrite finishes.
-    pub fn write_blocked_tables(&self) -> &BTreeSet<TableId> {
-        &self.write_blocked
-    }
-
-    /// Returns the index build in progress, if any.
-    pub fn index_build(&self) -> Option<&IndexBuild> {
-        self.index_build.as_ref()
-    }
-
-    fn change_tables(&mut self, op: &SchemaOp) {
-        match op {
-            SchemaOp::Batch(ops) => ops.iter().for_each(|op| self.change_tables(op)),
-            SchemaOp::PutNamespace(_)
-            | SchemaOp::DropNamespace(_)
-            | SchemaOp::PutType(_)
-            | SchemaOp::DropType(_)
-            | SchemaOp::PutFunction(_)
-            | SchemaOp::DropFunction(_)
-            | SchemaOp::PutComment(_)
-            | SchemaOp::ValidateGlobally(_)
-            | SchemaOp::Stages(_) => {}
-            SchemaOp::PrepareCopy(tables) => {
-                tables.iter().for_each(|table| self.store.create_table(table.clone()));
-            }
-            SchemaOp::Backfill(change) if change.is_staged => {}
-            SchemaOp::Backfill(change) => match change.copy {
-                Some(copy) => self.swap_in_copy(&change.table, copy),
-                None => self.store.alter_table(change.table.clone()),
-            },
-            SchemaOp::BlockWrites(id) => {
-                self.write_blocked.insert(*id);
-            }
-            SchemaOp::SwapInCopy { table, copy } => {
-                self.swap_in_copy(table, *copy);
-                self.write_blocked.remove(&table.id);
-            }
-            SchemaOp::CreateTable(table) => self.store.create_table(table.clone()),
-            SchemaOp::DropTable(id) => self.store.drop_table(*id),
-            SchemaOp::AlterTable(table) | SchemaOp::CreateIndex { table, .. } => {
-                self.store.alter_table(table.clone());
-            }
-            SchemaOp::Truncate(id) => self.store.truncate_table(*id),
-            SchemaOp::FullSchema(tables) => {
-                self.write_blocked.clear();
-                let known: Vec<TableId> = self.store.tables().map(|t| t.id).collect();
-                for id in known.into_iter().filter(|id| tables.iter().all(|t| t.id != *id)) {
-                    self.store.drop_table(id);
+        for op in ops {
+            match op {
+                StorageOp::PutTable(table) => self.store.create_table(table),
+                StorageOp::DropTable(id) => self.store.drop_table(id),
+                StorageOp::SwapIn { table, storage } => {
+                    assert!(self.store.table(storage).is_some(), "storage {storage} is missing");
+                    self.store.replace_table(table, storage);
                 }
-                for table in tables {
-                    self.store.create_table(table.clone());
+                StorageOp::BuildIndex { table, index } => {
+                    self.index_builds.extend(IndexBuild::begin(&mut self.store, &table, index));
+                }
+                StorageOp::PutDraft { transaction, draft: Some(draft) } => {
+                    self.drafts.insert(transaction, draft);
+                }
+                StorageOp::PutDraft { transaction, draft: None } => {
+                    self.drafts.remove(&transaction);
                 }
             }
         }
+        self.build_indexes(self.index_rows);
     }
 
-    /// Replaces the rows of `table` with those of its rewritten `copy`. A replica set without
-    /// buckets may never have created the copy, but it has no rows to lose.
-    fn swap_in_copy(&mut self, table: &TableRef, copy: TableId) {
-        if self.store.table(copy).is_some() {
-            self.store.replace_table(table.clone(), copy);
-        } else {
-            self.store.drop_table(table.id);
-            self.store.create_table(table.clone());
-        }
+    /// Advances the index builds by about `rows` rows in total.
+    pub(super) fn build_indexes(&mut self, rows: usize) {
+        let share = (rows / self.index_builds.len().max(1)).max(1);
+        self.index_builds.retain(|build| !build.advance(&mut self.store, share));
     }
+}
+
+/// Decodes a committed schema entry. Panics if it is malformed, because it cannot be skipped.
+fn decode_schema_entry(data: &bytes::Bytes) -> (CatalogVersion, SchemaChange) {
+    let Ok(ShardEntry::Schema { version, change }) = ShardEntry::decode(data.clone()) else {
+        panic!("log entry is not a valid schema entry");
+    };
+    (version, SchemaChange::decode(change).expect("the schema entry is valid"))
 }

@@ -5,7 +5,7 @@
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents
 //! write     timestamp u64, writes
-//! schema    catalog version varint, change bytes (the topology's encoding)
+//! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents   writes
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, writes

@@ -35,7 +35,7 @@ use bytes::Bytes;
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
 use super::row_cache::{DistributedReader, RemoteRowCache, RowKey};
-use crate::errors::starting;
+use crate::ddl::ring_view::RingView;
 use crate::query::async_calls::{Statement, settings_for};
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
@@ -73,9 +73,12 @@ pub async fn run(
         transaction.begin_statement();
         let had_snapshot = transaction.has_global_snapshot();
         let result = run_in_transaction(instance, statement, transaction, interrupt, rows).await;
-        if result.as_ref().is_err_and(SqlError::is_bucket_not_owned) {
+        if result
+            .as_ref()
+            .is_err_and(|error| error.is_bucket_not_owned() || error.is_table_changed())
+        {
             // Discard its writes, which some replica sets may have buffered already, because it is
-            // retried after the migration.
+            // retried after the migration or schema change.
             transaction.restart_statement();
             if !had_snapshot {
                 // After the restart, a new leader may recreate its part without the snapshot.
@@ -307,7 +310,7 @@ async fn run_once(
         cache.rows_to_lock.take();
         cache.conflicting_row.take();
         if let Some(pending_call) = async_calls.begin_attempt(statement.prepared) {
-            async_calls.resolve(instance, pending_call, interrupt).await?;
+            async_calls.resolve(instance, statement.context, pending_call, interrupt).await?;
             continue;
         }
         let memory = instance.borrow().statement_memory();
@@ -336,7 +339,7 @@ async fn run_once(
                 continue;
             }
             if let Some(pending_call) = async_calls.take_pending_call() {
-                async_calls.resolve(instance, pending_call, interrupt).await?;
+                async_calls.resolve(instance, statement.context, pending_call, interrupt).await?;
                 continue 'restart;
             }
             let missing_values = async_calls.missing_sequence_values();
@@ -420,17 +423,16 @@ impl State {
         time: i64,
         rows: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        let Some(ring) = &self.ring else { return Poll::Ready(Err(starting())) };
+        let ring = RingView::new(self.ring.as_ref(), statement.context.transaction.as_deref())?;
         let Statement { context, async_calls, .. } = *statement;
         let settings = settings_for(statement);
         let activity = async_calls.activity();
         let known = activity.as_deref().unwrap_or(&activity::EMPTY);
-        let local_reader =
-            StoreReader::new(None, &ring.state, context.user, &settings, Timestamp::MAX);
+        let local_reader = StoreReader::new(None, &ring, context.user, &settings, Timestamp::MAX);
         let local_reader = local_reader.with_time(time).view_context(known, &context.objects);
         let reader = DistributedReader { local: local_reader, cache };
         let slice = Slice::new(self.config.limits.slice_rows);
-        let (advanced, _) = self.with_eval_context(&ring.state, statement, time, &slice, |eval| {
+        let (advanced, _) = self.with_eval_context(&ring, statement, time, &slice, |eval| {
             execution.advance(&reader, eval, &slice, rows)
         });
         advanced

@@ -1,6 +1,8 @@
 //! The coordinator's requests to replica sets during a distributed statement: fetching rows,
 //! running fragments, locking rows and buffering writes.
 
+use crate::ddl::message::SequenceOperation;
+use crate::ddl::owners::Owners;
 use std::collections::BTreeMap;
 
 use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
@@ -312,6 +314,16 @@ impl RemoteExecutor<'_> {
         sequence: TableId,
         count: usize,
     ) -> SqlResult<Vec<i64>> {
+        let owners = Owners {
+            instance: self.instance,
+            transaction: self.transaction,
+            interrupt: self.interrupt,
+        };
+        if owners.has_changed(sequence) {
+            return owners
+                .change_sequence(sequence, SequenceOperation::Next { count: count as u64 })
+                .await;
+        }
         let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
         let deadline = self.instance.borrow().leader_wait_deadline();
         loop {

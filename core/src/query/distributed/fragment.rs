@@ -4,6 +4,8 @@
 //! A fragment reads at the transaction's local snapshot, in time slices like any statement, and its
 //! reads are added to the transaction's read set. Its output is returned in a single response.
 
+use crate::txn::table_admission::wait_for_tables;
+use basalt_types::lock_tag::TableLockMode;
 use std::cell::RefCell;
 use std::task::Poll;
 
@@ -22,7 +24,7 @@ use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use bytes::Bytes;
 
-use crate::rpc::message::ResponseKind;
+use crate::rpc::message::{ResponseKind, WaitingSession};
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
 use crate::state::{InstanceHandle, State};
 use crate::txn::write_admission::wait_for_resolution;
@@ -39,6 +41,14 @@ pub async fn run(
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
         yield_if_slice_spent(instance).await;
+        let uses =
+            Fragment::table_of(fragment).map(|table| (table, TableLockMode::Read)).into_iter();
+        let waiter = WaitingSession { pid: 0, timeout_ms: None };
+        if let Err(error) =
+            wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await
+        {
+            return ResponseKind::Failed(error);
+        }
         match run_once(instance, progress, fragment, interrupt).await {
             Ok(FragmentOutcome::Finished { rows, buckets, schema, observed }) => {
                 let index = instance.borrow().uncommitted_index(observed);
@@ -138,9 +148,7 @@ impl State {
         progress: TransactionProgress,
         fragment: &Bytes,
     ) -> SqlResult<(Fragment, FragmentSnapshot)> {
-        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        let find =
-            |id, version| shard.store.table(id).filter(|table| table.version == version).cloned();
+        let find = |id, version| self.stored_table(progress.id, id, version);
         let fragment = Fragment::from_bytes(fragment.clone(), find)
             .map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
         let fragment = fragment.ok_or_else(SqlError::table_changed)?;

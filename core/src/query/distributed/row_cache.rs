@@ -15,7 +15,6 @@ use basalt_shard::reader::StoreReader;
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
-use itertools::Itertools;
 
 use crate::rebalance::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
@@ -172,9 +171,7 @@ impl RemoteRowCache {
         served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
     ) -> bool {
         let buckets: u32 = served.clone().map(|(buckets, _)| u32::from(*buckets)).sum();
-        let has_one_schema = served.map(|(_, schema)| schema).all_equal();
-        (buckets == u32::from(self.total_buckets) || basalt_runtime::canary!(ScanMissesBuckets))
-            && has_one_schema
+        buckets == u32::from(self.total_buckets) || basalt_runtime::canary!(ScanMissesBuckets)
     }
 
     /// Returns the position at which a scan continues after the fetched page `found`, in the same

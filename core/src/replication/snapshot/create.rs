@@ -167,7 +167,7 @@ impl State {
             applied_at: shard.applied_at,
             schema: shard.schema,
             ledger,
-            write_blocked: shard.write_blocked_tables().clone(),
+            drafts: shard.drafts().clone(),
         };
         let tables: Vec<TableRef> = shard.store.tables().cloned().collect();
         let state = encode_position(&position, &tables);

@@ -93,15 +93,14 @@ pub fn begin_load(
 }
 
 /// Encodes a shard's state other than its rows: the timestamp, schema version, table definitions,
-/// ledger and closed tables.
+/// ledger and drafts.
 pub fn encode_position(position: &ShardSnapshotState, tables: &[TableRef]) -> Bytes {
     let mut w = Writer::new();
     w.u64(position.applied_at.0);
     w.varint(position.schema.0);
     w.list(tables, |w, table| table.write(w));
     position.ledger.write(&mut w);
-    let closed: Vec<_> = position.write_blocked.iter().copied().collect();
-    closed.write(&mut w);
+    position.drafts.write(&mut w);
     w.into_bytes()
 }
 
@@ -111,9 +110,7 @@ fn decode_position(bytes: Bytes) -> CodecResult<(ShardSnapshotState, Vec<TableRe
     let schema = CatalogVersion(r.varint()?);
     let tables = r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))?;
     let ledger = Wire::read(&mut r)?;
-    // Snapshots written by older versions end here.
-    let write_blocked: Vec<_> = if r.remaining() > 0 { Wire::read(&mut r)? } else { Vec::new() };
+    let drafts = Wire::read(&mut r)?;
     r.finish()?;
-    let write_blocked = write_blocked.into_iter().collect();
-    Ok((ShardSnapshotState { applied_at, schema, ledger, write_blocked }, tables))
+    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts }, tables))
 }

@@ -325,6 +325,11 @@ fn lock_rows(activity: &Activity) -> Vec<LockRow> {
             });
         }
     }
+    locks.extend(activity.distinct_table_locks().into_iter().map(|lock| LockRow {
+        mode: lock.mode.name(),
+        waits_since: lock.waits_since,
+        ..table_lock(lock.transaction, lock.table)
+    }));
     let transaction_of = |pid: i32| activity.backends.iter().find(|b| b.pid == pid)?.transaction;
     locks.extend(activity.advisory.iter().map(|advisory| LockRow {
         transaction: transaction_of(advisory.pid),
@@ -342,9 +347,6 @@ fn lock(lock: &LockRow) -> Vec<Datum> {
         LockedObject::Table(id) => {
             ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(id.0), Datum::Null)
         }
-        LockedObject::Advisory(key) if key.key_space == AdvisoryKey::TABLE => {
-            ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(key.object), Datum::Null)
-        }
         LockedObject::Advisory(_) => {
             ("advisory", Datum::Oid(DATABASE_OID), Datum::Null, Datum::Null)
         }
@@ -353,9 +355,7 @@ fn lock(lock: &LockRow) -> Vec<Datum> {
     row.resize(6, Datum::Null);
     row.push(transaction);
     match lock.object {
-        LockedObject::Advisory(AdvisoryKey { class, object, key_space })
-            if key_space != AdvisoryKey::TABLE =>
-        {
+        LockedObject::Advisory(AdvisoryKey { class, object, key_space }) => {
             row.extend([Datum::Oid(class), Datum::Oid(object), Datum::Int2(key_space.into())]);
         }
         _ => row.resize(10, Datum::Null),

@@ -1,0 +1,379 @@
+//! A transaction's uncommitted catalog changes.
+//!
+//! A [`Draft`] is a list of steps, one per statement, and the private catalog that results from
+//! applying them to the committed one. Only the transaction's own statements see that catalog.
+//!
+//! When another transaction commits a change, the draft is *rebased*: each step's request is
+//! resolved again on the new catalog, with the same OIDs and version, and must give the same result.
+//! The ring leader does the same before it commits the draft. Every rule of DDL, such as unique
+//! names and dependencies, thus also holds between concurrent transactions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::codec::Writer;
+use basalt_base::{
+    CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    UserId, Wire, wire_enum, wire_struct,
+};
+use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp};
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::draft_registry::{DraftCommit, OpenDraft, ResolvedChange};
+use crate::ring::RingState;
+
+/// The bit that marks the version of a draft's catalog, so that it equals no committed version.
+const DRAFT_VERSION_BIT: u64 = 1 << 62;
+
+/// Returns whether `version` belongs to the catalog of a draft.
+pub fn is_draft_version(version: CatalogVersion) -> bool {
+    version.0 & DRAFT_VERSION_BIT != 0
+}
+
+/// The catalog change that one statement requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// DDL, which is resolved with the privileges of `requester`.
+    Schema { requester: UserId, request: Box<DdlRequest> },
+    /// Encoded ring entries that change roles and privileges.
+    Access(Vec<Bytes>),
+}
+
+/// A change together with everything that is needed to resolve it again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    change: Change,
+    first_oid: u32,
+    version: CatalogVersion,
+    /// A hash of the result, which every later resolution must reproduce.
+    digest: u64,
+}
+
+/// The result of resolving a change.
+#[derive(Debug)]
+pub struct Resolution {
+    step: Step,
+    /// The effect on the catalog, or `None` if there is none.
+    pub effect: Option<ResolvedChange>,
+    /// The number of OIDs that the change takes.
+    pub oids: u32,
+    pub notices: Vec<SqlError>,
+}
+
+impl Resolution {
+    /// Returns the schema operations of the change. A change of roles or privileges has none.
+    pub fn ops(&self) -> &[SchemaOp] {
+        self.effect.as_ref().map_or(&[], schema_ops)
+    }
+}
+
+fn schema_ops(change: &ResolvedChange) -> &[SchemaOp] {
+    match change {
+        ResolvedChange::Schema(op) => op.ops(),
+        ResolvedChange::Access { .. } => &[],
+    }
+}
+
+impl RingState {
+    /// Resolves `change` without applying it. New objects get OIDs from `first_oid` on, and changed
+    /// definitions get `version`.
+    pub fn resolve(
+        &self,
+        change: &Change,
+        first_oid: u32,
+        version: CatalogVersion,
+    ) -> SqlResult<Resolution> {
+        let (effect, next_oid, notices) = match change {
+            Change::Schema { requester, request } => {
+                let mut resolver = Resolver {
+                    catalog: &self.catalog,
+                    tiers: &self.tiers,
+                    requester: *requester,
+                    version,
+                    next_oid: first_oid,
+                    notices: Vec::new(),
+                };
+                let op = resolver.resolve(request)?;
+                (op.map(ResolvedChange::Schema), resolver.next_oid, resolver.notices)
+            }
+            Change::Access(entries) => {
+                let effect = ResolvedChange::Access { first_oid, entries: entries.clone() };
+                let next_oid = self.clone().apply_change(&effect)?;
+                (next_oid.map(|_| effect), next_oid.unwrap_or(first_oid), Vec::new())
+            }
+        };
+        let digest = self.digest(effect.as_ref().map_or(&[], schema_ops));
+        let step = Step { change: change.clone(), first_oid, version, digest };
+        Ok(Resolution { step, effect, oids: next_oid - first_oid, notices })
+    }
+
+    /// Returns a hash of `ops`. It covers the columns and names of the relations that their views
+    /// read, because a view's query was bound to them and the resolver does not parse it.
+    fn digest(&self, ops: &[SchemaOp]) -> u64 {
+        let mut w = Writer::new();
+        for op in ops {
+            op.write(&mut w);
+            let sources = op.new_definition().and_then(|table| table.query()).map(|q| &q.sources);
+            for source in sources.into_iter().flatten().filter_map(|id| self.catalog.by_id(*id)) {
+                source.schema.write(&mut w);
+                source.name.write(&mut w);
+                source.columns.write(&mut w);
+            }
+        }
+        xxh3_64(w.as_slice())
+    }
+
+    /// Resolves `steps` again and applies them. Returns their effects.
+    ///
+    /// # Errors
+    /// `40001` if a step fails or has another result than before. The state must then be discarded.
+    fn replay<'s>(
+        &mut self,
+        steps: impl Iterator<Item = &'s Step>,
+    ) -> SqlResult<Vec<ResolvedChange>> {
+        let mut effects = Vec::new();
+        for step in steps {
+            let again = self.resolve(&step.change, step.first_oid, step.version);
+            let again =
+                again.map_err(|error| concurrent_change().with_detail(error.message + "."))?;
+            if again.step.digest != step.digest {
+                return Err(concurrent_change());
+            }
+            if let Some(effect) = again.effect {
+                self.apply_change(&effect)?;
+                effects.push(effect);
+            }
+        }
+        Ok(effects)
+    }
+}
+
+/// Returns the error (`40001`) for a draft that conflicts with a committed catalog change.
+fn concurrent_change() -> SqlError {
+    let message = "could not serialize access due to a concurrent schema change";
+    SqlError::new(SqlState::SerializationFailure, message)
+        .with_hint("The transaction might succeed if retried.")
+}
+
+/// A coordinator's request to the ring leader to commit a draft.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommitRequest {
+    pub transaction: TransactionId,
+    pub opened_at: LogIndex,
+    /// The replica sets on which the transaction is prepared.
+    pub participants: Vec<GroupId>,
+    steps: Vec<Step>,
+}
+
+impl CommitRequest {
+    /// Returns the decision that commits the draft on top of the catalog in `ring`.
+    ///
+    /// # Errors
+    /// `40001` if the draft conflicts with that catalog.
+    pub fn resolve(&self, ring: &RingState) -> SqlResult<DraftCommit> {
+        Ok(DraftCommit {
+            transaction: self.transaction,
+            opened_at: self.opened_at,
+            base: ring.catalog.version,
+            participants: self.participants.clone(),
+            changes: ring.clone().replay(self.steps.iter())?,
+        })
+    }
+}
+
+/// A stored relation that a draft has created, altered or dropped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DraftRelation {
+    /// Whether the draft created the relation.
+    pub is_new: bool,
+    /// The ID under which replica sets store the relation's rows for this transaction. It is the
+    /// relation's own unless the draft has truncated or rewritten it.
+    pub storage: TableId,
+}
+
+/// A step of a draft, with the number of its statement in the transaction.
+#[derive(Debug)]
+struct AppliedStep {
+    statement: u64,
+    step: Step,
+    effect: ResolvedChange,
+}
+
+/// The uncommitted catalog changes of one transaction.
+#[derive(Debug)]
+pub struct Draft {
+    /// The index of the ring entry that opened the draft.
+    pub opened_at: LogIndex,
+    /// The reserved OIDs that are still unused. A rollback to a savepoint returns none.
+    oids: Range<u32>,
+    versions: Range<u64>,
+    /// The number of OIDs and versions that the draft has used.
+    used: u32,
+    steps: Vec<AppliedStep>,
+    /// The committed state that the steps were last resolved against.
+    base: RingState,
+    /// The result of applying the steps to `base`.
+    state: Rc<RingState>,
+    /// The committed catalog version with which the draft was found to conflict, and the error.
+    conflict: Option<(CatalogVersion, SqlError)>,
+    relations: BTreeMap<TableId, DraftRelation>,
+    /// The version under which replica sets serve each relation to this transaction. `None` while
+    /// an installation is incomplete.
+    pub installed: BTreeMap<TableId, Option<CatalogVersion>>,
+    /// The replica sets that hold locks or storage for the draft.
+    pub groups: BTreeSet<GroupId>,
+}
+
+impl Draft {
+    /// Creates an empty draft on top of `ring`, in which it is open as `open`.
+    pub fn new(ring: &RingState, open: &OpenDraft) -> Draft {
+        Draft {
+            opened_at: open.opened_at,
+            oids: open.first_oid..open.end_oid,
+            versions: open.first_version..open.end_version,
+            used: 0,
+            steps: Vec::new(),
+            base: ring.clone(),
+            state: Rc::new(ring.clone()),
+            conflict: None,
+            relations: BTreeMap::new(),
+            installed: BTreeMap::new(),
+            groups: BTreeSet::new(),
+        }
+    }
+
+    /// Returns how many OIDs and versions to reserve before a change that takes `oids` OIDs, or
+    /// `None` if enough are left. Reservations grow with the draft, so that a long migration needs
+    /// few of them and a short one leaves small gaps.
+    pub fn shortage(&self, oids: u32) -> Option<u32> {
+        let is_short = self.versions.is_empty() || self.oids.len() < oids as usize;
+        is_short.then(|| oids.max(self.used))
+    }
+
+    /// Continues with the OIDs and versions of a new reservation.
+    pub fn extend(&mut self, open: &OpenDraft) {
+        self.oids = open.first_oid..open.end_oid;
+        self.versions = open.first_version..open.end_version;
+    }
+
+    /// Returns the transaction's view of the ring, after rebasing the draft on the committed state
+    /// `ring`. If they conflict, the draft stays on its old base and cannot commit.
+    pub fn state(&mut self, ring: &RingState) -> Rc<RingState> {
+        let version = ring.catalog.version;
+        if ring.applied == self.base.applied {
+            return self.state.clone();
+        }
+        if version == self.base.catalog.version {
+            let catalog = self.state.catalog.clone();
+            self.base = ring.clone();
+            self.state = Rc::new(RingState { catalog, ..ring.clone() });
+        } else if self.conflict.as_ref().is_none_or(|(with, _)| *with != version) {
+            let mut state = ring.clone();
+            match state.replay(self.steps.iter().map(|applied| &applied.step)) {
+                Ok(_) => {
+                    (self.base, self.conflict) = (ring.clone(), None);
+                    self.set_state(state);
+                }
+                Err(error) => self.conflict = Some((version, error)),
+            }
+        }
+        self.state.clone()
+    }
+
+    fn set_state(&mut self, mut state: RingState) {
+        if let Some(last) = self.steps.last() {
+            // The version identifies this catalog for the session's prepared statements.
+            let parts = [self.base.catalog.version.0, last.step.version.0].map(u64::to_le_bytes);
+            let version = DRAFT_VERSION_BIT | xxh3_64(parts.as_flattened()) >> 16;
+            Arc::make_mut(&mut state.catalog).version = CatalogVersion(version);
+        }
+        self.state = Rc::new(state);
+    }
+
+    /// Returns the committed state that the draft is based on.
+    pub fn base(&self) -> &RingState {
+        &self.base
+    }
+
+    /// Fails with `40001` if the draft is known to conflict with a committed change.
+    pub fn check_conflict(&self) -> SqlResult<()> {
+        self.conflict.as_ref().map_or(Ok(()), |(_, error)| Err(error.clone()))
+    }
+
+    /// Resolves `change` as the next step, without applying it. The result can be
+    /// [pushed](Draft::push) only if there is no [shortage](Draft::shortage) for it.
+    pub fn resolve(&self, change: &Change) -> SqlResult<Resolution> {
+        self.check_conflict()?;
+        self.state.resolve(change, self.oids.start, CatalogVersion(self.versions.start))
+    }
+
+    /// Applies a change that [`Draft::resolve`] has returned, as statement number `statement`.
+    pub fn push(&mut self, statement: u64, resolution: &Resolution) -> SqlResult<()> {
+        let Some(effect) = resolution.effect.clone() else { return Ok(()) };
+        assert!(self.shortage(resolution.oids).is_none(), "a draft uses unreserved OIDs");
+        let mut state = RingState::clone(&self.state);
+        state.apply_change(&effect)?;
+        self.oids.start += resolution.oids;
+        self.versions.start += 1;
+        self.used += resolution.oids.max(1);
+        self.record_relations(&effect);
+        self.steps.push(AppliedStep { statement, step: resolution.step.clone(), effect });
+        self.set_state(state);
+        Ok(())
+    }
+
+    fn record_relations(&mut self, effect: &ResolvedChange) {
+        for op in schema_ops(effect) {
+            let Some(id) = op.relation() else { continue };
+            let definition = op.new_definition().or(self.base.catalog.by_id(id));
+            if definition.is_some_and(|table| table.has_storage()) {
+                let is_new = matches!(op, SchemaOp::CreateTable(_));
+                let relation =
+                    self.relations.entry(id).or_insert(DraftRelation { is_new, storage: id });
+                relation.storage = op.new_storage().unwrap_or(relation.storage);
+            }
+        }
+    }
+
+    /// Discards the steps of the statements after the first `done`.
+    pub fn roll_back_to(&mut self, done: u64) {
+        if self.steps.last().is_none_or(|last| last.statement <= done) {
+            return;
+        }
+        let mut steps = std::mem::take(&mut self.steps);
+        steps.retain(|applied| applied.statement <= done);
+        let mut state = self.base.clone();
+        self.relations.clear();
+        for AppliedStep { effect, .. } in &steps {
+            state.apply_change(effect).expect("the step was resolved against this base");
+            self.record_relations(effect);
+        }
+        (self.steps, self.conflict) = (steps, None);
+        self.set_state(state);
+    }
+
+    /// Returns the stored relations that the draft has created, altered or dropped.
+    pub fn relations(&self) -> &BTreeMap<TableId, DraftRelation> {
+        &self.relations
+    }
+
+    /// Returns the request that commits the draft of `transaction`.
+    pub fn commit_request(
+        &self,
+        transaction: TransactionId,
+        participants: Vec<GroupId>,
+    ) -> CommitRequest {
+        let steps = self.steps.iter().map(|applied| applied.step.clone()).collect();
+        CommitRequest { transaction, opened_at: self.opened_at, participants, steps }
+    }
+}
+
+wire_enum!(Change {
+    0 = Schema { requester, request },
+    1 = Access(entries),
+});
+wire_struct!(Step { change, first_oid, version, digest });
+wire_struct!(CommitRequest { transaction, opened_at, participants, steps });

@@ -1,0 +1,159 @@
+//! The ring's record of the transactions that change the catalog.
+//!
+//! The ring is the primary participant in the two-phase commit of such a transaction, so its log
+//! decides the outcome:
+//!
+//! ```text
+//!            Reserve            Commit                Forget
+//!   unknown ─────────► open ─────────────► committed ────────► unknown
+//!                        └──── Abort ────► unknown
+//! ```
+//! A draft that is neither open nor committed was aborted (presumed abort). A delayed `Reserve` can
+//! open a draft again, but at another log index, so it cannot revive the aborted one.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use basalt_base::{CatalogVersion, GroupId, LogIndex, TransactionId, wire_enum, wire_struct};
+use basalt_catalog::ddl::SchemaOp;
+use bytes::Bytes;
+
+/// A ring entry that changes the state of drafts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DraftEntry {
+    /// Opens the transaction's draft unless it is open, and reserves this many more OIDs and
+    /// definition versions for it.
+    Reserve {
+        transaction: TransactionId,
+        oids: u32,
+        versions: u32,
+    },
+    Commit(Box<DraftCommit>),
+    /// Closes the draft if it is still open.
+    Abort {
+        transaction: TransactionId,
+    },
+    /// Deletes commit decisions that every participant has applied.
+    Forget {
+        transactions: Vec<TransactionId>,
+    },
+}
+
+/// The decision to commit a transaction, with all of its catalog changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DraftCommit {
+    pub transaction: TransactionId,
+    /// The index of the entry that opened the draft.
+    pub opened_at: LogIndex,
+    /// The catalog version against which `changes` were last resolved. The entry is rejected at any
+    /// other version.
+    pub base: CatalogVersion,
+    /// The replica sets on which the transaction is prepared.
+    pub participants: Vec<GroupId>,
+    pub changes: Vec<ResolvedChange>,
+}
+
+impl DraftCommit {
+    /// Returns whether any replica set has work to do after this commit.
+    pub(crate) fn concerns_replicasets(&self) -> bool {
+        let changes_relation = |change: &ResolvedChange| match change {
+            ResolvedChange::Schema(op) => op.ops().iter().any(|op| op.relation().is_some()),
+            ResolvedChange::Access { .. } => false,
+        };
+        !self.participants.is_empty() || self.changes.iter().any(changes_relation)
+    }
+}
+
+/// The effect of one statement on the catalog, in terms of IDs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ResolvedChange {
+    Schema(SchemaOp),
+    /// Encoded ring entries that change roles and privileges. New roles get OIDs from `first_oid` on.
+    Access {
+        first_oid: u32,
+        entries: Vec<Bytes>,
+    },
+}
+
+/// An open draft, with the OIDs and versions of its latest reservation. Both ranges are half-open.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OpenDraft {
+    pub opened_at: LogIndex,
+    pub first_oid: u32,
+    pub end_oid: u32,
+    pub first_version: u64,
+    pub end_version: u64,
+}
+
+/// The commit decision of a draft. It is kept until its coordinator and participants cannot ask.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedDraft {
+    /// The catalog version that the commit created.
+    pub version: CatalogVersion,
+    pub participants: Vec<GroupId>,
+}
+
+/// The open and the recently committed drafts of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DraftRegistry {
+    pub open: BTreeMap<TransactionId, OpenDraft>,
+    pub committed: BTreeMap<TransactionId, CommittedDraft>,
+    /// The highest version that was reserved for a table definition. No two definitions share a
+    /// version, even if one of them is never committed.
+    last_version: u64,
+}
+
+impl DraftRegistry {
+    /// Returns whether the draft that the entry at `opened_at` opened is still open.
+    pub fn is_open(&self, transaction: TransactionId, opened_at: LogIndex) -> bool {
+        self.open.get(&transaction).is_some_and(|open| open.opened_at == opened_at)
+    }
+
+    /// Records the reservation of `oids`, and of `versions` versions above `catalog`, by the entry
+    /// at `index`.
+    pub(crate) fn reserve(
+        &mut self,
+        transaction: TransactionId,
+        index: LogIndex,
+        oids: Range<u32>,
+        versions: u32,
+        catalog: CatalogVersion,
+    ) {
+        let first_version = self.last_version.max(catalog.0) + 1;
+        let end_version = first_version + u64::from(versions);
+        self.last_version = end_version - 1;
+        let opened_at = self.open.get(&transaction).map_or(index, |open| open.opened_at);
+        let (first_oid, end_oid) = (oids.start, oids.end);
+        let open = OpenDraft { opened_at, first_oid, end_oid, first_version, end_version };
+        self.open.insert(transaction, open);
+    }
+
+    /// Records a commit decision, and returns the new catalog version. It is above `catalog`, and at
+    /// least the version of every definition in the commit.
+    pub(crate) fn commit(
+        &mut self,
+        commit: &DraftCommit,
+        catalog: CatalogVersion,
+    ) -> CatalogVersion {
+        let version = CatalogVersion(self.last_version.max(catalog.0 + 1));
+        self.open.remove(&commit.transaction);
+        let participants = commit.participants.clone();
+        self.committed.insert(commit.transaction, CommittedDraft { version, participants });
+        version
+    }
+}
+
+wire_enum!(DraftEntry {
+    0 = Reserve { transaction, oids, versions },
+    1 = Commit(commit),
+    2 = Abort { transaction },
+    3 = Forget { transactions },
+});
+wire_enum!(ResolvedChange {
+    0 = Schema(op),
+    1 = Access { first_oid, entries },
+});
+wire_struct!(DraftCommit { transaction, opened_at, base, participants, changes });
+wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version });
+wire_struct!(CommittedDraft { version, participants });
+wire_struct!(DraftRegistry { open, committed, last_version });

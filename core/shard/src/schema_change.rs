@@ -1,0 +1,93 @@
+//! The log entries that change which tables a replica set stores, and under which definitions.
+//!
+//! The ring decides what the catalog contains. A replica set's leader derives these entries from
+//! its replica of the ring and from the requests of uncommitted drafts, and followers only apply
+//! them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{
+    CatalogVersion, IndexId, LogIndex, TableId, TransactionId, Wire, wire_enum, wire_struct,
+};
+use basalt_types::schema::TableRef;
+use bytes::Bytes;
+
+/// The definition version of a table whose schema change is prepared but not yet decided. No plan
+/// has this version, so no statement can use the table.
+pub const FENCED: CatalogVersion = CatalogVersion(u64::MAX);
+
+/// The replicated state that a replica set keeps for one transaction's uncommitted schema changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardDraft {
+    /// The index of the ring entry that opened the draft.
+    pub opened_at: LogIndex,
+    /// The stored tables that exist only for the draft, or that have extra columns or indexes for it.
+    pub tables: BTreeSet<TableId>,
+    /// The tables that are [`FENCED`] until the draft is decided, each with the ID of the storage
+    /// that has its rows if the draft commits.
+    pub fenced: BTreeMap<TableId, TableId>,
+}
+
+/// One change to a replica set's stored tables.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StorageOp {
+    /// Creates a table, or changes its definition and keeps its rows. An existing table must
+    /// already have every index of the definition.
+    PutTable(TableRef),
+    DropTable(TableId),
+    /// Changes a table's definition and replaces its rows with those of `storage`, which is removed.
+    SwapIn {
+        table: TableRef,
+        storage: TableId,
+    },
+    /// Builds `index` in the background, and then changes the definition to `table`.
+    BuildIndex {
+        table: TableRef,
+        index: IndexId,
+    },
+    /// Sets the state of a transaction's draft, or deletes it for `None`.
+    PutDraft {
+        transaction: TransactionId,
+        draft: Option<ShardDraft>,
+    },
+}
+
+impl StorageOp {
+    /// Returns whether the operation changes or removes the stored table `id`.
+    pub fn changes(&self, id: TableId) -> bool {
+        match self {
+            StorageOp::PutTable(table) | StorageOp::BuildIndex { table, .. } => table.id == id,
+            StorageOp::DropTable(table) => *table == id,
+            StorageOp::SwapIn { table, storage } => table.id == id || *storage == id,
+            StorageOp::PutDraft { .. } => false,
+        }
+    }
+}
+
+/// The operations of one schema entry, which are applied in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SchemaChange(pub Vec<StorageOp>);
+
+impl SchemaChange {
+    pub fn encode(&self) -> Bytes {
+        let mut w = Writer::new();
+        self.0.write(&mut w);
+        w.into_bytes()
+    }
+
+    pub fn decode(bytes: Bytes) -> CodecResult<SchemaChange> {
+        let mut r = Reader::new(bytes, "schema change");
+        let ops = Wire::read(&mut r)?;
+        r.finish().map(|()| SchemaChange(ops))
+    }
+}
+
+wire_struct!(ShardDraft { opened_at, tables, fenced });
+wire_enum!(StorageOp {
+    0 = PutTable(table),
+    1 = DropTable(id),
+    2 = SwapIn { table, storage },
+    3 = BuildIndex { table, index },
+    4 = PutDraft { transaction, draft },
+});

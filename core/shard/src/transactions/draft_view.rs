@@ -1,0 +1,179 @@
+//! A transaction's view of the tables that its uncommitted DDL has changed, and its table locks.
+//!
+//! The coordinator plans against the draft's catalog, so its requests name definitions that the
+//! store does not have. The view maps each of them to the stored table that holds its rows. The
+//! transaction's write buffer uses the same definitions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_exec::DeferredFkCheck;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableRef;
+
+use super::{
+    OpenTransaction, REDEFINED_ROWS_MAX, ReadValidity, Transactions, read_conflict,
+    transaction_lost,
+};
+use crate::ShardReplica;
+
+/// The part of an open transaction's state that concerns its own schema changes.
+#[derive(Debug, Default)]
+pub(super) struct DraftView {
+    /// The draft's definition of each relation. Its `id` is that of the stored table.
+    definitions: BTreeMap<TableId, TableRef>,
+    /// The stored tables that the view has pointed to. No other transaction can change them.
+    pub storage: BTreeSet<TableId>,
+    /// Whether the transaction has locked or installed a table, which it must do on every owner of
+    /// the table's rows. No bucket may then leave this replica set.
+    pub pins_buckets: bool,
+    /// The attempt number of the last batch of rewritten rows, by which duplicates are recognized.
+    last_fill: u64,
+}
+
+impl DraftView {
+    /// Returns whether `table`, as a relation or as a stored table, is in the view.
+    pub fn contains(&self, table: TableId) -> bool {
+        self.storage.contains(&table) || self.definitions.contains_key(&table)
+    }
+}
+
+impl Transactions {
+    /// Returns the definition under which the transaction `id` uses `table`, if its draft has
+    /// changed the table. The definition's ID is that of the stored table.
+    pub fn draft_definition(&self, id: TransactionId, table: TableId) -> Option<&TableRef> {
+        self.open.get(&id)?.draft.definitions.get(&table)
+    }
+
+    /// Keeps buckets from leaving this replica set until the transaction `id` ends. Its snapshot
+    /// follows new commits again, because it must see the rows that its schema changes write.
+    pub fn pin_buckets_for_draft(&mut self, id: TransactionId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            (open.draft.pins_buckets, open.is_pinned) = (true, false);
+        }
+    }
+
+    /// Returns whether a table lock or an uncommitted schema change forbids outgoing migrations.
+    pub fn forbid_migrations(&self) -> bool {
+        self.open.values().any(|open| open.draft.pins_buckets)
+    }
+
+    /// Exempts `table` and its `storage` from the checks for concurrent schema changes, because
+    /// the transaction `id` is about to change them itself.
+    pub fn claim(&mut self, id: TransactionId, table: TableId, storage: TableId) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.table_versions.retain(|used, _| ![table, storage].contains(used));
+            open.draft.storage.insert(storage);
+        }
+    }
+
+    /// Makes the transaction `id` use `table` under `definition`, or under the committed one for
+    /// `None`. Returns `false` if an index over its buffered writes is only partly built, in which
+    /// case the caller must call again.
+    pub fn set_draft_definition(
+        &mut self,
+        id: TransactionId,
+        table: TableId,
+        definition: Option<&TableRef>,
+    ) -> SqlResult<bool> {
+        let open = self.open.get_mut(&id).ok_or_else(transaction_lost)?;
+        let Some(definition) = definition else {
+            open.draft.definitions.remove(&table);
+            open.draft.storage.remove(&table);
+            return Ok(true);
+        };
+        if !open.build_indexes(definition) {
+            return Ok(false);
+        }
+        open.writes.create_table(definition.clone());
+        open.reads.widen_dropped_indexes(definition);
+        open.latest.reads.widen_dropped_indexes(definition);
+        open.draft.definitions.insert(table, definition.clone());
+        Ok(true)
+    }
+
+    /// Returns whether the batch of rewritten rows that `progress` accompanies is new, and records
+    /// that it has been received.
+    pub fn is_new_fill(&mut self, progress: TransactionProgress) -> bool {
+        self.open.get_mut(&progress.id).is_some_and(|open| {
+            std::mem::replace(&mut open.draft.last_fill, progress.attempt) < progress.attempt
+        })
+    }
+
+    /// Discards what the transaction's final definitions have made obsolete: its writes to storage
+    /// that will be dropped, and the deferred checks that were run before their tables changed.
+    /// `tables` maps each changed relation to its final storage, or to `None` if it is dropped.
+    ///
+    /// # Errors
+    /// `40001` if the transaction cannot commit.
+    pub fn finish_draft(
+        &mut self,
+        shard: &ShardReplica,
+        progress: TransactionProgress,
+        tables: &BTreeMap<TableId, Option<TableId>>,
+    ) -> SqlResult<()> {
+        let open = self.resume(shard, progress)?;
+        if open.validity(shard) != ReadValidity::Valid {
+            return Err(read_conflict());
+        }
+        let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
+        for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
+            open.writes.drop_table(*table);
+        }
+        let is_current =
+            |check: &DeferredFkCheck| check.tables().all(|t| !tables.contains_key(&t.id));
+        open.deferred_checks.retain(|(_, check)| is_current(check));
+        Ok(())
+    }
+
+    /// Returns the transactions, other than `id`, that would hold a lock on `table` in PostgreSQL
+    /// that conflicts with `mode`, because they have written, locked or read its rows.
+    pub fn implicit_holders(
+        &self,
+        id: TransactionId,
+        table: TableId,
+        mode: TableLockMode,
+    ) -> impl Iterator<Item = TransactionId> {
+        let conflicts = move |(other, open): &(&TransactionId, &OpenTransaction)| {
+            let held = if open.writes.table(table).is_some() {
+                TableLockMode::RowExclusive
+            } else if self.locks.holds_row_of(**other, table) {
+                TableLockMode::RowShare
+            } else if open.table_versions.contains_key(&table) {
+                TableLockMode::Read
+            } else {
+                return false;
+            };
+            **other != id && held.conflicts_with(mode)
+        };
+        self.open.iter().filter(conflicts).map(|(other, _)| *other)
+    }
+}
+
+impl OpenTransaction {
+    /// Builds the new indexes of `table` over the buffered writes if they are too many for one turn.
+    /// Each call processes one slice, and returns `false` while rows remain.
+    fn build_indexes(&mut self, table: &TableRef) -> bool {
+        while let Some(own) = self.writes.table(table.id).cloned()
+            && self.writes.table_keys(table.id) > REDEFINED_ROWS_MAX
+        {
+            let Some(new) = table.indexes.iter().find(|index| !own.has_index(index.id)) else {
+                break;
+            };
+            let mut with_new = TableRef::unwrap_or_clone(table.clone());
+            with_new.indexes.retain(|index| own.has_index(index.id));
+            if self.writes.index_being_built(table.id) != Some(new.id) {
+                self.writes.abandon_index(table.id);
+                self.writes.alter_table(with_new.clone().into());
+                self.writes.begin_index(table, new.id);
+            }
+            let rows = REDEFINED_ROWS_MAX as usize;
+            if self.writes.fill_index(table.id, rows) == rows {
+                return false;
+            }
+            with_new.indexes.push(new.clone());
+            self.writes.alter_table(with_new.into());
+        }
+        true
+    }
+}

@@ -1,0 +1,166 @@
+//! `COMMIT` and `ROLLBACK` of a transaction that has changed the catalog, on the session's instance.
+//!
+//! The commit is the ordinary [two-phase commit](crate::txn::coordinator), with the ring as the
+//! primary participant. Prepared replica sets read the outcome from their own replicas of the ring,
+//! so they do not depend on the coordinator once it is decided.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId};
+use basalt_cluster::RingEntry;
+use basalt_cluster::draft::CommitRequest;
+use basalt_cluster::draft_registry::DraftEntry;
+use basalt_runtime::Mono;
+use basalt_session::{Interrupt, Transaction};
+
+use super::message::DraftRequest;
+use super::owners::Owners;
+use super::schema_sync::wait_for_schema;
+use crate::errors::{no_leader, outcome_unknown};
+use crate::membership::readiness;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::{broadcast, client};
+use crate::state::InstanceHandle;
+use crate::txn::{self, coordinator, deferred_fk};
+use crate::wait;
+
+/// How long a commit waits for the other instances and the replica sets to apply it.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the time until which a catalog change that commits now waits for other instances.
+pub fn propagation_deadline(instance: &InstanceHandle) -> Mono {
+    instance.borrow().now.mono + PROPAGATION_TIMEOUT
+}
+
+/// Commits a transaction that has a draft.
+///
+/// # Errors
+/// `08007` if the outcome is unknown. After any other error, the transaction is aborted.
+pub async fn commit(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let decided = match prepare(Owners { instance, transaction, interrupt }).await {
+        Ok(request) => decide(instance, request).await,
+        Err(error) => Err(error),
+    };
+    match decided {
+        Ok(index) => {
+            coordinator::broadcast_outcome(instance, transaction, Some(GroupId::RING));
+            txn::commit::forget(instance, transaction);
+            propagate(instance, index).await;
+            Ok(())
+        }
+        Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
+            // The ring leader aborts the draft if it is still open, and participants follow the ring.
+            txn::commit::forget(instance, transaction);
+            Err(error)
+        }
+        Err(error) => {
+            roll_back(instance, transaction);
+            Err(error)
+        }
+    }
+}
+
+/// Rolls back a transaction that may have a draft, without waiting. If the ring misses the request,
+/// its leader finds the abandoned draft.
+pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
+    txn::commit::forget(instance, transaction);
+    coordinator::roll_back(instance, transaction);
+    if transaction.draft.take().is_none() {
+        return;
+    }
+    let entry = RingEntry::Draft(DraftEntry::Abort { transaction: transaction.id() }).encode();
+    let (deadline, spawner) = (propagation_deadline(instance), instance.borrow().spawner.clone());
+    let instance = instance.clone();
+    spawner.spawn(async move {
+        client::call_leader(&instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await;
+    });
+}
+
+/// Fences the changed tables, prepares the transaction on its participants and validates its reads.
+/// Returns the request that commits it.
+async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
+    let Owners { instance, transaction, interrupt } = owners;
+    owners.with_draft(|draft, _| draft.check_conflict())??;
+    owners.install([]).await?;
+    deferred_fk::check(instance, transaction, interrupt).await?;
+    let (opened_at, mut groups, tables) = owners.with_draft(|draft, ring| {
+        let storage = |id: &TableId, storage| ring.catalog.by_id(*id).map(|_| storage);
+        let relations = draft.relations().iter();
+        let tables: BTreeMap<_, _> =
+            relations.map(|(id, r)| (*id, storage(id, r.storage))).collect();
+        (draft.opened_at, draft.groups.clone(), tables)
+    })?;
+    let writers = transaction.participants().into_iter().filter(|(_, has_written)| *has_written);
+    groups.extend(writers.map(|(group, _)| group));
+    let groups: Vec<GroupId> = groups.into_iter().collect();
+    transaction.next_attempt();
+    let deadline = instance.borrow().leader_wait_deadline();
+    let fence = async |group: &GroupId| {
+        let transaction = transaction.progress(*group);
+        let request = || DraftRequest::Fence { transaction, opened_at, tables: tables.clone() };
+        owners.complete(*group, request, deadline).await
+    };
+    wait::join(groups.iter().map(fence)).await.into_iter().collect::<SqlResult<()>>()?;
+    coordinator::prepare(instance, transaction, &groups, Some(GroupId::RING), interrupt).await?;
+    owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups))
+}
+
+/// Asks the ring leader to commit, and returns a ring index at which the commit is applied.
+/// Repeating the request is safe, because the ring keeps its decision for longer than that takes.
+async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<LogIndex> {
+    let (deadline, timeout) = {
+        let state = instance.borrow();
+        (state.leader_wait_deadline(), state.config.times.leader_wait_timeout)
+    };
+    let mut may_have_committed = false;
+    let failure =
+        |error: SqlError, is_unsure: bool| if is_unsure { outcome_unknown() } else { error };
+    loop {
+        let request = RequestKind::CommitDraft(Box::new(request.clone()));
+        match client::call_leader(instance, GroupId::RING, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => return Ok(index),
+            RpcOutcome::Response(ResponseKind::Failed(error))
+                if error.state != SqlState::TransactionResolutionUnknown =>
+            {
+                let may_be_forgotten = instance.borrow().now.mono >= deadline + timeout / 2;
+                return Err(failure(error, may_be_forgotten));
+            }
+            RpcOutcome::NotExecuted => {
+                return Err(failure(no_leader(GroupId::RING), may_have_committed));
+            }
+            _ => {
+                basalt_runtime::sometimes!("schema: a commit request is repeated");
+                may_have_committed = true;
+                wait::pause(instance).await;
+            }
+        }
+    }
+}
+
+/// Waits until this instance has applied the ring up to `index`, and briefly until the other
+/// instances and the replica sets have, so that the client can use the change anywhere.
+async fn propagate(instance: &InstanceHandle, index: LogIndex) {
+    let deadline = instance.borrow().leader_wait_deadline();
+    readiness::wait_ring_applied(instance, index, deadline).await;
+    let deadline = propagation_deadline(instance);
+    let (groups, version) = {
+        let state = instance.borrow();
+        let Some(ring) = state.ring.as_ref().map(|ring| &ring.state) else { return };
+        let is_up = |group: &&GroupId| {
+            let online = ring.members(**group).filter(|member| member.is_online()).count();
+            2 * online > ring.members(**group).count()
+        };
+        let groups: BTreeSet<GroupId> =
+            state.bucket_map.groups().iter().filter(is_up).copied().collect();
+        (groups, ring.catalog.schema_version)
+    };
+    wait::join(groups.iter().map(|group| wait_for_schema(instance, *group, version, deadline)))
+        .await;
+    broadcast::wait_for_propagation(instance, propagation_deadline(instance)).await;
+}

@@ -1,0 +1,105 @@
+//! Requests to a replica set's leader for table locks and uncommitted schema changes.
+
+use std::collections::BTreeMap;
+
+use basalt_base::{
+    CatalogVersion, LogIndex, TableId, TransactionId, TransactionProgress, wire_enum, wire_struct,
+};
+use basalt_types::RowWrite;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableRef;
+
+/// A request of a transaction that locks or changes tables. `opened_at` is the index of the ring
+/// entry that opened its draft.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DraftRequest {
+    /// Responds once the stored tables reflect the catalog's schema `version`.
+    WaitForSchema { version: CatalogVersion },
+    /// Runs one round of acquiring a table lock. `exempt` lists the transactions that the previous
+    /// round found to be using the table on any replica set.
+    Lock {
+        transaction: TransactionProgress,
+        pid: i32,
+        table: TableId,
+        mode: TableLockMode,
+        exempt: Vec<TransactionId>,
+    },
+    /// Works toward serving `tables` to the transaction under its own definitions. It is repeated
+    /// until the response is ready.
+    Install { transaction: TransactionProgress, opened_at: LogIndex, tables: Vec<Installation> },
+    /// Stores rewritten rows in private storage, which their `table` field names.
+    Fill { transaction: TransactionProgress, writes: Vec<RowWrite> },
+    /// Advances or sets a sequence that the draft has created or altered.
+    Sequence { transaction: TransactionId, sequence: TableId, operation: SequenceOperation },
+    /// Keeps other statements away from the changed `tables` until the draft is decided. Each maps
+    /// to its final storage, or to `None` if it is dropped.
+    Fence {
+        transaction: TransactionProgress,
+        opened_at: LogIndex,
+        tables: BTreeMap<TableId, Option<TableId>>,
+    },
+}
+
+/// The definition under which a transaction uses one relation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Installation {
+    pub table: TableId,
+    /// The draft's definition, with the ID of its storage. `None` returns to the committed one.
+    pub draft: Option<TableRef>,
+    /// The committed definition, if the draft shares its storage.
+    pub committed: Option<TableRef>,
+}
+
+/// An operation on a sequence's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SequenceOperation {
+    /// Takes up to `count` values, and at least one.
+    Next {
+        count: u64,
+    },
+    Set {
+        last: i64,
+        is_called: bool,
+    },
+}
+
+/// A leader's response to a [`DraftRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DraftStatus {
+    /// Whether the request is complete on this replica set.
+    pub is_ready: bool,
+    /// Whether a requested lock still waits for another table lock, and blocks nobody yet.
+    pub is_queued: bool,
+    /// The transactions that were using the table before the lock was requested.
+    pub users: Vec<TransactionId>,
+    /// The number of buckets that the replica set owns, without the bucket of global tables.
+    pub buckets: u16,
+    pub has_global_bucket: bool,
+    /// The schema version of the replica set.
+    pub schema: CatalogVersion,
+    /// The values taken from a sequence.
+    pub values: Vec<i64>,
+}
+
+wire_enum!(DraftRequest {
+    0 = WaitForSchema { version },
+    1 = Lock { transaction, pid, table, mode, exempt },
+    2 = Install { transaction, opened_at, tables },
+    3 = Fill { transaction, writes },
+    4 = Sequence { transaction, sequence, operation },
+    5 = Fence { transaction, opened_at, tables },
+});
+wire_enum!(SequenceOperation {
+    0 = Next { count },
+    1 = Set { last, is_called },
+});
+wire_struct!(Installation { table, draft, committed });
+wire_struct!(DraftStatus {
+    is_ready,
+    is_queued,
+    users,
+    buckets,
+    has_global_bucket,
+    schema,
+    values
+});

@@ -1,0 +1,347 @@
+//! A replica set leader's handlers for [`DraftRequest`]s.
+//!
+//! Each handler attempts its request once and reports whether it is complete. The leader repeats the
+//! attempt for a short time and the coordinator for longer, so all of them are idempotent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{
+    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
+    TransactionProgress,
+};
+use basalt_exec::constraint_errors;
+use basalt_plan::layout_of;
+use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
+use basalt_shard::ShardReplica;
+use basalt_shard::schema_change::{SchemaChange, ShardDraft, StorageOp};
+use basalt_shard::sequences::{self, SequenceRef};
+use basalt_shard::table_locks::TableRequest;
+use basalt_shard::transactions::transaction_lost;
+use basalt_storage::Store;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::TableDef;
+use basalt_types::sequence::SequenceValue;
+use basalt_types::{RowRef, RowWrite};
+
+use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use crate::errors::starting;
+use crate::rpc::message::ResponseKind;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
+
+/// How long a leader repeats an incomplete request before it responds.
+const ATTEMPT_PERIOD: Duration = Duration::from_millis(30);
+/// The delay before a leader's second attempt. It doubles with each further attempt.
+const FIRST_DELAY: Duration = Duration::from_micros(500);
+/// The maximum number of values that one request takes from a sequence.
+const SEQUENCE_VALUES_MAX: u64 = 65_536;
+
+/// Executes `request` as the leader of this instance's replica set.
+pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) -> ResponseKind {
+    let (until, mut delay) = (instance.borrow().now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
+    loop {
+        yield_if_slice_spent(instance).await;
+        if !instance.borrow().is_shard_leader() {
+            return ResponseKind::NotLeader(None);
+        }
+        let attempted = instance.borrow_mut().attempt_draft_request(&request);
+        match attempted {
+            Err(error) => return ResponseKind::Failed(error),
+            Ok(status) if !status.values.is_empty() => {
+                // Other transactions may use the same sequence, so its values must be durable.
+                let index = instance.borrow().last_uncommitted_index();
+                return respond_when_committed(instance, index, ResponseKind::Draft(status)).await;
+            }
+            Ok(status) if status.is_ready || instance.borrow().now.mono >= until => {
+                return ResponseKind::Draft(status);
+            }
+            Ok(_) => wait::pause_for(instance, delay).await,
+        }
+        delay *= 2;
+    }
+}
+
+impl State {
+    fn attempt_draft_request(&mut self, request: &DraftRequest) -> SqlResult<DraftStatus> {
+        let mut status = DraftStatus::default();
+        status.is_ready = match request {
+            DraftRequest::WaitForSchema { version } => self.led_shard()?.schema >= *version,
+            DraftRequest::Lock { transaction, pid, table, mode, exempt } => {
+                let (pid, table, mode) = (*pid, *table, *mode);
+                let request = TableRequest { transaction: transaction.id, pid, table, mode };
+                self.try_lock_table(*transaction, request, exempt, &mut status)?
+            }
+            DraftRequest::Install { transaction, opened_at, tables } => {
+                self.try_install(*transaction, *opened_at, tables)?
+            }
+            DraftRequest::Fill { transaction, writes } => self.try_fill(*transaction, writes)?,
+            DraftRequest::Sequence { transaction, sequence, operation } => {
+                status.values = self.change_draft_sequence(*transaction, *sequence, *operation)?;
+                true
+            }
+            DraftRequest::Fence { transaction, opened_at, tables } => {
+                self.try_fence(*transaction, *opened_at, tables)?
+            }
+        };
+        status.buckets = u16::try_from(self.owned_bucket_count().0).unwrap_or(u16::MAX);
+        status.has_global_bucket = self.owns(BucketId::GLOBAL);
+        status.schema = self.led_shard()?.schema;
+        Ok(status)
+    }
+
+    fn led_shard(&self) -> SqlResult<&ShardReplica> {
+        self.shard.as_ref().ok_or_else(transaction_lost)
+    }
+
+    /// Opens or continues the transaction, keeps buckets from leaving until it ends, and returns
+    /// whether none is leaving now.
+    fn begin_with_pinned_buckets(&mut self, progress: TransactionProgress) -> SqlResult<bool> {
+        self.begin_statement(progress, std::iter::empty())?;
+        self.transactions.pin_buckets_for_draft(progress.id);
+        Ok(!self.is_migrating_buckets())
+    }
+
+    /// Takes the table lock `request` unless another table lock conflicts with it, and returns
+    /// whether it is effective. Reports in `status` what it waits for otherwise.
+    fn try_lock_table(
+        &mut self,
+        progress: TransactionProgress,
+        request: TableRequest,
+        exempt: &[TransactionId],
+        status: &mut DraftStatus,
+    ) -> SqlResult<bool> {
+        let TableRequest { transaction: id, table, mode, .. } = request;
+        let is_at_rest = match mode >= TableLockMode::ShareUpdateExclusive {
+            true => self.begin_with_pinned_buckets(progress)?,
+            false => self.begin_statement(progress, std::iter::empty()).map(|_| true)?,
+        };
+        let shard = self.led_shard()?;
+        let mut blockers = self.transactions.table_locks.conflicting_lockers(request);
+        blockers.extend(shard.fenced_by(table));
+        status.is_queued = !blockers.is_empty();
+        if !status.is_queued {
+            let mut users: BTreeSet<_> =
+                self.transactions.implicit_holders(id, table, mode).collect();
+            // A transaction that an earlier leader prepared is not among the open ones.
+            users.extend(shard.ledger.writer_to(table).filter(|_| mode.blocks_writes()));
+            status.users = users.into_iter().collect();
+            blockers.clone_from(&status.users);
+            self.transactions.table_locks.lock(request, progress, [exempt, &blockers].concat());
+        }
+        if !blockers.is_empty() {
+            basalt_runtime::sometimes!("schema: a table lock waits for other transactions");
+            return self.transactions.table_locks.wait(request, blockers, self.now).map(|()| false);
+        }
+        self.transactions.table_locks.stop_waiting(id);
+        if !is_at_rest || mode.blocks_writes() && self.is_table_locked(table) {
+            return Ok(false);
+        }
+        if mode >= TableLockMode::ShareRowExclusive && mode != TableLockMode::AccessExclusive {
+            self.check_deferred_fks_of(id, table)?;
+        }
+        Ok(true)
+    }
+
+    /// Takes one step toward serving `tables` to the transaction, and returns whether none is left.
+    fn try_install(
+        &mut self,
+        progress: TransactionProgress,
+        opened_at: LogIndex,
+        tables: &[Installation],
+    ) -> SqlResult<bool> {
+        let id = progress.id;
+        let is_at_rest = self.begin_with_pinned_buckets(progress)?;
+        let definitions = || tables.iter().filter_map(|one| Some((one, one.draft.as_ref()?)));
+        definitions().for_each(|(one, draft)| self.transactions.claim(id, one.table, draft.id));
+        let shard = self.led_shard()?;
+        if !is_at_rest
+            || shard.has_pending_schema_change()
+            || definitions().any(|(_, draft)| shard.is_building_index_of(draft.id))
+        {
+            return Ok(false);
+        }
+        let mut state = draft_state(shard, id, opened_at);
+        let mut ops = Vec::new();
+        for (one, draft) in definitions() {
+            ops.extend(shard.plan_install(match &one.committed {
+                Some(committed) => shard.extended_definition(committed, draft)?,
+                None => draft.clone(),
+            }));
+            state.tables.insert(draft.id);
+        }
+        if !self.propose_draft_change(id, state, ops)? {
+            return Ok(false);
+        }
+        for Installation { table, draft, .. } in tables {
+            if !self.transactions.set_draft_definition(id, *table, draft.as_ref())? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Proposes a schema entry with `ops` that sets the draft of the transaction `id` to `draft`.
+    /// Returns `true` instead if the entry would change nothing.
+    ///
+    /// # Errors
+    /// `53200` if a new index would not fit in memory, or `40001` if leadership was lost.
+    fn propose_draft_change(
+        &mut self,
+        id: TransactionId,
+        draft: ShardDraft,
+        mut ops: Vec<StorageOp>,
+    ) -> SqlResult<bool> {
+        let shard = self.led_shard()?;
+        if ops.is_empty() && shard.drafts().get(&id) == Some(&draft) {
+            return Ok(true);
+        }
+        let index_bytes = |op: &StorageOp| match op {
+            StorageOp::BuildIndex { table, .. } => shard.store.index_bytes(table.id),
+            _ => 0,
+        };
+        let bytes: u64 = ops.iter().map(index_bytes).sum();
+        if bytes > 0 {
+            self.admit(MemoryRequest { bytes, demand: MemoryDemand::Growth })?;
+        }
+        ops.push(StorageOp::PutDraft { transaction: id, draft: Some(draft) });
+        let now = self.now;
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let proposed = shard.propose_schema(now, shard.schema, &SchemaChange(ops));
+        proposed.map(|_| false).map_err(|_| transaction_lost())
+    }
+
+    /// Logs and applies rewritten rows. They need no locks or write buffer, because their storage is
+    /// private. Returns `false` if they must wait for replication to catch up.
+    ///
+    /// # Errors
+    /// `23505` if two rows have the same primary key, or `53200` if they do not fit in memory.
+    fn try_fill(&mut self, progress: TransactionProgress, writes: &[RowWrite]) -> SqlResult<bool> {
+        self.begin_statement(progress, std::iter::empty())?;
+        if self.is_log_full() {
+            return Ok(false);
+        }
+        if !self.transactions.is_new_fill(progress) {
+            return Ok(true);
+        }
+        if !self.owns_all_of(writes) {
+            return Err(transaction_lost());
+        }
+        let store = &self.led_shard()?.store;
+        let mut keys = BTreeSet::new();
+        for RowWrite { table, bucket, key, row } in writes {
+            let stored = store.get(*table, *bucket, key, Timestamp::MAX);
+            if stored.is_some() || !keys.insert((bucket, key)) {
+                let table = store.table(*table).ok_or_else(transaction_lost)?;
+                let layout = layout_of(table);
+                let row = RowRef::new(&layout, row.as_deref().unwrap_or_default())?.datums()?;
+                let (name, columns) = (&table.primary_key_name, &table.primary_key);
+                return Err(constraint_errors::duplicated(table, name, columns, &row));
+            }
+        }
+        self.charge_rows(writes.len());
+        self.admit(Store::memory_for(writes))?;
+        let now = self.now;
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        shard.write(now, writes).map(|_| true).map_err(|_| transaction_lost())
+    }
+
+    /// Applies `operation` to a sequence under the definition of the transaction `id`, logs the
+    /// exact new value, and returns the values that were taken or set.
+    fn change_draft_sequence(
+        &mut self,
+        id: TransactionId,
+        sequence: TableId,
+        operation: SequenceOperation,
+    ) -> SqlResult<Vec<i64>> {
+        let stored =
+            self.transactions.draft_definition(id, sequence).ok_or_else(transaction_lost)?;
+        let (storage, table) = (stored.id, TableDef { id: sequence, ..TableDef::clone(stored) });
+        let def =
+            table.sequence().ok_or_else(|| SqlError::internal("relation is not a sequence"))?;
+        let buckets = self.ring.as_ref().ok_or_else(starting)?.state.bucket_count(&table);
+        if !self.owns(sequences::row_location(&table, buckets)?.0) {
+            return Err(SqlError::bucket_not_owned());
+        }
+        let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
+        let located = SequenceRef { shard, table: &table, def, buckets };
+        let mut value = self.query.sequences.get_mut().take_value(located, storage)?;
+        let mut values = Vec::new();
+        match operation {
+            SequenceOperation::Set { last, is_called } => {
+                def.check_value(&table.name, last)?;
+                value = SequenceValue { last, is_called };
+                values.push(last);
+            }
+            SequenceOperation::Next { count } => {
+                for _ in 0..count.clamp(1, SEQUENCE_VALUES_MAX) {
+                    let last = match def.next(&table.name, value) {
+                        Err(_) if !values.is_empty() => break,
+                        next => next?,
+                    };
+                    value = SequenceValue { last, is_called: true };
+                    values.push(last);
+                }
+            }
+        }
+        let write = RowWrite { table: storage, ..sequences::write_of(&table, value, buckets)? };
+        self.commit(&[write]).map(|_| values)
+    }
+
+    /// Takes one step toward fencing `tables` for the transaction, and returns whether that is done.
+    fn try_fence(
+        &mut self,
+        progress: TransactionProgress,
+        opened_at: LogIndex,
+        tables: &BTreeMap<TableId, Option<TableId>>,
+    ) -> SqlResult<bool> {
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.finish_draft(shard, progress, tables)?;
+        if shard.has_pending_schema_change()
+            || tables.keys().any(|t| shard.is_building_index_of(*t))
+        {
+            return Ok(false);
+        }
+        let mut state = draft_state(shard, progress.id, opened_at);
+        // Storage that this replica set never installed can have no rows here.
+        let storage = |id: &TableId, storage: &Option<TableId>| {
+            (*id, storage.filter(|storage| state.tables.contains(storage)).unwrap_or(*id))
+        };
+        let fenced: BTreeMap<_, _> = tables.iter().map(|(id, to)| storage(id, to)).collect();
+        let ops = if state.fenced == fenced { Vec::new() } else { shard.plan_fence(&fenced) };
+        state.fenced = fenced;
+        self.propose_draft_change(progress.id, state, ops)
+    }
+
+    /// Runs the deferred foreign key checks of the transaction `id` that were planned for `table`,
+    /// because they cannot run once its definition has changed.
+    ///
+    /// # Errors
+    /// `55006` if one of them fails.
+    fn check_deferred_fks_of(&self, id: TransactionId, table: TableId) -> SqlResult<()> {
+        let is_current =
+            |used: &TableDef| self.transactions.draft_definition(id, used.id).is_none();
+        let checked = self.check_deferred_fks_if(id, |check| {
+            check.tables().any(|used| used.id == table) && check.tables().all(is_current)
+        });
+        checked.map_err(pending_checks_error)
+    }
+}
+
+/// Returns the replicated state of the draft of the transaction `id`, which is empty at first.
+fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
+    let empty = ShardDraft { opened_at, tables: BTreeSet::new(), fenced: BTreeMap::new() };
+    shard.drafts().get(&id).cloned().unwrap_or(empty)
+}
+
+/// Converts the violation of a deferred foreign key into the error (`55006`) for a schema change
+/// that would keep the key from being checked at commit. Returns any other error unchanged.
+pub fn pending_checks_error(error: SqlError) -> SqlError {
+    if error.state != SqlState::ForeignKeyViolation {
+        return error;
+    }
+    let table = error.fields.table.as_deref().unwrap_or_default();
+    let message = format!("cannot ALTER TABLE \"{table}\" because it has pending trigger events");
+    SqlError::new(SqlState::ObjectInUse, message)
+        .with_detail(format!("A deferred constraint is not satisfied yet: {}.", error.message))
+}

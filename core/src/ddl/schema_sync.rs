@@ -1,0 +1,68 @@
+//! Keeps a replica set's stored tables in step with the catalog.
+//!
+//! Every instance has a replica of the ring, so a replica set's leader needs no message to learn of
+//! a new table or of a draft's outcome. A replica set that was down catches up in the same way.
+
+use basalt_base::{CatalogVersion, GroupId, TransactionId};
+use basalt_cluster::RingState;
+use basalt_runtime::Mono;
+use basalt_shard::ShardReplica;
+
+use super::message::DraftRequest;
+use crate::rpc::client::call_shard;
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+
+/// Waits until the replica set `group` has reached the schema `version`. Returns `false` if that is
+/// not confirmed by `deadline`.
+pub async fn wait_for_schema(
+    instance: &InstanceHandle,
+    group: GroupId,
+    version: CatalogVersion,
+    deadline: Mono,
+) -> bool {
+    loop {
+        let request = ShardRequest::Draft(DraftRequest::WaitForSchema { version });
+        match call_shard(instance, group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Draft(status)) if status.is_ready => return true,
+            RpcOutcome::Response(ResponseKind::Draft(_)) => {}
+            _ => return false,
+        }
+    }
+}
+
+impl State {
+    /// Applies the outcomes of closed drafts and the changes to the catalog, as part of
+    /// housekeeping on a replica set's leader.
+    pub fn sync_schema(&mut self) {
+        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else { return };
+        if !self.is_shard_leader() || shard.has_pending_schema_change() {
+            return;
+        }
+        for (id, commit) in decided_transactions(shard, &ring.state) {
+            // If leadership is lost, the next leader applies the outcome.
+            let _ = self.apply_outcome(id, commit);
+        }
+        let (now, has_buckets) = (self.now, self.has_buckets());
+        let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };
+        let version = ring.state.catalog.schema_version;
+        if (shard.schema < version || !shard.drafts().is_empty())
+            && let Some(change) = shard.plan_sync(&ring.state, has_buckets)
+        {
+            let _ = shard.propose_schema(now, version, &change);
+        }
+    }
+}
+
+/// Returns the transactions with state on `shard` whose outcome `ring` has decided, each with
+/// whether it committed.
+fn decided_transactions(shard: &ShardReplica, ring: &RingState) -> Vec<(TransactionId, bool)> {
+    let closed =
+        shard.closed_drafts(ring).map(|(id, _)| (id, ring.drafts.committed.contains_key(&id)));
+    // A draft's state is deleted only after it was closed, so a prepare that follows is too late.
+    let late = shard.ledger.prepared().filter(|(id, prepared)| {
+        prepared.primary == GroupId::RING && !shard.drafts().contains_key(id)
+    });
+    closed.chain(late.map(|(id, _)| (id, false))).collect()
+}

@@ -1,0 +1,395 @@
+//! Execution of statements that change the catalog, on the session's instance.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::{DdlRequest, SchemaOp, TableAlteration};
+use basalt_cluster::RingEntry;
+use basalt_cluster::draft::{Change, Draft, Resolution};
+use basalt_cluster::draft_registry::DraftEntry;
+use basalt_exec::Slice;
+use basalt_expr::Expr;
+use basalt_expr::context::NoRow;
+use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_runtime::Mono;
+use basalt_session::{
+    Call, CommandCompletion, Notice, SessionContext, Tag, Transaction, write_command,
+};
+use basalt_shard::transactions::transaction_lost;
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::sequence::SequenceValue;
+
+use super::message::SequenceOperation;
+use super::owners::Owners;
+use super::participant::pending_checks_error;
+use super::propose::propose;
+use super::ring_view::RingView;
+use super::{backfill, commit, roles_and_parameters};
+use crate::errors::{no_leader, starting};
+use crate::membership::readiness;
+use crate::query::async_calls::{AsyncCallState, Statement};
+use crate::rpc::broadcast;
+use crate::state::{InstanceHandle, State};
+use crate::txn::{self, deferred_fk};
+use crate::wait::{self, unless_interrupted};
+
+/// The maximum number of times that an autocommit statement is retried after a conflict.
+const RETRIES_MAX: u32 = 20;
+
+/// Executes `ALTER SYSTEM`, which is not transactional.
+pub async fn alter_system(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+) -> SqlResult<CommandCompletion> {
+    let (entries, deadline) = {
+        let state = instance.borrow();
+        let (Plan::AlterSystem(stmt), Some(ring)) = (&call.prepared.plan, &state.ring) else {
+            return Err(starting());
+        };
+        let entries =
+            roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)?;
+        (entries, state.leader_wait_deadline())
+    };
+    for entry in entries {
+        propose(instance, call.interrupt, &entry, deadline).await?;
+    }
+    broadcast::wait_for_propagation(instance, commit::propagation_deadline(instance)).await;
+    Ok(CommandCompletion { tag: Tag { command: "ALTER SYSTEM", rows: None }, notices: Vec::new() })
+}
+
+/// Executes a statement that changes the schema, roles or privileges. Outside a transaction block,
+/// it runs in a transaction of its own, which is retried after a conflict.
+pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<CommandCompletion> {
+    let timeout = match &call.prepared.plan {
+        Plan::Ddl(_, options) => options.timeout,
+        _ => None,
+    };
+    let deadline = {
+        let state = instance.borrow();
+        timeout.map_or(state.leader_wait_deadline(), |timeout| state.now.mono + timeout)
+    };
+    let mut messages = match &call.context.transaction {
+        Some(transaction) => {
+            let done = transaction.completed_statements();
+            let applied = apply(instance, call, transaction, deadline).await;
+            applied.inspect_err(|_| {
+                transaction.roll_back_to(done);
+                txn::commit::rollback_to_savepoint(instance, transaction);
+            })?
+        }
+        None => apply_and_commit(instance, call, deadline).await?,
+    };
+    let Plan::Ddl(ddl, options) = &call.prepared.plan else {
+        let command = write_command(&call.prepared.plan).unwrap_or_default();
+        return Ok(CommandCompletion { tag: Tag { command, rows: None }, notices: Vec::new() });
+    };
+    let skipped =
+        ddl.notices.iter().map(|text| SqlError::new(SqlState::SuccessfulCompletion, text));
+    messages.splice(0..0, skipped);
+    let mut warnings = ddl.warnings();
+    if call.context.transaction.is_none() {
+        warnings.extend(
+            broadcast::wait_applied_option(instance, call.interrupt, options.wait, deadline).await,
+        );
+    }
+    let notices = messages.into_iter().map(|message| Notice { severity: "NOTICE", message });
+    let warnings =
+        warnings.into_iter().map(|text| Notice::warning(SqlError::new(SqlState::Warning, text)));
+    let tag = Tag { command: ddl.tag, rows: None };
+    Ok(CommandCompletion { tag, notices: notices.chain(warnings).collect() })
+}
+
+/// Installs the relations that a statement of a transaction with a draft needs.
+pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<()> {
+    let mut tables: Vec<TableId> = prepared.access.tables().collect();
+    if prepared.access.uses_sequences {
+        // Which sequences it uses may be known only while it runs.
+        owners.with_draft(|draft, ring| {
+            let is_sequence =
+                |id: &&TableId| ring.catalog.by_id(**id).is_some_and(|t| t.sequence().is_some());
+            tables.extend(draft.relations().keys().filter(is_sequence));
+        })?;
+    }
+    owners.install(tables).await
+}
+
+async fn apply_and_commit(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    deadline: Mono,
+) -> SqlResult<Vec<SqlError>> {
+    let mut retries = 0;
+    loop {
+        let transaction = {
+            let state = &mut *instance.borrow_mut();
+            let id = state.transactions.begin(state.instance_id());
+            Rc::new(Transaction::begin(id, state.now.wall.since_2000()))
+        };
+        let context =
+            SessionContext { transaction: Some(transaction.clone()), ..call.context.clone() };
+        let applied =
+            apply(instance, &Call { context: &context, ..*call }, &transaction, deadline).await;
+        let done = match applied {
+            Ok(notices) if transaction.has_draft() => {
+                commit::commit(instance, &transaction, call.interrupt).await.map(|()| notices)
+            }
+            applied => {
+                commit::roll_back(instance, &transaction);
+                applied
+            }
+        };
+        let is_conflict = |error: &SqlError| {
+            matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
+                && !error.is_table_changed()
+        };
+        match done {
+            Err(error) if is_conflict(&error) && retries < RETRIES_MAX => retries += 1,
+            done => return done,
+        }
+        basalt_runtime::sometimes!("schema: an autocommit change is retried");
+        wait::pause(instance).await;
+    }
+}
+
+/// Applies the statement of `call` to the draft of `transaction`, and returns its notices.
+/// `deadline` limits the wait for the ring leader.
+async fn apply(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    transaction: &Transaction,
+    deadline: Mono,
+) -> SqlResult<Vec<SqlError>> {
+    if matches!(call.prepared.plan, Plan::Ddl(Ddl { request: None, .. }, _)) {
+        return Ok(Vec::new());
+    }
+    let owners = Owners { instance, transaction, interrupt: call.interrupt };
+    let (mut held, mut is_current) = (BTreeMap::new(), false);
+    // Each wait lets the catalog change, so resolve the statement again until nothing is missing.
+    loop {
+        let resolved = instance.borrow_mut().resolve_change(call, transaction);
+        let resolution = match resolved {
+            Ok(resolution) if resolution.effect.is_some() => resolution,
+            other if is_current => return other.map(|resolution| resolution.notices),
+            _ => {
+                let synced = readiness::sync_with_ring(instance, deadline);
+                let synced = unless_interrupted(call.interrupt, synced).await.flatten();
+                call.interrupt.check()?;
+                is_current = synced.map(|_| true).ok_or_else(|| no_leader(GroupId::RING))?;
+                continue;
+            }
+        };
+        let shortage = match &*transaction.draft.borrow() {
+            Some(draft) => draft.shortage(resolution.oids),
+            None => Some(resolution.oids),
+        };
+        if let Some(count) = shortage {
+            reserve(owners, count, deadline).await?;
+            is_current = true;
+            continue;
+        }
+        let locks =
+            owners.with_draft(|draft, ring| required_locks(draft, &ring.catalog, &resolution))?;
+        let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
+        let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
+        if missing.is_empty() {
+            execute_resolved(owners, call, &resolution).await?;
+            return Ok(resolution.notices);
+        }
+        for (table, mode) in missing {
+            owners.lock_for_change(call.context, &table, mode).await?;
+            held.insert(table.id, mode);
+        }
+    }
+}
+
+/// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft if it
+/// has none.
+async fn reserve(owners: Owners<'_>, oids: u32, deadline: Mono) -> SqlResult<()> {
+    let Owners { instance, transaction, interrupt } = owners;
+    let versions = if transaction.has_draft() { oids.max(1) } else { 1 };
+    let entry =
+        RingEntry::Draft(DraftEntry::Reserve { transaction: transaction.id(), oids, versions });
+    // A lost response leaves only an unused reservation.
+    while let Err(error) = propose(instance, interrupt, &entry, deadline).await {
+        interrupt.check()?;
+        if error.state != SqlState::TransactionResolutionUnknown {
+            return Err(error);
+        }
+        if instance.borrow().now.mono >= deadline {
+            return Err(no_leader(GroupId::RING));
+        }
+    }
+    let state = instance.borrow();
+    let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
+    let open = ring.drafts.open.get(&transaction.id()).ok_or_else(transaction_lost)?;
+    match &mut *transaction.draft.borrow_mut() {
+        Some(draft) if draft.opened_at != open.opened_at => return Err(transaction_lost()),
+        Some(draft) => draft.extend(open),
+        none => *none = Some(Box::new(Draft::new(ring, open))),
+    }
+    Ok(())
+}
+
+/// Returns the committed tables that `resolution` changes, in ID order, each with the lock that the
+/// change needs. `catalog` is that of `draft` before the change.
+fn required_locks(
+    draft: &Draft,
+    catalog: &Catalog,
+    resolution: &Resolution,
+) -> Vec<(TableRef, TableLockMode)> {
+    let mut locks: BTreeMap<TableId, (TableRef, TableLockMode)> = BTreeMap::new();
+    let mut require = |id: TableId, mode: TableLockMode| {
+        if let Some(table) = draft.base().catalog.by_id(id).filter(|table| table.has_storage()) {
+            let (_, strongest) = locks.entry(id).or_insert((table.clone(), mode));
+            *strongest = mode.max(*strongest);
+        }
+    };
+    for op in resolution.ops() {
+        let Some(old) = op.relation().and_then(|id| catalog.by_id(id)) else { continue };
+        require(
+            old.id,
+            match op {
+                SchemaOp::AlterTable(new) => lock_mode(old, new),
+                _ => TableLockMode::Redefine,
+            },
+        );
+        // A parent row must not be deleted after a child was validated against it.
+        let keys = op.new_definition().into_iter().flat_map(|new| &new.constraints.foreign_keys);
+        for key in keys.filter(|key| !old.constraints.foreign_keys.contains(key)) {
+            require(key.references, TableLockMode::ShareRowExclusive);
+        }
+    }
+    locks.into_values().collect()
+}
+
+/// Returns the lock for changing a table's definition from `old` to `new` without touching its rows.
+fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
+    let Some(added) = new.indexes.strip_prefix(&old.indexes[..]) else {
+        return TableLockMode::Redefine;
+    };
+    let mut rest = TableDef { version: old.version, indexes: old.indexes.clone(), ..new.clone() };
+    rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
+    if rest != *old {
+        TableLockMode::Redefine
+    } else if new.constraints != old.constraints || added.iter().any(|index| index.unique) {
+        TableLockMode::ShareRowExclusive
+    } else {
+        // A nonunique index does not restrict writes, so they continue while it is built.
+        TableLockMode::ShareUpdateExclusive
+    }
+}
+
+/// Adds `resolution` to the draft, whose tables are locked, and does its work on existing rows.
+async fn execute_resolved(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    resolution: &Resolution,
+) -> SqlResult<()> {
+    let Owners { instance, transaction, interrupt } = owners;
+    let ops = resolution.ops();
+    // A table that the draft has created and never used has no rows, and needs no replica set.
+    let stored: BTreeMap<TableId, TableRef> = owners.with_draft(|draft, ring| {
+        let is_unused = |id: &TableId| {
+            draft.relations().get(id).is_some_and(|r| r.is_new) && !draft.installed.contains_key(id)
+        };
+        let changed = ops.iter().filter_map(SchemaOp::relation).filter(|id| !is_unused(id));
+        let tables = changed.filter_map(|id| ring.catalog.by_id(id)).filter(|t| t.has_storage());
+        tables.map(|table| (table.id, table.clone())).collect()
+    })?;
+    let old = |op: &SchemaOp| stored.get(&op.relation()?);
+    owners.install(stored.keys().copied()).await?;
+    let checked = deferred_fk::check_before_change(instance, transaction, &stored, interrupt).await;
+    checked.map_err(pending_checks_error)?;
+    let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
+    for op in ops {
+        match (op, old(op)) {
+            (SchemaOp::Backfill(spec), Some(old)) => {
+                let filled = backfill::run(owners, call, old, spec, ops).await?;
+                sequences.extend(filled.iter().map(|column| (column.sequence.id, column.state)));
+            }
+            // Store the row of a restarted sequence, so that the transaction can read it.
+            (SchemaOp::Truncate { table, .. }, _) => {
+                sequences.extend(table.sequence().map(|def| (table.id, def.initial_value())));
+            }
+            _ => {}
+        }
+    }
+    let statement = transaction.completed_statements() + 1;
+    let catalog: Arc<Catalog> = owners
+        .with_draft(|draft, _| draft.push(statement, resolution))?
+        .and_then(|()| owners.with_draft(|_, ring| ring.catalog.clone()))?;
+    transaction.next_statement();
+    transaction.record_row_locks();
+    owners.install(stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id))).await?;
+    for (sequence, SequenceValue { last, is_called }) in sequences {
+        owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;
+    }
+    for op in ops {
+        for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
+            backfill::validate_key(owners, call, &key).await?;
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    /// Resolves the statement of `call` against the catalog that `transaction` sees.
+    fn resolve_change(
+        &mut self,
+        call: &Call<'_>,
+        transaction: &Transaction,
+    ) -> SqlResult<Resolution> {
+        let change = match &call.prepared.plan {
+            Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
+                let mut request = Box::new(request.clone());
+                self.evaluate_stable_defaults(call, &mut request);
+                Change::Schema { requester: call.context.user, request }
+            }
+            Plan::Access(stmt) => {
+                let entries = roles_and_parameters::access_entries(self, call.context, stmt)?;
+                Change::Access(entries.iter().map(RingEntry::encode).collect())
+            }
+            _ => return Err(SqlError::internal("statement does not change the catalog")),
+        };
+        let ring = RingView::new(self.ring.as_ref(), Some(transaction))?;
+        match &*transaction.draft.borrow() {
+            Some(draft) => draft.resolve(&change),
+            None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),
+        }
+    }
+
+    /// Replaces the non-volatile defaults, such as `now()`, of the columns that `request` adds with
+    /// constants evaluated in the session of `call`, so that existing rows need not be rewritten.
+    fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
+        let DdlRequest::AlterTable(request) = request else { return };
+        let transaction = call.context.transaction.as_deref();
+        let Ok(ring) = RingView::new(self.ring.as_ref(), transaction) else { return };
+        let Call { prepared, params, context, .. } = *call;
+        let async_calls = &AsyncCallState::default();
+        let statement = Statement { prepared, params, context, async_calls };
+        for alteration in &mut request.alterations {
+            let TableAlteration::AddColumn(added) = alteration else { continue };
+            let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());
+            let Some(value) = value.filter(|v| v.is_row_independent() && !v.is_volatile()) else {
+                continue;
+            };
+            let slice = Slice::new(self.config.limits.slice_rows);
+            let (found, _) = self.with_eval_context(
+                &ring,
+                &statement,
+                self.now.wall.since_2000(),
+                &slice,
+                |eval| value.eval(&NoRow, &eval),
+            );
+            // Leave a failing default unevaluated. The table rewrite raises the error if the table
+            // has rows.
+            if let Ok(found) = found {
+                added.value = Some(Expr::constant(found, value.ty()).to_bytes());
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The wait of ordinary statements for table locks, and for schema changes that are committing.
+
+use std::time::Duration;
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId};
+use basalt_cluster::activity::WaitEvent;
+use basalt_plan::TableAccess;
+use basalt_runtime::Mono;
+use basalt_session::Interrupt;
+use basalt_shard::table_locks::TableRequest;
+use basalt_types::lock_tag::TableLockMode;
+
+use crate::errors::no_leader;
+use crate::rpc::message::WaitingSession;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The delay before a waiting statement first checks again. It doubles up to [`POLL_INTERVAL_MAX`].
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(32);
+
+/// A table and the lock mode that a statement's use of it corresponds to.
+pub type TableUse = (TableId, TableLockMode);
+
+/// Returns the tables that a statement uses, each with its implicit lock mode.
+pub fn uses_of(access: &TableAccess) -> impl Iterator<Item = TableUse> + Clone {
+    let read = if access.locks_any_rows() { TableLockMode::RowShare } else { TableLockMode::Read };
+    let writes = access.writes.iter().map(|table| (*table, TableLockMode::RowExclusive));
+    writes.chain(access.reads.iter().map(move |table| (*table, read)))
+}
+
+impl State {
+    /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
+    /// waits for. `None` stands for a statement outside a transaction.
+    #[inline]
+    pub fn blocked_table(
+        &self,
+        transaction: Option<TransactionId>,
+        mut uses: impl Iterator<Item = TableUse>,
+    ) -> Option<(TableUse, Vec<TransactionId>)> {
+        let (shard, locks) = (self.shard.as_ref()?, &self.transactions.table_locks);
+        if locks.is_empty() && shard.drafts().is_empty() {
+            return None;
+        }
+        uses.find_map(|(table, mode)| {
+            let fence = shard.fenced_by(table).filter(|owner| Some(*owner) != transaction);
+            let blockers: Vec<_> =
+                locks.holders_against(transaction, table, mode).chain(fence).collect();
+            (!blockers.is_empty()).then_some(((table, mode), blockers))
+        })
+    }
+}
+
+/// Waits until `transaction` may use the tables in `uses`, or until this instance stops leading its
+/// replica set. `None` stands for a statement outside a transaction, which must hold no row locks.
+///
+/// # Errors
+/// `55P03` after `lock_timeout`, `40P01` for a deadlock, `57P03` if a schema change is in doubt and
+/// the ring has no leader, or the error of `interrupt`.
+pub async fn wait_for_tables(
+    instance: &InstanceHandle,
+    transaction: Option<TransactionId>,
+    uses: impl Iterator<Item = TableUse> + Clone,
+    waiter: WaitingSession,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    if instance.borrow().blocked_table(transaction, uses.clone()).is_none() {
+        return Ok(());
+    }
+    basalt_runtime::sometimes!("statement: waits for a table lock");
+    let (id, began, ring_deadline) = {
+        let state = &mut *instance.borrow_mut();
+        state.begin_wait(waiter.pid, WaitEvent::TableLock, None);
+        let id = transaction.unwrap_or_else(|| state.transactions.next_id(state.instance_id()));
+        (id, state.now.mono, state.leader_wait_deadline())
+    };
+    let deadline = waiter.timeout_ms.map_or(Mono::NEVER, |ms| began + Duration::from_millis(ms));
+    let check = |state: &mut State| {
+        let blocked = state.blocked_table(transaction, uses.clone());
+        let Some(((table, mode), blockers)) = blocked.filter(|_| state.leading_term().is_ok())
+        else {
+            return Ok(true);
+        };
+        interrupt.check()?;
+        if state.now.mono >= deadline {
+            return Err(lock_timeout());
+        }
+        if state.now.mono >= ring_deadline && state.leader_of(GroupId::RING).is_none() {
+            return Err(no_leader(GroupId::RING));
+        }
+        let request = TableRequest { transaction: id, pid: waiter.pid, table, mode };
+        state.transactions.table_locks.wait(request, blockers, state.now).map(|()| false)
+    };
+    let mut pause = POLL_INTERVAL_MIN;
+    let waited = loop {
+        let checked = check(&mut instance.borrow_mut());
+        match checked {
+            Ok(false) => wait::pause_for(instance, pause).await,
+            ended => break ended.map(drop),
+        }
+        pause = POLL_INTERVAL_MAX.min(pause * 2);
+    };
+    let state = &mut *instance.borrow_mut();
+    state.transactions.table_locks.stop_waiting(id);
+    state.monitor.wait_events.end(waiter.pid);
+    waited
+}
+
+/// Returns the error (`55P03`) for a lock wait that has outlasted `lock_timeout`.
+pub fn lock_timeout() -> SqlError {
+    SqlError::new(SqlState::LockNotAvailable, "canceling statement due to lock timeout")
+}
