@@ -13,11 +13,11 @@
 mod seeds;
 
 use basalt_core::base::codec::{CodecResult, Reader, Writer};
-use basalt_core::catalog::ddl::SchemaChange;
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::Msg;
 use basalt_core::runtime::{RecordingItem, RecordingReader, RecordingWriter};
+use basalt_core::shard::schema_change::SchemaChange;
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::Store;
 use basalt_core::storage::snapshot::{SnapshotLoad, SnapshotMeta};
@@ -56,7 +56,7 @@ pub fn run(data: &[u8]) {
         }
         5 => check_round_trip(bytes.into(), RingState::decode_snapshot, RingState::encode_snapshot),
         6 => check_stable_encoding(bytes.into(), decode_expr, encode_expr),
-        7 => check_round_trip(bytes.into(), SchemaChange::decode, |change| change.encode().into()),
+        7 => check_round_trip(bytes.into(), SchemaChange::decode, SchemaChange::encode),
         _ => {}
     }
 }

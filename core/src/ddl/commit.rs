@@ -11,6 +11,7 @@ use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId};
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::CommitRequest;
 use basalt_cluster::draft_registry::DraftEntry;
+use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 
@@ -34,7 +35,8 @@ pub fn propagation_deadline(instance: &InstanceHandle) -> Mono {
     instance.borrow().now.mono + PROPAGATION_TIMEOUT
 }
 
-/// Commits a transaction that has a draft.
+/// Commits a transaction that has a draft. Unless the statement has a `WAIT APPLIED` option `wait`,
+/// it also waits briefly for the other instances.
 ///
 /// # Errors
 /// `08007` if the outcome is unknown. After any other error, the transaction is aborted.
@@ -42,6 +44,7 @@ pub async fn commit(
     instance: &InstanceHandle,
     transaction: &Transaction,
     interrupt: &Interrupt,
+    wait: Option<WaitApplied>,
 ) -> SqlResult<()> {
     let decided = match prepare(Owners { instance, transaction, interrupt }).await {
         Ok(request) => decide(instance, request).await,
@@ -51,7 +54,10 @@ pub async fn commit(
         Ok(index) => {
             coordinator::broadcast_outcome(instance, transaction, Some(GroupId::RING));
             txn::commit::forget(instance, transaction);
-            propagate(instance, index).await;
+            let deadline = propagate(instance, index).await;
+            if wait.is_none() {
+                broadcast::wait_for_propagation(instance, deadline).await;
+            }
             Ok(())
         }
         Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
@@ -143,15 +149,15 @@ async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<
     }
 }
 
-/// Waits until this instance has applied the ring up to `index`, and briefly until the other
-/// instances and the replica sets have, so that the client can use the change anywhere.
-async fn propagate(instance: &InstanceHandle, index: LogIndex) {
+/// Waits until this instance has applied the ring up to `index`, and briefly until the replica
+/// sets have the new schema. Returns the deadline of that wait.
+async fn propagate(instance: &InstanceHandle, index: LogIndex) -> Mono {
     let deadline = instance.borrow().leader_wait_deadline();
     readiness::wait_ring_applied(instance, index, deadline).await;
     let deadline = propagation_deadline(instance);
     let (groups, version) = {
         let state = instance.borrow();
-        let Some(ring) = state.ring.as_ref().map(|ring| &ring.state) else { return };
+        let Some(ring) = state.ring.as_ref().map(|ring| &ring.state) else { return deadline };
         let is_up = |group: &&GroupId| {
             let online = ring.members(**group).filter(|member| member.is_online()).count();
             2 * online > ring.members(**group).count()
@@ -162,5 +168,5 @@ async fn propagate(instance: &InstanceHandle, index: LogIndex) {
     };
     wait::join(groups.iter().map(|group| wait_for_schema(instance, *group, version, deadline)))
         .await;
-    broadcast::wait_for_propagation(instance, propagation_deadline(instance)).await;
+    deadline
 }

@@ -66,7 +66,10 @@ impl State {
     fn attempt_draft_request(&mut self, request: &DraftRequest) -> SqlResult<DraftStatus> {
         let mut status = DraftStatus::default();
         status.is_ready = match request {
-            DraftRequest::WaitForSchema { version } => self.led_shard()?.schema >= *version,
+            DraftRequest::WaitForSchema { version } => {
+                self.membership.requested_schema = self.membership.requested_schema.max(*version);
+                self.led_shard()?.schema >= *version
+            }
             DraftRequest::Lock { transaction, pid, table, mode, exempt } => {
                 let (pid, table, mode) = (*pid, *table, *mode);
                 let request = TableRequest { transaction: transaction.id, pid, table, mode };

@@ -122,6 +122,7 @@ async fn apply_and_commit(
     call: &Call<'_>,
     deadline: Mono,
 ) -> SqlResult<Vec<SqlError>> {
+    let wait = if let Plan::Ddl(_, options) = &call.prepared.plan { options.wait } else { None };
     let mut retries = 0;
     loop {
         let transaction = {
@@ -135,7 +136,7 @@ async fn apply_and_commit(
             apply(instance, &Call { context: &context, ..*call }, &transaction, deadline).await;
         let done = match applied {
             Ok(notices) if transaction.has_draft() => {
-                commit::commit(instance, &transaction, call.interrupt).await.map(|()| notices)
+                commit::commit(instance, &transaction, call.interrupt, wait).await.map(|()| notices)
             }
             applied => {
                 commit::roll_back(instance, &transaction);

@@ -264,7 +264,6 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_base::SqlState;
 
     /// Updates the governor's reachability state once for each turn number in `turns`, with turns
     /// 10 ms apart. Returns the numbers of the turns after which planning is needed.
@@ -362,28 +361,17 @@ mod tests {
     #[test]
     fn followers_report_schema_progress_without_a_leader() {
         let mut governor = GovernorState::default();
-        let refused = |version| {
-            let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
-            Some((CatalogVersion(version), error))
-        };
-        let mut record = |from, leads, schema, refused| {
+        let mut record = |from, leads, schema| {
             let mut report = member_report(from, 2, leads);
-            report.groups[0].schema = CatalogVersion(schema);
-            report.groups[0].refused = refused;
+            report.groups[0].schema = basalt_base::CatalogVersion(schema);
             governor.dirty = false;
             governor.record_report(Mono(0), report);
-            let (_, facts) = &governor.groups[&GroupId(1)];
-            (
-                facts.schema_version.0,
-                facts.rejected_schema_change.as_ref().map(|r| r.0.0),
-                governor.dirty,
-            )
+            (governor.groups[&GroupId(1)].1.schema_version.0, governor.dirty)
         };
-        assert_eq!(record(1, true, 4, None), (4, None, true));
-        assert_eq!(record(2, false, 5, None), (4, None, false), "only the leader's report counts");
-        assert_eq!(record(1, false, 4, None), (4, None, true));
-        assert_eq!(record(2, false, 5, refused(6)), (5, Some(6), true));
-        assert_eq!(record(3, false, 4, refused(3)), (5, Some(6), false), "lagging follower");
+        assert_eq!(record(1, true, 4), (4, true));
+        assert_eq!(record(2, false, 5), (4, false), "only the leader's report counts");
+        assert_eq!(record(1, false, 4), (4, true));
+        assert_eq!(record(2, false, 5), (5, true));
     }
 
     #[test]

@@ -198,7 +198,10 @@ impl State {
     fn check_catalog_lag(&mut self) -> bool {
         let is_ahead = match (&self.ring, &self.shard) {
             (Some(ring), Some(shard)) if self.membership.caught_up && shard.group.is_leader() => {
-                shard.schema > ring.state.catalog.schema_version
+                // A fence is lifted only once the local ring replica has the draft's outcome.
+                shard.schema.max(self.membership.requested_schema)
+                    > ring.state.catalog.schema_version
+                    || shard.drafts().values().any(|draft| !draft.fenced.is_empty())
             }
             _ => false,
         };

@@ -22,6 +22,8 @@ pub struct MembershipState {
     /// Whether the local catalog lags behind the schema of the replica set that this instance
     /// leads.
     pub catalog_lag: CatalogLag,
+    /// The highest schema version that a coordinator has asked this instance to reach.
+    pub requested_schema: basalt_base::CatalogVersion,
     pub discovery: Discovery,
     pub peer_file: PeerFile,
     pub reports: ReportState,

@@ -32,7 +32,7 @@ use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
-use crate::errors::{failed, no_leader, outcome_unknown, starting};
+use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -177,7 +177,8 @@ impl Engine for InstanceEngine {
         if !transaction.has_draft() {
             return commit::commit(&self.instance, transaction, interrupt).await;
         }
-        let done = Box::pin(ddl::commit::commit(&self.instance, transaction, interrupt)).await;
+        let done =
+            Box::pin(ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
         Outcome { result: done.and_then(|()| commit::committed()), barrier: None }
     }
 

@@ -347,6 +347,7 @@ mod tests {
             RequestedRowLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
+            table_locks: Vec::new(),
             backends: vec![Backend {
                 pid: 1 << 18 | 1,
                 user: UserId(10),

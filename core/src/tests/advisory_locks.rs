@@ -51,7 +51,7 @@ fn lock_table_waiter_sees_writes_of_previous_holder() {
          b: begin => BEGIN
          b: lock table t => ...
          c: begin; lock table t in exclusive mode nowait => could not obtain lock on relation \"t\"
-         c: rollback; select string_agg(concat_ws('/', mode, granted), ' ' order by granted) from pg_locks where relation = 't'::regclass and mode = 'ExclusiveLock' => ExclusiveLock/f ExclusiveLock/t
+         c: rollback; select string_agg(concat_ws('/', mode, granted), ' ' order by granted) from pg_locks where relation = 't'::regclass and mode like '%sExclusiveLock' => AccessExclusiveLock/f AccessExclusiveLock/t
          a: select count(*) from t => 3
          a: insert into t values (4, 40) => INSERT 0 1
          a: commit => COMMIT
@@ -63,8 +63,11 @@ fn lock_table_waiter_sees_writes_of_previous_holder() {
          c => LOCK TABLE
          c: commit; begin; lock table t in share mode => LOCK TABLE
          a: begin; lock public.t in share mode; commit => COMMIT
-         a: begin; lock table t in row exclusive mode; commit => COMMIT
-         c: rollback => ROLLBACK",
+         a: begin => BEGIN
+         a: lock table t in row exclusive mode => ...
+         c: rollback => ROLLBACK
+         a => LOCK TABLE
+         a: commit => COMMIT",
     );
 }
 

@@ -1,10 +1,7 @@
 //! Tests of statements that make several catalog changes, such as `GRANT` or `DROP USER` with a
 //! list of names.
 
-use basalt_base::{SqlError, SqlState};
-
 use super::*;
-use crate::ddl::propose::partial_execution_error;
 
 const FIRST: ConnId = ConnId(1);
 const SECOND: ConnId = ConnId(2);
@@ -81,36 +78,13 @@ fn a_statement_makes_a_bounded_number_of_changes() {
     assert_eq!(grant_count(&world, at), before);
 }
 
-/// Checks that a `GRANT` reports how many changes it had already applied if a grantee is dropped
-/// after its dry run but before it finishes.
+/// Checks that a `GRANT` grants nothing if a grantee is dropped before it commits.
 #[test]
-fn concurrent_change_reports_partial_application() {
-    let (mut world, at) = with_users(60);
-    world.query(at, FIRST, &format!("grant read on table t to {}", user_list(60)));
-    world.run(Duration::from_millis(30));
-    assert!(world.returns(at, SECOND, "drop user u59", "DROP ROLE"));
-    world.run(Duration::from_secs(1));
-    assert!(world.received(at, FIRST, "42704"), "{:?}", world.response(at, FIRST));
-    assert!(
-        world.received(at, FIRST, "before the failure: 59."),
-        "{:?}",
-        world.response(at, FIRST)
-    );
-}
-
-#[test]
-fn partial_application_error_keeps_original_fields() {
-    let error = || {
-        SqlError::new(SqlState::DependentObjectsStillExist, "in use")
-            .with_detail("owner of table t")
-            .with_hint("Drop it.")
-    };
-    assert_eq!(partial_execution_error(error(), 0), error());
-    let detail = "owner of table t\nNumber of changes applied before the failure: 1.";
-    assert_eq!(partial_execution_error(error(), 1), error().with_detail(detail));
-    let canceled = partial_execution_error(SqlError::new(SqlState::QueryCanceled, "canceled"), 2);
-    assert_eq!(canceled.state, SqlState::StatementCompletionUnknown);
-    assert_eq!(canceled.message, "statement was partially executed: canceled");
-    let detail = "Number of changes applied before the failure: 2.";
-    assert_eq!(canceled.fields.detail.as_deref(), Some(detail));
+fn grant_conflicts_with_a_concurrent_drop_of_its_grantee() {
+    let (mut world, at) = with_users(3);
+    let grant = format!("begin; grant select on table t to {}", user_list(3));
+    assert!(world.returns(at, FIRST, &grant, "GRANT"));
+    assert!(world.returns(at, SECOND, "drop user u2", "DROP ROLE"));
+    let granted = "select has_table_privilege('u0', 't', 'select')::text";
+    world.expect(at, FIRST, &[("commit", "40001"), (granted, "false")]);
 }

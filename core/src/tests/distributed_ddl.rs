@@ -199,13 +199,12 @@ fn new_primary_key_redistributes_rows() {
     check(&mut world, 1, "alter table twice add primary key (id)", "23505");
     check(&mut world, 2, "insert into twice values (1)", "INSERT 0 1");
     check(&mut world, 2, "select 'n', count(*) from twice", "n3001");
-    check(&mut world, 2, "alter table third drop constraint third_pkey", "0A000");
+    check(&mut world, 2, "alter table third drop constraint third_pkey", "ALTER TABLE");
     world.run(Duration::from_secs(1));
     world.check_stores();
 }
 
-/// Checks that DDL loses no data when its cluster-wide constraint validation fails. Validation runs
-/// after the change has taken effect, so a change that needs it must not also destroy data.
+/// Checks that DDL loses no data when its cluster-wide constraint validation fails.
 #[test]
 fn failed_global_validation_loses_no_data() {
     let mut world = replica_sets(2);
@@ -217,12 +216,12 @@ fn failed_global_validation_loses_no_data() {
         &[
             ("create table t (id int primary key, old int, email text)", "CREATE TABLE"),
             (&rows, "INSERT 0 2"),
-            ("alter table t drop column old, add unique (email)", "0A000"),
+            ("alter table t drop column old, add unique (email)", "23505"),
             ("alter table t add unique (email)", "23505"),
             ("select 'n', sum(old), count(*) from t", "n152"),
             ("update t set email = 'A' where old = 7", "UPDATE 1"),
             ("alter table t add unique (email)", "ALTER TABLE"),
-            ("alter table t alter email type text using lower(email)", "0A000"),
+            ("alter table t alter email type text using lower(email)", "23505"),
             ("select 'n', count(*) from t where email = 'A'", "n1"),
             ("insert into t values (5, 9, 'a')", "23505"),
             ("alter table t alter old type bigint, alter email type varchar", "ALTER TABLE"),

@@ -1,7 +1,7 @@
 //! Tests of the outcome that a client receives when the leader fails or is partitioned during a
 //! write.
 
-use basalt_base::{CatalogVersion, TransactionId};
+use basalt_base::TransactionId;
 
 use super::*;
 use crate::txn::global_snapshot;
@@ -85,8 +85,8 @@ fn write_fails_if_next_leader_overwrites_its_entry() {
 }
 
 /// Partitions the leader while it commits a transaction that added one column and dropped another.
-/// If `is_sent`, the commit entry has already been sent to the followers. Returns the cluster and
-/// the old leader's index.
+/// If `is_sent`, the ring's commit entry has already been sent to the followers. Returns the cluster
+/// and the old leader's index.
 fn isolate_during_ddl_commit(is_sent: bool) -> (World, usize) {
     let (mut world, old) = three_with_a_row();
     world.expect(
@@ -101,6 +101,10 @@ fn isolate_during_ddl_commit(is_sent: bool) -> (World, usize) {
     );
     world.query(old, CONN, "commit");
     if is_sent {
+        assert_eq!(world.leaders(GroupId::RING), [old]);
+        while world.usage(old).ring_waiters == 0 {
+            world.run(Duration::from_micros(100));
+        }
         world.run(Duration::from_micros(500));
     }
     isolate(&mut world, old);
@@ -288,11 +292,11 @@ fn three_with_clients() -> (World, usize) {
 
 const CREATE: &str = "create table made (id int primary key)";
 
-/// Returns whether node `at` has the table in its catalog or has a pending DDL change.
+/// Returns whether node `at` has the table in its catalog or knows of an open draft.
 fn knows_of_table(world: &World, at: usize) -> bool {
     world.state(at, |s| {
         let ring = &s.ring.as_ref().unwrap().state;
-        ring.catalog.table(None, "made").is_ok() || ring.ddl.pending.is_some()
+        ring.catalog.table(None, "made").is_ok() || !ring.drafts.open.is_empty()
     })
 }
 
@@ -336,7 +340,7 @@ fn ddl_is_completed_by_next_ring_leader() {
 }
 
 #[test]
-fn ddl_outcome_is_unknown_after_timeout() {
+fn ddl_fails_without_effect_after_timeout() {
     let cases = [
         ("create user joe with password 'Xx123456'", [9, 3]),
         ("create table made (id int primary key) option (timeout = 2)", [1, 2]),
@@ -349,21 +353,22 @@ fn ddl_outcome_is_unknown_after_timeout() {
         assert_eq!(world.response(old, CONN), None);
         assert_eq!(world.usage(old).ring_waiters, 1);
         world.run(Duration::from_secs(seconds[1]));
-        assert!(world.received(old, CONN, "08007"), "{:?}", world.response(old, CONN));
+        assert!(world.received(old, CONN, "57P03"), "{:?}", world.response(old, CONN));
         world.run(Duration::from_secs(9));
         assert_eq!(world.usage(old).ring_waiters, 0);
     }
 }
 
 #[test]
-fn forwarded_ddl_outcome_is_unknown_when_ring_leader_dies() {
+fn forwarded_ddl_completes_when_ring_leader_dies() {
     let (mut world, old) = three_with_clients();
     let contacted = (old + 1) % 3;
     world.query(contacted, CONN, CREATE);
     world.run(Duration::from_millis(1));
     world.kill(old);
-    world.run(Duration::from_secs(3));
-    assert!(world.received(contacted, CONN, "08007"), "{:?}", world.response(contacted, CONN));
+    world.run(Duration::from_secs(6));
+    let response = world.response(contacted, CONN);
+    assert!(world.received(contacted, CONN, "CREATE TABLE"), "{response:?}");
     assert!(world.returns(contacted, CONN, CREATE, "42P07"), "the table should exist");
 }
 
@@ -406,7 +411,6 @@ fn leader_state_is_dropped_when_its_term_ends() {
     {
         let state = &mut *instance.borrow_mut();
         let leader = state.leader_state_in(term).unwrap();
-        leader.backfill_version = Some(CatalogVersion(99));
         let transaction = TransactionId { instance: InstanceId(1), number: 1 };
         leader.two_phase.waiting.push((transaction, resolver));
     }
@@ -420,7 +424,7 @@ fn leader_state_is_dropped_when_its_term_ends() {
     world.transfer_leadership(GroupId(1), first);
     let state = &mut *instance.borrow_mut();
     assert!(state.leader_state_in(term).is_none(), "an old task reached the new term's state");
-    assert_eq!(state.current_leader_state().unwrap().backfill_version, None);
+    assert!(state.current_leader_state().unwrap().two_phase.waiting.is_empty());
 }
 
 #[test]

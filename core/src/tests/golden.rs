@@ -147,6 +147,14 @@ fn short_slices_do_not_change_dml_results() {
 /// Checks that the golden query scripts give the same results when the rows are sharded over two
 /// replica sets.
 #[test]
+fn transactional_ddl_script() {
+    let script = include_str!("scripts/transactional_ddl.txt");
+    check("transactional_ddl.txt", script);
+    let mut session = Session::in_world(distributed::replica_sets(3));
+    golden::check_rows("transactional_ddl.txt", script, |statement| session.run(statement));
+}
+
+#[test]
 fn queries_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::replica_sets(2));
     for (name, script) in [
@@ -168,7 +176,7 @@ fn queries_over_replica_sets_script() {
         ("ddl_rollback.txt", include_str!("scripts/ddl_rollback.txt")),
         ("drop_rollback.txt", include_str!("scripts/drop_rollback.txt")),
         ("migrations.txt", include_str!("scripts/migrations.txt")),
-        ("migrations_rejected.txt", include_str!("scripts/migrations_rejected.txt")),
+        ("migrations_after_writes.txt", include_str!("scripts/migrations_after_writes.txt")),
         ("alter_keys.txt", include_str!("scripts/alter_keys.txt")),
         ("alter_domains.txt", include_str!("scripts/alter_domains.txt")),
         ("functions.txt", include_str!("scripts/functions.txt")),
@@ -436,8 +444,8 @@ fn migrations_script() {
 }
 
 #[test]
-fn migrations_rejected_script() {
-    check("migrations_rejected.txt", include_str!("scripts/migrations_rejected.txt"));
+fn migrations_after_writes_script() {
+    check("migrations_after_writes.txt", include_str!("scripts/migrations_after_writes.txt"));
 }
 
 #[test]

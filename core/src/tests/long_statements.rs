@@ -207,11 +207,11 @@ fn session_functions_agree_for_local_and_forwarded_statements() {
     assert!(local.contains("77MB") && local.contains("t"), "{local}");
 }
 
-/// Checks that DDL that times out reports a definite failure (`57014`) if it was never proposed to
-/// the ring, and an unknown outcome (`08007`) if it was.
+/// Checks that DDL that times out before its commit reports a definite failure, whether or not it
+/// has proposed anything to the ring.
 #[test]
-fn ddl_timeout_distinguishes_failure_from_unknown_outcome() {
-    for (is_leader, expected) in [(false, "57014"), (true, "08007")] {
+fn ddl_timeout_before_commit_is_a_definite_failure() {
+    for is_leader in [false, true] {
         let mut world = three_instances();
         let leader = world.leaders(GroupId::RING)[0];
         let at = if is_leader { leader } else { (leader + 1) % 3 };
@@ -227,7 +227,7 @@ fn ddl_timeout_distinguishes_failure_from_unknown_outcome() {
         world.query(at, LONG, "create table t (id int primary key)");
         world.run(Duration::from_millis(200));
         let (answer, _) = world.response(at, LONG).unwrap();
-        assert!(answer.contains(expected), "{answer}");
+        assert!(answer.contains("57014"), "{answer}");
     }
 }
 

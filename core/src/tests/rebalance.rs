@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{BucketId, SqlState, TransactionId};
 use basalt_cluster::RingEntry;
-use basalt_shard::txn::ledger::{BucketChange, OwnershipState, PreparedTransaction};
+use basalt_shard::txn::ledger::{OwnershipState, PreparedTransaction};
 use basalt_types::{Datum, RowWrite};
 
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
@@ -496,42 +496,4 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
     let last = RingEntry::ExpelReplicaset { id: GroupId(1) };
     let refused = ring.apply(LogIndex(ring.applied.0 + 1), &last).unwrap_err();
     assert!(refused.message.ends_with("no other replica set can receive its buckets"), "{refused}");
-}
-
-/// Checks that a unique index build finds duplicates in a bucket that migrates away during the
-/// build. Otherwise the result would depend on how far each replica's build had progressed.
-#[test]
-fn bucket_migrating_during_unique_index_build_is_checked() {
-    let mut world = replica_sets(2);
-    world.expect(
-        0,
-        A,
-        &[
-            ("alter system set governor_move_buckets = false", "ALTER SYSTEM"),
-            (
-                "create table t (w int, id int, v int, primary key (w, id)) distributed by (w)",
-                "CREATE TABLE",
-            ),
-            ("insert into t select 1, g, least(g, 9999) from generate_series(1, 10000) g", "10000"),
-        ],
-    );
-    let bucket = world.state(0, |s| {
-        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
-        let table = tables.iter().find(|table| table.name == "t").unwrap();
-        basalt_exec::key_encoding::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap()
-    });
-    let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
-    world.turn_time = MS;
-    world.query(0, A, "create unique index on t (w, v)");
-    while world.state(from, |s| s.shard.as_ref().unwrap().index_build().is_none()) {
-        world.run(Duration::from_micros(100));
-    }
-    let instance = world.nodes[from].instance.as_ref().unwrap().state.clone();
-    let leave = BucketChange::Leave { buckets: vec![bucket], to: GroupId(2 - from as u64) };
-    for change in [leave, BucketChange::Given { buckets: vec![bucket], attempt: 1 }] {
-        let state = &mut *instance.borrow_mut();
-        state.shard.as_mut().unwrap().change_buckets(state.now, change).unwrap();
-    }
-    world.run(Duration::from_secs(1));
-    assert!(world.received(0, A, "C23505"), "{:?}", world.response(0, A));
 }

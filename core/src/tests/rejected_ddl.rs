@@ -59,11 +59,11 @@ fn assert_rejected(world: &mut World, sql: &str, sqlstate: &str) {
 fn rejected_serial_column_changes_nothing() {
     let mut world = cluster();
     for sql in [
-        "alter table t add s serial",
-        "alter table t add s int generated always as identity",
-        "alter table t drop v, add s bigserial",
+        "alter table t add s serial check (s < 12)",
+        "alter table t add s int generated always as identity check (s < 12)",
+        "alter table t drop v, add s bigserial check (s < 12)",
     ] {
-        assert_rejected(&mut world, sql, "0A000");
+        assert_rejected(&mut world, sql, "23514");
     }
     let statements = [
         ("alter table t add z int default 7", "ALTER TABLE"),

@@ -54,7 +54,7 @@ fn cluster_with_stale_catalogs(count: u8, stale: usize) -> (World, usize, usize)
         node.drops_raft = |group, m| group == GroupId::RING && m.entry_bytes() > 0;
     }
     world.query(ring_leader, CONN, "alter table t add v int");
-    world.run(Duration::from_millis(1200));
+    world.run(Duration::from_millis(1300));
     (world, set_leader, ring_leader)
 }
 

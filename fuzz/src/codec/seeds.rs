@@ -5,9 +5,10 @@ use basalt_core::base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
     Timestamp, TransactionId, UserId,
 };
-use basalt_core::catalog::ddl::{DdlRequest, DropRequest, ObjectName, SchemaChange, SchemaOp};
+use basalt_core::catalog::ddl::SchemaOp;
 use basalt_core::catalog::roles::UserKind;
 use basalt_core::catalog::tier::Tier;
+use basalt_core::cluster::draft_registry::{DraftCommit, DraftEntry, ResolvedChange};
 use basalt_core::cluster::ring_entry::{Bootstrap, CreateUser};
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
@@ -24,9 +25,9 @@ use basalt_core::runtime::{
     ConnKind, Event, Lane, Mono, Now, RecordingHeader, RecordingWriter, Wall,
 };
 use basalt_core::session::Transaction;
+use basalt_core::shard::schema_change::{SchemaChange, StorageOp};
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::snapshot::SnapshotMeta;
-use basalt_core::types::object_kind::ObjectKind;
 use basalt_core::types::schema::TableRef;
 use basalt_core::types::{Datum, RowWrite, SqlType};
 use bytes::Bytes;
@@ -105,11 +106,6 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         sequences: None,
     };
     let statement = RequestKind::Statement { group, statement };
-    let schema = RequestKind::Schema {
-        group,
-        version: CatalogVersion(3),
-        change: Bytes::from_static(b"change"),
-    };
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };
     let accepted = JoinReply::Accepted {
         uuid: Default::default(),
@@ -127,7 +123,6 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("join-elsewhere", Body::JoinReply(JoinReply::Redirect(Some("h:1".into())))),
         ("statement", request(statement)),
         ("ring", request(RequestKind::Ring { entry: ring_entries()[1].1.encode() })),
-        ("schema", request(schema)),
         (
             "membership",
             request(RequestKind::Membership { group, changes: vec![MemberChange::AddVoter(id)] }),
@@ -161,7 +156,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 from: id,
                 leaving: false,
                 memory: MemoryUse { limit: 1 << 30, counted: 1 << 20, held: 3 << 20, resident: 0 },
-                groups: vec![group_report(error)],
+                groups: vec![group_report()],
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),
@@ -191,7 +186,7 @@ fn join() -> Join {
     }
 }
 
-fn group_report(error: SqlError) -> GroupReport {
+fn group_report() -> GroupReport {
     let (id, index) = (InstanceId(2), LogIndex(300));
     GroupReport {
         group: GroupId(1),
@@ -204,7 +199,6 @@ fn group_report(error: SqlError) -> GroupReport {
         progress: vec![(id, index, true)],
         changing: false,
         is_needed: true,
-        refused: Some((CatalogVersion(1), error)),
     }
 }
 
@@ -268,12 +262,14 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn ring_entries() -> Vec<(&'static str, RingEntry)> {
-    let error = SqlError::new(SqlState::DuplicateTable, "it is there");
-    let drop = DropRequest {
-        kind: ObjectKind::Table,
-        names: vec![ObjectName { schema: "public".into(), name: "t".into() }],
-        if_exists: true,
-        cascade: false,
+    let transaction = TransactionId { instance: InstanceId(2), number: 7 };
+    let create = SchemaOp::CreateTable(Schema::get().accounts().clone());
+    let commit = DraftCommit {
+        transaction,
+        opened_at: LogIndex(5),
+        base: CatalogVersion(129),
+        participants: vec![GroupId(1)],
+        changes: vec![ResolvedChange::Schema(create)],
     };
     let user = CreateUser {
         name: "u".into(),
@@ -287,13 +283,10 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         ("bootstrap", RingEntry::Bootstrap(Box::new(bootstrap()), None)),
         (
             "ddl-prepare",
-            RingEntry::DdlPrepare {
-                requester: UserId(1),
-                request: Box::new(DdlRequest::Drop(drop)),
-            },
+            RingEntry::Draft(DraftEntry::Reserve { transaction, oids: 2, versions: 1 }),
         ),
-        ("ddl-commit", RingEntry::DdlCommit { version: CatalogVersion(129) }),
-        ("ddl-abort", RingEntry::DdlAbort { version: CatalogVersion(129), error }),
+        ("ddl-commit", RingEntry::Draft(DraftEntry::Commit(Box::new(commit)))),
+        ("ddl-abort", RingEntry::Draft(DraftEntry::Abort { transaction })),
         ("create-user", RingEntry::CreateUser(user)),
         ("expel", RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }),
         (
@@ -341,18 +334,18 @@ fn shard_entries() -> Vec<(&'static str, ShardEntry)> {
     let (_, change) = schema_changes().remove(0);
     vec![
         ("write", ShardEntry::Write { timestamp: Timestamp(9), writes }),
-        ("schema", ShardEntry::Schema { version: change.version, change: change.encode().into() }),
+        ("schema", ShardEntry::Schema { version: CatalogVersion(2), change: change.encode() }),
     ]
 }
 
 fn schema_changes() -> Vec<(&'static str, SchemaChange)> {
     let table: TableRef = Schema::get().accounts().clone();
-    let change = |op| SchemaChange { previous: CatalogVersion(1), version: CatalogVersion(2), op };
+    let change = |op| SchemaChange(vec![op]);
     let index = table.indexes[0].id;
     vec![
-        ("create-index", change(SchemaOp::CreateIndex { table: table.clone(), index })),
-        ("truncate", change(SchemaOp::Truncate(table.id))),
-        ("everything", change(SchemaOp::FullSchema(vec![table]))),
+        ("create-index", change(StorageOp::BuildIndex { table: table.clone(), index })),
+        ("truncate", change(StorageOp::SwapIn { table: table.clone(), storage: TableId(16_500) })),
+        ("everything", change(StorageOp::PutTable(table))),
     ]
 }
 

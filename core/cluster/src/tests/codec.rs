@@ -1,15 +1,17 @@
 //! Tests of the ring entry encoding, which must stay backward compatible.
 
+use basalt_base::TransactionId;
 use basalt_base::codec::CodecError;
-use basalt_base::{CatalogVersion, SqlError, SqlState};
-use basalt_catalog::ddl::{DdlRequest, SchemaChange};
+use basalt_catalog::ddl::DdlRequest;
 use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, Secret, UserChange};
-use basalt_types::object_kind::ObjectKind;
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::ring::entries;
 use super::*;
+use crate::draft_registry::DraftEntry;
+
+const TRANSACTION: TransactionId = TransactionId { instance: InstanceId(1), number: 7 };
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
@@ -49,19 +51,20 @@ fn entry_encodings_match_golden_bytes() {
             "010701010200",
         ),
         (
-            RingEntry::DdlPrepare {
-                requester: ADMIN,
-                request: Box::new(super::ddl::drop(ObjectKind::Table, &["t"], true)),
-            },
-            "01090a050001067075626c696301740100",
+            RingEntry::Draft(DraftEntry::Reserve {
+                transaction: TRANSACTION,
+                oids: 2,
+                versions: 1,
+            }),
+            "0109000107000000000000000201",
         ),
-        (RingEntry::DdlCommit { version: CatalogVersion(129) }, "010a8101"),
         (
-            RingEntry::DdlAbort {
-                version: CatalogVersion(1),
-                error: SqlError::new(SqlState::UniqueViolation, "no"),
-            },
-            "010b01053233353035026e6f0000000000000000",
+            RingEntry::Draft(DraftEntry::Abort { transaction: TRANSACTION }),
+            "010902010700000000000000",
+        ),
+        (
+            RingEntry::Draft(DraftEntry::Forget { transactions: vec![TRANSACTION] }),
+            "01090301010700000000000000",
         ),
         (RingEntry::AlterUser { id: ADMIN, change: UserChange::Login(false) }, "010d0a0200"),
         (
@@ -145,7 +148,6 @@ proptest! {
         let bytes = Bytes::from(bytes);
         let _ = RingEntry::decode(bytes.clone());
         let _ = RingState::decode_snapshot(bytes.clone());
-        let _ = SchemaChange::decode(bytes);
     }
 
     #[test]

@@ -1,22 +1,22 @@
-//! Tests of schema changes: resolution, the changes sent to shards, and rejected requests.
+//! Tests of schema changes: resolution, concurrent drafts, and rejected requests.
 
 use std::fmt::Write as _;
 
-use basalt_base::{SqlError, SqlState, UserId};
+use basalt_base::{SqlError, SqlState, TransactionId, UserId};
 use basalt_catalog::ddl::{
-    AddedColumn, AlterTableRequest, ConstraintRequest, CreateIndexRequest, CreateTableRequest,
-    DdlRequest, DdlResult, DdlStatus, DistributionRequest, DropRequest, ForeignKeyRequest,
-    IndexKeyRequest, NamespaceAlteration, ObjectName, QUEUE_MAX, SchemaChange, SchemaOp,
+    AddedColumn, AlterTableRequest, CreateIndexRequest, CreateTableRequest, DdlRequest,
+    DistributionRequest, DropRequest, IndexKeyRequest, NamespaceAlteration, ObjectName,
     TableAlteration, UniqueRequest,
 };
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::Expr;
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::{ColumnDef, Deferral, Engine, IndexMethod, ReferentialAction, TableDef};
+use basalt_types::schema::{ColumnDef, Engine, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
 
 use super::*;
-use crate::ring::Applied;
+use crate::draft::{Change, Draft};
+use crate::draft_registry::DraftEntry;
 
 pub(super) fn drop(kind: ObjectKind, names: &[&str], if_exists: bool) -> DdlRequest {
     let schema = if kind == ObjectKind::Schema { "" } else { "public" };
@@ -32,11 +32,8 @@ fn drop_index(name: &str) -> DdlRequest {
     drop(ObjectKind::Index, &[name], false)
 }
 
-/// Returns the notices of a schema change that has finished successfully.
-fn notices(state: &RingState, ticket: LogIndex) -> Vec<String> {
-    let DdlStatus::Finished(DdlResult::Done(notices)) = state.ddl.status(ticket) else {
-        panic!("{:?}", state.ddl.status(ticket));
-    };
+/// Returns the text of each notice, with its detail.
+fn texts(notices: Vec<SqlError>) -> Vec<String> {
     let text = |notice: SqlError| {
         let detail = notice.fields.detail.map(|detail| format!("\n{detail}"));
         notice.message + &detail.unwrap_or_default()
@@ -93,11 +90,10 @@ fn show_table(table: &TableDef) -> String {
     let indexes: Vec<String> =
         table.indexes.iter().map(|i| format!(" {}#{}", i.name, i.id)).collect();
     format!(
-        "{}#{} v{}{} ({}) key {}#{} {:?} by {:?}{}",
+        "{}#{} v{} ({}) key {}#{} {:?} by {:?}{}",
         table.name,
         table.id,
         table.version,
-        if table.operable { "" } else { " inoperable" },
         columns.join(" "),
         table.primary_key_name,
         table.primary_key_id,
@@ -107,23 +103,85 @@ fn show_table(table: &TableDef) -> String {
     )
 }
 
+fn transaction(number: u64) -> TransactionId {
+    TransactionId { instance: InstanceId(2), number }
+}
+
+/// Opens a draft for transaction `number` and applies `request` to it.
+fn draft_of(state: &mut RingState, number: u64, request: DdlRequest) -> Draft {
+    let mut draft = open_draft(state, transaction(number), 4).unwrap();
+    let change = Change::Schema { requester: ADMIN, request: Box::new(request) };
+    draft.push(1, &draft.resolve(&change).unwrap()).unwrap();
+    draft
+}
+
 #[test]
-fn table_becomes_operable_on_commit() {
+fn draft_is_private_until_it_commits() {
     let mut state = cluster(1, "");
-    let ticket = LogIndex(state.applied.0 + 1);
-    assert_eq!(prepare(&mut state, DdlRequest::CreateTable(table("t"))), Ok(Applied::Ddl(ticket)));
-    assert_eq!(
-        show(&state),
-        "catalog 1; t#16384 v1 inoperable (a! b c) key t_pkey#16385 [0] by [0]"
-    );
+    let mut draft = draft_of(&mut state, 1, DdlRequest::CreateTable(table("t")));
     assert!(state.catalog.lookup(None, "t").is_none());
-    assert!(state.committed_tables().is_empty());
-    assert_eq!(state.ddl.status(ticket), DdlStatus::InProgress);
-    commit(&mut state).unwrap();
-    assert_eq!(show(&state), "catalog 2; t#16384 v1 (a! b c) key t_pkey#16385 [0] by [0]");
-    assert_eq!(state.catalog.table(None, "t").unwrap().name, "t");
-    assert!(matches!(state.ddl.status(ticket), DdlStatus::Finished(_)));
-    assert_eq!(state.catalog.schema_version.0, 1);
+    assert!(draft.state(&state).catalog.lookup(None, "t").is_some());
+    commit_draft(&mut state, transaction(1), &draft).unwrap();
+    assert_eq!(show(&state), "catalog 1; t#16384 v1 (a! b c) key t_pkey#16385 [0] by [0]");
+    assert!(state.drafts.open.is_empty());
+}
+
+#[test]
+fn aborted_draft_cannot_commit_even_if_it_is_opened_again() {
+    let mut state = cluster(1, "");
+    let draft = draft_of(&mut state, 1, DdlRequest::CreateTable(table("t")));
+    apply(&mut state, RingEntry::Draft(DraftEntry::Abort { transaction: transaction(1) })).unwrap();
+    assert!(commit_draft(&mut state, transaction(1), &draft).is_err());
+    open_draft(&mut state, transaction(1), 4).unwrap();
+    assert!(commit_draft(&mut state, transaction(1), &draft).is_err());
+    assert_eq!(show(&state), "catalog 0");
+}
+
+#[test]
+fn concurrent_drafts_commit_unless_they_conflict() {
+    let index_b = || index("t", &["b"], false);
+    let create = |name| DdlRequest::CreateTable(table(name));
+    let rename = || alter("t", TableAlteration::RenameTo("u".into()));
+    for (first, second, conflicts) in [
+        (create("u"), create("v"), false),
+        (create("u"), index_b(), false),
+        (create("u"), create("u"), true),
+        (rename(), create("u"), true),
+        (drop_table("t"), index_b(), true),
+        (index_b(), rename(), true),
+        (drop(ObjectKind::Schema, &["app"], false), table_in("app", "t"), true),
+        (table_in("app", "t"), drop(ObjectKind::Schema, &["app"], false), true),
+    ] {
+        let mut state = cluster(1, "");
+        run(&mut state, create("t")).unwrap();
+        run(&mut state, create_schema("app")).unwrap();
+        let case = format!("{first:?}, then {second:?}");
+        let (first, second) = (draft_of(&mut state, 1, first), draft_of(&mut state, 2, second));
+        commit_draft(&mut state, transaction(1), &first).unwrap();
+        let error = commit_draft(&mut state, transaction(2), &second).err().map(|e| e.state);
+        assert_eq!(error, conflicts.then_some(SqlState::SerializationFailure), "{case}");
+    }
+}
+
+#[test]
+fn commit_entry_is_rejected_after_another_catalog_change() {
+    let mut state = cluster(1, "");
+    let draft = draft_of(&mut state, 1, DdlRequest::CreateTable(table("t")));
+    let commit = draft.commit_request(transaction(1), Vec::new()).resolve(&state).unwrap();
+    run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
+    assert!(apply(&mut state, RingEntry::Draft(DraftEntry::Commit(Box::new(commit)))).is_err());
+    assert_eq!(state.catalog.tables.len(), 1);
+}
+
+#[test]
+fn rollback_to_a_savepoint_discards_later_steps() {
+    let mut state = cluster(1, "");
+    let mut draft = draft_of(&mut state, 1, DdlRequest::CreateTable(table("t")));
+    draft.roll_back_to(1);
+    assert_eq!(draft.relations().len(), 1);
+    draft.roll_back_to(0);
+    assert!(draft.relations().is_empty());
+    assert!(draft.state(&state).catalog.lookup(None, "t").is_none());
 }
 
 /// Checks that adding a column with a constant default stores the value in the table definition and
@@ -141,85 +199,6 @@ fn constant_default_does_not_rewrite_rows() {
 }
 
 #[test]
-fn old_results_expire() {
-    let mut state = cluster(1, "");
-    let Ok(Applied::Ddl(first)) = prepare(&mut state, DdlRequest::CreateTable(table("t0"))) else {
-        panic!("expected a pending schema change");
-    };
-    commit(&mut state).unwrap();
-    for n in 1..128 {
-        run(&mut state, DdlRequest::CreateTable(table(&format!("t{n}")))).unwrap();
-    }
-    assert_eq!(state.ddl.status(first), DdlStatus::Finished(DdlResult::Done(Vec::new())));
-    assert_eq!(state.ddl.status(LogIndex(first.0 - 1)), DdlStatus::Expired);
-    run(&mut state, DdlRequest::CreateTable(table("t128"))).unwrap();
-    assert_eq!(state.ddl.status(first), DdlStatus::Expired);
-    assert_eq!(state.ddl.status(LogIndex(1_000_000)), DdlStatus::Decided);
-}
-
-#[test]
-fn aborted_index_leaves_table_unchanged_and_resyncs_shards() {
-    let mut state = cluster(1, "");
-    run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    prepare(&mut state, index("t", &["a", "b"], true)).unwrap();
-    let version = state.ddl.pending.as_ref().unwrap().change.version;
-    let error = SqlError::new(SqlState::UniqueViolation, "could not create unique index");
-    apply(&mut state, RingEntry::DdlAbort { version, error }).unwrap();
-    assert_eq!(show(&state), "catalog 4; t#16384 v1 (a! b c) key t_pkey#16385 [0] by [0]");
-    assert_eq!(state.catalog.schema_version.0, 4, "the version must be newer than any shard's");
-    assert!(commit_again(&mut state, version.0).is_err());
-}
-
-fn commit_again(state: &mut RingState, version: u64) -> ApplyOutcome {
-    apply(state, RingEntry::DdlCommit { version: basalt_base::CatalogVersion(version) })
-}
-
-#[test]
-fn drop_cannot_be_aborted_and_hides_table_immediately() {
-    let mut state = cluster(1, "");
-    run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    prepare(&mut state, drop_table("t")).unwrap();
-    assert!(state.catalog.lookup(None, "t").is_none());
-    assert_eq!(state.committed_tables().len(), 1);
-    let version = state.ddl.pending.as_ref().unwrap().change.version;
-    let error = SqlError::new(SqlState::QueryCanceled, "timeout");
-    assert!(apply(&mut state, RingEntry::DdlAbort { version, error }).is_err());
-    commit(&mut state).unwrap();
-    assert_eq!(show(&state), "catalog 4");
-}
-
-#[test]
-fn queued_changes_are_resolved_in_order() {
-    let mut state = cluster(1, "");
-    prepare(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    let second = LogIndex(state.applied.0 + 1);
-    prepare(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    let third = LogIndex(state.applied.0 + 1);
-    prepare(&mut state, index("t", &["b"], false)).unwrap();
-    assert_eq!(state.ddl.status(second), DdlStatus::Waiting);
-    commit(&mut state).unwrap();
-    let DdlStatus::Finished(basalt_catalog::ddl::DdlResult::Failed(error)) =
-        state.ddl.status(second)
-    else {
-        panic!("{:?}", state.ddl.status(second));
-    };
-    assert_eq!(error.state, SqlState::DuplicateTable);
-    assert_eq!(state.ddl.status(third), DdlStatus::InProgress);
-    commit(&mut state).unwrap();
-    assert!(show(&state).ends_with(" t_b_idx#16386"), "{}", show(&state));
-}
-
-#[test]
-fn the_queue_is_bounded() {
-    let mut state = cluster(1, "");
-    for k in 0..=QUEUE_MAX {
-        prepare(&mut state, DdlRequest::CreateTable(table(&format!("t{k}")))).unwrap();
-    }
-    let error = prepare(&mut state, DdlRequest::CreateTable(table("one_more"))).unwrap_err();
-    assert_eq!(error.state, SqlState::ConfigurationLimitExceeded);
-}
-
-#[test]
 fn a_table_without_a_key_gets_a_hidden_one() {
     let mut state = cluster(1, "");
     let plain = CreateTableRequest { primary_key: Vec::new(), ..table("plain") };
@@ -232,8 +211,8 @@ fn a_table_without_a_key_gets_a_hidden_one() {
     run(&mut state, DdlRequest::CreateTable(by_b)).unwrap();
     assert_eq!(
         show(&state),
-        "catalog 4; plain#16384 v1 (a b c _rowid!) key plain_pkey#16385 [3] by [3]; \
-         by_b#16386 v3 (a b c _rowid!) key by_b_pkey#16387 [1, 3] by [1]"
+        "catalog 2; plain#16384 v1 (a b c _rowid!) key plain_pkey#16385 [3] by [3]; \
+         by_b#16386 v2 (a b c _rowid!) key by_b_pkey#16387 [1, 3] by [1]"
     );
 }
 
@@ -267,7 +246,7 @@ fn renames_and_new_columns_make_a_new_definition() {
     let rename = TableAlteration::RenameColumn { from: "b".into(), to: "bb".into() };
     run(&mut state, alter("u", rename)).unwrap();
     run(&mut state, alter("u", add(column("d", SqlType::Int8)))).unwrap();
-    assert_eq!(show(&state), "catalog 8; u#16384 v7 (a! bb c d) key t_pkey#16385 [0] by [0]");
+    assert_eq!(show(&state), "catalog 4; u#16384 v4 (a! bb c d) key t_pkey#16385 [0] by [0]");
     let rename_index = DdlRequest::RenameIndex {
         schema: "public".into(),
         name: "t_pkey".into(),
@@ -338,7 +317,7 @@ fn invalid_requests_fail_with_expected_sqlstate() {
     ];
     for (expected, request) in cases {
         let before = show(&state);
-        let error = prepare(&mut state, request.clone()).unwrap_err();
+        let error = run(&mut state, request.clone()).unwrap_err();
         assert_eq!(error.state.code(), expected, "{request:?}: {error}");
         assert_eq!(show(&state), before, "a rejection changes nothing");
     }
@@ -349,90 +328,11 @@ fn if_exists_turns_error_into_notice() {
     let mut state = cluster(1, "");
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let again = CreateTableRequest { if_not_exists: true, ..table("t") };
-    let mut notice = |request| {
-        let Ok(Applied::Ddl(ticket)) = prepare(&mut state, request) else { panic!("refused") };
-        assert_eq!(state.ddl.pending, None);
-        notices(&state, ticket)
-    };
+    let mut notice = |request| texts(run(&mut state, request).unwrap());
     let exists = notice(DdlRequest::CreateTable(again));
     assert_eq!(exists, ["relation \"t\" already exists, skipping"]);
     let missing = notice(drop(ObjectKind::Table, &["u"], true));
     assert_eq!(missing, ["table \"u\" does not exist, skipping"]);
-}
-
-#[test]
-fn index_changes_send_full_table_definition() {
-    let mut state = cluster(1, "");
-    run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    prepare(&mut state, index("t", &["b"], false)).unwrap();
-    let change: SchemaChange = state.ddl.pending.as_ref().unwrap().change.clone();
-    assert_eq!((change.previous.0, change.version.0), (1, 3));
-    let SchemaOp::CreateIndex { table, index } = &change.op else { panic!("{change:?}") };
-    assert_eq!(table.indexes[0].id, *index);
-    assert_eq!(SchemaChange::decode(change.encode().into()), Ok(change.clone()));
-    assert!(state.catalog.index(None, "t_b_idx").is_none(), "not yet");
-    commit(&mut state).unwrap();
-    assert_eq!(state.catalog.index(None, "t_b_idx").unwrap().1, *index);
-    assert_eq!(state.catalog.index(Some("public"), "t_pkey").unwrap().0.name, "t");
-    assert!(state.catalog.index(None, "t").is_none());
-    run(&mut state, drop_index("t_b_idx")).unwrap();
-    assert!(state.catalog.table(None, "t").unwrap().indexes.is_empty());
-}
-
-/// Checks that, with multiple replica sets, a new unique index or foreign key is validated
-/// globally, and that the ring finishes or rolls back the change on its own, because the requesting
-/// session may be gone by then.
-#[test]
-fn cross_shard_constraint_is_validated_or_rolled_back() {
-    let mut state = cluster(1, "");
-    join(&mut state, &join_request(2, "default", FailureDomain::default())).unwrap();
-    run(&mut state, DdlRequest::CreateTable(table("p"))).unwrap();
-    run(&mut state, DdlRequest::CreateTable(table("c"))).unwrap();
-    let key = ForeignKeyRequest {
-        name: Some("up".into()),
-        columns: vec![0],
-        references: ObjectName { schema: "public".into(), name: "p".into() },
-        referenced: Vec::new(),
-        on_delete: ReferentialAction::NoAction,
-        on_update: ReferentialAction::NoAction,
-        match_full: false,
-        deferral: Deferral::NotDeferrable,
-    };
-    let key = ConstraintRequest::ForeignKey { key, is_validated: true };
-    for request in [index("c", &["b"], true), alter("c", TableAlteration::AddConstraint(key))] {
-        let constraints_of = |state: &RingState| {
-            let known = |name| state.catalog.table(None, name).unwrap().clone();
-            let (c, p) = (known("c"), known("p"));
-            let keys = c.constraints.foreign_keys.iter().map(|key| key.is_validated);
-            (c.indexes.len(), keys.collect::<Vec<bool>>(), p.constraints.referenced_by.len())
-        };
-        let before = constraints_of(&state);
-        for holds in [false, true] {
-            let Ok(Applied::Ddl(ticket)) = prepare(&mut state, request.clone()) else { panic!() };
-            commit(&mut state).unwrap();
-            assert_ne!(constraints_of(&state), before, "the constraint is enforced for new rows");
-            assert!(constraints_of(&state).1.iter().all(|is_validated| !is_validated));
-            let pending = state.ddl.pending.clone().unwrap();
-            let version = pending.change.version;
-            assert!(matches!(pending.change.op, SchemaOp::ValidateGlobally(_)), "{pending:?}");
-            assert_eq!(SchemaChange::decode(pending.change.encode().into()), Ok(pending.change));
-            if holds {
-                while state.ddl.pending.is_some() {
-                    commit(&mut state).unwrap();
-                }
-                assert!(constraints_of(&state).1.iter().all(|is_validated| *is_validated));
-                assert_eq!(notices(&state, ticket), [""; 0]);
-            } else {
-                let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
-                let abort = RingEntry::DdlAbort { version, error: error.clone() };
-                apply(&mut state, abort).unwrap();
-                assert_eq!(constraints_of(&state), before);
-                assert!(state.catalog.table(None, "c").unwrap().version > version);
-                let failed = DdlStatus::Finished(DdlResult::Failed(error));
-                assert_eq!(state.ddl.status(ticket), failed);
-            }
-        }
-    }
 }
 
 /// Checks that a table may declare 1,600 columns only if it has a primary key, because the hidden
@@ -455,7 +355,7 @@ fn column_limit_includes_hidden_key() {
         };
         let done = run(&mut state, DdlRequest::CreateTable(request));
         if accepted {
-            assert_eq!(done, Ok(()), "{declared} columns, key: {has_key}");
+            assert_eq!(done, Ok(Vec::new()), "{declared} columns, key: {has_key}");
             let table = state.catalog.table(None, "t").unwrap();
             basalt_types::row::RowLayout::new(&table.columns, 1);
             let full = table.columns.len() == 1_600;
@@ -479,7 +379,6 @@ fn table_in(schema: &str, name: &str) -> DdlRequest {
 fn schemas_are_separate_namespaces() {
     let mut state = cluster(1, "");
     run(&mut state, create_schema("app")).unwrap();
-    assert_eq!(state.ddl.pending, None, "the change affects only the catalog");
     run(&mut state, table_in("app", "t")).unwrap();
     run(&mut state, table_in("public", "t")).unwrap();
     assert_eq!(run(&mut state, table_in("app", "t")).unwrap_err().state, SqlState::DuplicateTable);
@@ -512,15 +411,9 @@ fn dropping_nonempty_schema_requires_cascade() {
 
     let DdlRequest::Drop(request) = drop(ObjectKind::Schema, &["app"], false) else { panic!() };
     let cascade = DdlRequest::Drop(DropRequest { cascade: true, ..request });
-    let Ok(Applied::Ddl(ticket)) = prepare(&mut state, cascade) else { panic!("refused") };
-    assert!(state.catalog.lookup(Some("app"), "a").is_none());
-    assert!(
-        state.catalog.namespaces.get("app").is_some(),
-        "until every shard has dropped its tables"
-    );
-    commit(&mut state).unwrap();
+    let notices = run(&mut state, cascade).unwrap();
     assert!(state.catalog.namespaces.get("app").is_none());
     assert_eq!(state.catalog.tables.len(), 0);
     let expected_notice = "drop cascades to 2 other objects\ndrop cascades to table app.a\ndrop cascades to table app.b";
-    assert_eq!(notices(&state, ticket), [expected_notice]);
+    assert_eq!(texts(notices), [expected_notice]);
 }

@@ -8,9 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlState};
-use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, SchemaOp};
-use basalt_catalog::roles::ADMIN;
+use basalt_catalog::ddl::DdlRequest;
 use basalt_runtime::Now;
 use basalt_runtime::memory::MemoryUse;
 use basalt_types::object_kind::ObjectKind;
@@ -25,8 +23,6 @@ struct ModelCluster {
     ring: RingState,
     up: BTreeMap<InstanceId, bool>,
     groups: BTreeMap<GroupId, ObservedGroup>,
-    /// The name of a table whose creation every shard rejects.
-    rejected_table: Option<String>,
     joined: u64,
     /// The number of bytes that each instance stores.
     stored: u64,
@@ -42,7 +38,6 @@ impl ModelCluster {
             ring: cluster(factor, ""),
             up: BTreeMap::from([(InstanceId(1), true)]),
             groups: BTreeMap::new(),
-            rejected_table: None,
             joined: 1,
             stored: 0,
             full: BTreeSet::new(),
@@ -138,31 +133,10 @@ impl ModelCluster {
                 let entry = RingEntry::SetBucketOwner { first, last, owner: to };
                 apply(&mut self.ring, entry).unwrap_or_else(|e| panic!("rejected: {e}"));
             }
-            Step::ValidateGlobally { version, .. } => {
-                apply(&mut self.ring, RingEntry::DdlCommit { version }).unwrap();
-            }
             Step::TransferLeader { group, to } => {
                 let status = self.groups.get_mut(&group).unwrap();
                 assert!(status.voters.contains(&to) && self.up[&to]);
                 status.leader = Some(to);
-            }
-            Step::PushSchema { group, change } => {
-                let status = self.groups.get_mut(&group).unwrap();
-                let refused = match &change.op {
-                    SchemaOp::CreateTable(table) => {
-                        Some(&table.name) == self.rejected_table.as_ref()
-                    }
-                    _ => false,
-                };
-                if refused {
-                    let error = SqlError::new(SqlState::OutOfMemory, "out of memory");
-                    status.rejected_schema_change = Some((change.version, error));
-                } else if change.previous == status.schema_version
-                    || matches!(change.op, SchemaOp::FullSchema(_))
-                        && change.version > status.schema_version
-                {
-                    status.schema_version = change.version;
-                }
             }
         }
     }
@@ -261,17 +235,6 @@ impl ModelCluster {
                 self.ring.buckets.insert((tier.clone(), first), lower);
                 self.ring.buckets.insert((tier, middle + 1), upper);
             }
-            "refuse" => self.rejected_table = Some(words[1].into()),
-            "create" => {
-                let request = DdlRequest::CreateTable(CreateTableRequest { ..table(words[1]) });
-                let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
-                apply(&mut self.ring, entry).unwrap();
-            }
-            "drop" => {
-                let request = super::ddl::drop(ObjectKind::Table, &[words[1]], false);
-                let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
-                apply(&mut self.ring, entry).unwrap();
-            }
             "plan" => {
                 self.elect();
                 for step in self.plan() {
@@ -333,11 +296,6 @@ scripts! {
     joining_instance_is_promoted_after_catching_up,
     unreachable_instance_goes_offline_and_stays_voter_until_replaced,
     expelled_leader_transfers_leadership_before_removal,
-    schema_change_commits_after_all_shards_apply_it,
-    rejected_schema_change_is_aborted_and_shards_resync,
-    new_replica_set_receives_full_schema,
-    schema_change_waits_for_shard_without_leader,
-    schema_change_does_not_wait_for_shard_without_buckets,
     expelling_last_instance_retires_replica_set_without_buckets,
     leaders_are_balanced_across_live_failure_domains,
     fourth_instance_is_ring_learner,
@@ -372,8 +330,10 @@ fn events() -> impl Strategy<Value = Vec<ClusterEvent>> {
 
 fn apply_event(world: &mut ModelCluster, event: &ClusterEvent) {
     let prepare = |world: &mut ModelCluster, request| {
-        let entry = RingEntry::DdlPrepare { requester: ADMIN, request: Box::new(request) };
-        let _ = apply(&mut world.ring, entry);
+        let _ = crate::testing::run(&mut world.ring, request);
+        for group in world.groups.values_mut() {
+            group.schema_version = world.ring.catalog.schema_version;
+        }
     };
     match event {
         ClusterEvent::Join(domain) if world.ring.instances.len() < 8 => {
@@ -425,13 +385,11 @@ proptest! {
             let expected = if instance.is_member() { InstanceState::Online } else { InstanceState::Expelled };
             prop_assert_eq!(instance.current.state, expected);
         }
-        prop_assert!(ring.ddl.pending.is_none() && ring.ddl.queue.is_empty());
         for set in ring.replicasets.values() {
             let members: std::collections::BTreeSet<_> = ring.members(set.id).map(|i| i.id).collect();
             if !members.is_empty() {
                 prop_assert_eq!(&world.groups[&set.id].voters, &members);
                 prop_assert!(world.groups[&set.id].learners.is_empty());
-                prop_assert_eq!(world.groups[&set.id].schema_version, ring.catalog.schema_version);
             }
         }
         let ObservedGroup { voters, learners, .. } = &world.groups[&GroupId::RING];

@@ -5,14 +5,16 @@ use basalt_base::{SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::DdlRequest;
 use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, UserChange, UserKind, Verifier};
-use basalt_types::object_kind::ObjectKind;
 use proptest::prelude::*;
 
 use super::*;
+use crate::draft::Change;
+use crate::draft_registry::{DraftCommit, DraftEntry};
 use crate::ring::Applied;
 use crate::ring_entry::CreateUser;
 use crate::testing::run as run_ddl;
 use crate::topology::IncarnationState;
+use basalt_base::{CatalogVersion, TransactionId};
 
 fn user(name: &str) -> RingEntry {
     RingEntry::CreateUser(CreateUser {
@@ -327,6 +329,23 @@ fn cluster_version_requires_all_members_and_never_decreases() {
     assert!(matches!(apply(&mut state, to(2)), Ok(Applied::NoChange(_))));
 }
 
+/// Returns the entry that commits the creation of table `name`, for a draft that was opened `after`
+/// entries after the bootstrap and last resolved at catalog version `base`.
+fn commit_entry((name, transaction, after, base): (&str, TransactionId, u64, u64)) -> RingEntry {
+    let state = cluster(2, "");
+    let request = Box::new(DdlRequest::CreateTable(table(name)));
+    let change = Change::Schema { requester: ADMIN, request };
+    let first_oid = state.catalog.next_oid + 2 * base as u32;
+    let resolution = state.resolve(&change, first_oid, CatalogVersion(base + 1)).unwrap();
+    RingEntry::Draft(DraftEntry::Commit(Box::new(DraftCommit {
+        transaction,
+        opened_at: LogIndex(state.applied.0 + after),
+        base: CatalogVersion(base),
+        participants: Vec::new(),
+        changes: resolution.effect.into_iter().collect(),
+    })))
+}
+
 /// Generates entries from a small set of names and IDs, so that they often conflict.
 pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
     let name = prop_oneof![Just("t"), Just("u"), Just("ann"), Just("bob")];
@@ -337,27 +356,15 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
         Just(InstanceState::Expelled)
     ];
     let privilege = prop_oneof![Just(Privilege::Read), Just(Privilege::Execute)];
+    let transaction =
+        (1..3u64).prop_map(|number| TransactionId { instance: InstanceId(1), number });
     prop_oneof![
-        name.clone().prop_map(|n| RingEntry::DdlPrepare {
-            requester: ADMIN,
-            request: Box::new(DdlRequest::CreateTable(table(n)))
+        (transaction.clone(), 0..3u32).prop_map(|(transaction, oids)| {
+            RingEntry::Draft(DraftEntry::Reserve { transaction, oids, versions: 1 })
         }),
-        name.clone().prop_map(|name| RingEntry::DdlPrepare {
-            requester: ADMIN,
-            request: Box::new(super::ddl::drop(ObjectKind::Table, &[name], true)),
-        }),
-        (name.clone(), any::<bool>()).prop_map(|(name, create)| RingEntry::DdlPrepare {
-            requester: ADMIN,
-            request: Box::new(match create {
-                true => super::ddl::create_schema(name),
-                false => super::ddl::drop(ObjectKind::Schema, &[name], false),
-            }),
-        }),
-        (1..30u64).prop_map(|v| RingEntry::DdlCommit { version: basalt_base::CatalogVersion(v) }),
-        (1..30u64).prop_map(|v| RingEntry::DdlAbort {
-            version: basalt_base::CatalogVersion(v),
-            error: basalt_base::SqlError::unsupported("this"),
-        }),
+        (name.clone(), transaction.clone(), 0..8u64, 0..3u64).prop_map(commit_entry),
+        transaction.clone().prop_map(|t| RingEntry::Draft(DraftEntry::Abort { transaction: t })),
+        transaction.prop_map(|t| RingEntry::Draft(DraftEntry::Forget { transactions: vec![t] })),
         name.prop_map(user),
         (16_384..16_394u32).prop_map(|id| RingEntry::DropUser { id: UserId(id) }),
         (16_384..16_394u32, 16_384..16_394u32, privilege).prop_map(|(grantee, on, privilege)| {
@@ -417,7 +424,7 @@ proptest! {
             let index = LogIndex(one.applied.0 + 1);
             let outcome = one.apply(index, entry);
             prop_assert_eq!(&two.apply(index, &RingEntry::decode(entry.encode()).unwrap()), &outcome);
-            if !matches!(outcome, Ok(Applied::Done | Applied::Ddl(_) | Applied::User(_))) {
+            if !matches!(outcome, Ok(Applied::Done | Applied::User(_))) {
                 let unchanged = RingState { applied: index, ..before };
                 prop_assert_eq!(&unchanged, &one, "a rejection changed something");
             }

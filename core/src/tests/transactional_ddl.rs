@@ -1,0 +1,276 @@
+//! Tests of transactions that change the schema, with concurrent sessions and failures.
+
+use super::distributed::{one_account_per_set, replica_sets};
+use super::transactions::{run_local_and_forwarded, run_script, three_clients};
+use super::*;
+
+/// Returns three replica sets with the table `t` of [`three_clients`], and one client on each.
+fn three_replica_sets() -> World {
+    let mut world = replica_sets(3);
+    world.connect(1, ConnId(2));
+    world.connect(2, ConnId(3));
+    let script = "c: create table t (id int primary key, v int not null) => CREATE TABLE
+                  c: create index t_v on t (v) => CREATE INDEX
+                  c: insert into t values (1, 10), (2, 20), (3, 30) => INSERT 0 3";
+    run_script(&mut world, [0, 1, 2], script);
+    world
+}
+
+/// Asserts that no instance has a draft, a lock or private storage.
+fn assert_no_leftovers(world: &mut World) {
+    world.run(Duration::from_secs(3));
+    for at in 0..3 {
+        let usage = world.usage(at);
+        assert_eq!((usage.transactions, usage.locked_rows, usage.schema_lag), (0, 0, 0), "at {at}");
+        assert!(world.state(at, |s| s.shard.as_ref().unwrap().drafts().is_empty()), "at {at}");
+    }
+    world.check_stores();
+}
+
+/// Runs a script on one replica set and on three.
+fn run_on_one_and_three(script: &str) {
+    run_local_and_forwarded(script);
+    let mut world = three_replica_sets();
+    run_script(&mut world, [0, 1, 2], script);
+    assert_no_leftovers(&mut world);
+}
+
+#[test]
+fn uncommitted_changes_are_invisible() {
+    run_on_one_and_three(
+        "a: begin; create table n (id int primary key); insert into n values (1) => INSERT 0 1
+         a: alter table n add c int => ALTER TABLE
+         b: insert into n values (7) => 42P01
+         a: drop table t => DROP TABLE
+         b: create table t (x int) => 42P07
+         b: select 'n' || sum(v) from t => n60
+         a: rollback => ROLLBACK
+         a: begin; alter table t add n int; update t set n = v + 1 => UPDATE 3
+         a: insert into t values (4, 40, 41) => INSERT 0 1
+         a: alter table t alter n set not null, drop v, add unique (n) => ALTER TABLE
+         b: select 'n' || sum(v) from t => n60
+         b: select n from t => 42703
+         a: commit => COMMIT
+         b: select 'n' || id from t where n = 41 => n4
+         b: select 'n' || sum(n) from t => n104
+         b: insert into t values (5, 41) => 23505
+         b: insert into t values (5, null) => 23502",
+    );
+}
+
+#[test]
+fn writers_wait_for_a_schema_change_and_obey_its_outcome() {
+    run_on_one_and_three(
+        "a: begin; alter table t add check (v > 0) => ALTER TABLE
+         b: insert into t values (4, 0) => ...
+         a: rollback => ROLLBACK
+         b => INSERT 0 1
+         a: begin; insert into t values (5, 50); alter table t add unique (v) => ALTER TABLE
+         b: insert into t values (6, 50) => ...
+         a: commit => COMMIT
+         b => 23505
+         a: create table child (id int primary key, t int references t) => CREATE TABLE
+         a: insert into child values (1, 2) => INSERT 0 1
+         a: begin; drop table child => DROP TABLE
+         b: delete from t where id = 2 => ...
+         a: rollback => ROLLBACK
+         b => 23503",
+    );
+}
+
+#[test]
+fn schema_change_waits_for_writers() {
+    run_on_one_and_three(
+        "b: begin; insert into t values (4, 0) => INSERT 0 1
+         a: set lock_timeout = 100; alter table t add check (v > 0) => 55P03
+         a: alter table t add check (v > 0) => ...
+         b: commit => COMMIT
+         a => 23514
+         b: begin; update t set v = 1 where id = 4 => UPDATE 1
+         a: alter table t alter v type text => ...
+         b: commit => COMMIT
+         a => ALTER TABLE
+         c: select string_agg(v, '/' order by id) from t => 10/20/30/1",
+    );
+}
+
+#[test]
+fn writes_continue_while_a_nonunique_index_is_uncommitted() {
+    run_on_one_and_three(
+        "a: begin; drop index t_v; commit; begin; create index on t (v, id) => CREATE INDEX
+         b: insert into t values (4, 40) => INSERT 0 1
+         a: commit => COMMIT
+         b: select 'n' || id from t where v = 40 => n4",
+    );
+}
+
+#[test]
+fn second_of_two_conflicting_drafts_fails() {
+    run_on_one_and_three(
+        "a: begin; create table n (a int); insert into n values (1) => INSERT 0 1
+         b: begin; create table n (b int); insert into n values (2) => INSERT 0 1
+         c: begin; create table other (c int); insert into other values (3) => INSERT 0 1
+         a: commit => COMMIT
+         b: commit => 40001
+         c: commit => COMMIT
+         b: select 'n' || a + c from n, other => n4",
+    );
+}
+
+#[test]
+fn table_lock_blocks_writers() {
+    run_on_one_and_three(
+        "a: begin; lock table t in exclusive mode; select max(id) from t => SELECT 1
+         b: insert into t values (10, 10) => ...
+         c: select 'n' || count(*) from t => n3
+         a: insert into t values (11, 11); commit => COMMIT
+         b => INSERT 0 1
+         a: begin; lock table t => LOCK TABLE
+         c: select 'n' || count(*) from t => ...
+         a: delete from t where id = 1; commit => COMMIT
+         c => n4",
+    );
+}
+
+#[test]
+fn deadlock_between_schema_changes_is_detected() {
+    let script = "a: create table u (id int primary key) => CREATE TABLE
+                  a: begin; alter table t add a int => ALTER TABLE
+                  b: begin; alter table u add b int => ALTER TABLE
+                  a: alter table u add a int => ...";
+    for (mut world, at) in [three_clients(true), (three_replica_sets(), [0, 1, 2])] {
+        run_script(&mut world, at, script);
+        world.query(at[1], ConnId(2), "alter table t add b int");
+        world.run(Duration::from_secs(5));
+        let has = |text| [0, 1].map(|c| world.received(at[c], ConnId(c as u64 + 1), text));
+        let (failed, succeeded) = (has("40P01"), has("CALTER TABLE"));
+        assert!(failed == [true, false] || failed == [false, true], "{failed:?}");
+        assert_eq!(succeeded, failed.map(|failed| !failed));
+    }
+}
+
+#[test]
+fn reads_are_validated_when_a_schema_change_commits() {
+    run_on_one_and_three(
+        "a: create table w (id int primary key, n int); create index w_n on w (n) => CREATE INDEX
+         a: insert into w select g, g from generate_series(1, 200) g => INSERT 0 200
+         a: begin; select 'n' || count(*) from w where n = 500 => n0
+         b: insert into w values (500, 500) => INSERT 0 1
+         a: update t set v = 0 where id = 1; drop index w_n; commit => 40001
+         a: rollback => ROLLBACK
+         b: select 'n' || count(*) from pg_class where relname = 'w_n' => n1",
+    );
+}
+
+#[test]
+fn index_build_over_uncommitted_rows_spans_several_turns() {
+    let (mut world, at) = three_clients(true);
+    run_script(
+        &mut world,
+        at,
+        "a: begin => BEGIN
+         a: insert into t select g, g from generate_series(4, 11000) g => INSERT 0 10997
+         a: create index on t (v, id) => CREATE INDEX
+         a: drop index t_v => DROP INDEX
+         a: select 'n' || count(*) from t where v between 10901 and 12000 => n100
+         a: commit => COMMIT
+         b: select 'n' || count(*) from t where v between 10901 and 12000 => n100",
+    );
+    world.check_stores();
+}
+
+#[test]
+fn schema_and_rows_roll_back_on_leader_failure() {
+    let (mut world, at) = three_clients(true);
+    run_script(
+        &mut world,
+        at,
+        "a: begin; alter table t add column n int; update t set n = v => UPDATE 3
+         a: alter table t alter column n set not null, drop column v => ALTER TABLE",
+    );
+    world.kill(at[2]);
+    world.run(Duration::from_secs(5));
+    world.query(at[0], ConnId(1), "commit");
+    world.run(Duration::from_secs(10));
+    run_script(
+        &mut world,
+        at,
+        "a => 40001
+         b: select 'n' || sum(v) from t => n60
+         b: select n from t => 42703
+         b: insert into t values (4, 40) => INSERT 0 1",
+    );
+}
+
+#[test]
+fn replica_set_outage_delays_only_changes_to_its_tables() {
+    let mut world = three_replica_sets();
+    let healthy = one_account_per_set(&world, 3)[0];
+    world.kill(2);
+    world.run(Duration::from_secs(3));
+    let write = format!("update account set balance = 1 where id = {healthy}");
+    world.expect(
+        0,
+        ConnId(1),
+        &[
+            ("set statement_timeout = 500", "SET"),
+            ("alter table account add z int", "57014"),
+            ("reset statement_timeout", "RESET"),
+            (&write, "UPDATE 1"),
+            ("create table x (id int primary key)", "CREATE TABLE"),
+            ("create view w as select 1", "CREATE VIEW"),
+            ("create temp table y (id int)", "CREATE TABLE"),
+        ],
+    );
+    world.start(2);
+    world.run(Duration::from_secs(5));
+    let after = [
+        ("select z from account", "42703"),
+        ("insert into x select generate_series(1, 30)", "INSERT 0 30"),
+    ];
+    world.expect(0, ConnId(1), &after);
+    assert_no_leftovers(&mut world);
+}
+
+/// Kills each instance at successive moments of a migration, until the migration finishes first.
+#[test]
+fn crash_during_a_migration_leaves_all_of_it_or_none() {
+    const MIGRATION: &str = "begin; create table copy as select id from m; drop table old; \
+        update m set v = v + 1; alter table m alter v type text, add unique (v); commit";
+    const STATE: &str = "select 'n' || (select string_agg(relname, '/' order by relname) \
+        from pg_class where relname in ('copy', 'old')) || pg_typeof(min(v)) || sum(v::int) from m";
+    const RESET: &str = "drop table if exists m, old, copy; create table old (id int); \
+        create table m (id int primary key, v int); \
+        insert into m select g, g from generate_series(1, 12) g";
+    let conn = ConnId(1);
+    let mut world = replica_sets(3);
+    let mut outcomes = [0, 0];
+    for step in 0.. {
+        let victim = step as usize % 3;
+        world.expect(1, conn, &[(RESET, "INSERT 0 12")]);
+        world.query(1, conn, MIGRATION);
+        world.run(Duration::from_millis(2 * step));
+        let has_committed = world.received(1, conn, "CCOMMIT");
+        world.kill(victim);
+        world.run(Duration::from_millis(100));
+        world.start(victim);
+        world.run(Duration::from_secs(4));
+        for _ in 0..200 {
+            if victim != 1 && !world.received(1, conn, "ZI") && !world.received(1, conn, "ZE") {
+                world.run(Duration::from_millis(100));
+            }
+        }
+        world.connect(victim, conn);
+        let has_committed = has_committed || world.received(1, conn, "CCOMMIT");
+        world.expect(1, conn, &[("rollback", "ROLLBACK")]);
+        let is_applied = world.returns(0, conn, STATE, "ncopytext90");
+        let is_absent = !has_committed && world.received(0, conn, "noldinteger78");
+        assert!(is_applied || is_absent, "step {step}: {:?}", world.response(0, conn));
+        outcomes[usize::from(is_applied)] += 1;
+        if outcomes[1] >= 12 && has_committed {
+            break;
+        }
+    }
+    assert!(outcomes[0] > 5, "{outcomes:?}");
+    assert_no_leftovers(&mut world);
+}
