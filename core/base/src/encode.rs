@@ -17,7 +17,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use super::codec::{CodecResult, Reader, Writer};
-use super::error::{ErrorFields, RetryReason, SqlError, SqlState};
+use super::error::{ErrorFields, QuotedValues, RetryReason, SqlError, SqlState};
 use super::ids::{
     BucketId, CatalogVersion, ConstraintId, GroupId, IndexId, InstanceId, LogIndex, NamespaceId,
     TableId, TransactionId, UserId,
@@ -289,6 +289,7 @@ impl Wire for ErrorFields {
             constraint: Wire::read(r)?,
             context: None,
             undefined_function: None,
+            quoted: None,
         })
     }
 }
@@ -298,6 +299,20 @@ wire_tags!(RetryReason { TableChanged = 0, BucketNotOwned = 1, StatementOutdated
 /// The first byte of an encoded `SqlError` that has a retry reason. An error without one starts
 /// with the length of its SQLSTATE, which is never zero, so errors in existing logs still decode.
 const RETRY_REASON_MARKER: u8 = 0;
+/// The byte that precedes an error's quoted values, which come between its retry reason and its
+/// SQLSTATE.
+const QUOTED_VALUES_MARKER: u8 = 1;
+
+wire_struct!(QuotedValues { table, owner, columns, values, redacted_detail });
+
+/// Reads a value that is present only if the next byte is `marker`.
+fn read_marked<T: Wire>(r: &mut Reader, marker: u8) -> CodecResult<Option<T>> {
+    if r.clone().u8()? != marker {
+        return Ok(None);
+    }
+    r.u8()?;
+    T::read(r).map(Some)
+}
 
 impl Wire for SqlError {
     fn write(&self, w: &mut Writer) {
@@ -305,22 +320,21 @@ impl Wire for SqlError {
             w.u8(RETRY_REASON_MARKER);
             reason.write(w);
         }
+        if let Some(quoted) = &self.fields.quoted {
+            w.u8(QUOTED_VALUES_MARKER);
+            quoted.write(w);
+        }
         self.state.write(w);
         self.message.write(w);
         self.fields.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let retry_reason = match r.clone().u8()? {
-            RETRY_REASON_MARKER => {
-                r.u8()?;
-                Some(Wire::read(r)?)
-            }
-            _ => None,
-        };
+        let retry_reason = read_marked(r, RETRY_REASON_MARKER)?;
+        let quoted = read_marked(r, QUOTED_VALUES_MARKER)?;
         Ok(SqlError {
             state: Wire::read(r)?,
             message: Wire::read(r)?,
-            fields: Box::new(Wire::read(r)?),
+            fields: Box::new(ErrorFields { quoted, ..Wire::read(r)? }),
             retry_reason,
         })
     }

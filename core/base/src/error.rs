@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::ids::{TableId, UserId};
 pub use super::sqlstate::SqlState;
 
 /// The optional fields of an `ErrorResponse`. Boxed in [`SqlError`] to keep `SqlResult` small.
@@ -21,6 +22,24 @@ pub struct ErrorFields {
     pub context: Option<String>,
     /// The name of the function that could not be resolved. Not sent to clients or other instances.
     pub undefined_function: Option<String>,
+    /// The table values that `detail` contains, so that the client's instance can withhold the ones
+    /// that the user may not read. Sent to other instances, but not to clients.
+    pub quoted: Option<QuotedValues>,
+}
+
+/// The values of one table row that an error's detail quotes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotedValues {
+    pub table: TableId,
+    /// The table's owner, who may see the values if the table is not in the catalog.
+    pub owner: UserId,
+    /// The names of the quoted columns.
+    pub columns: Vec<String>,
+    /// The text of each column's value, if the detail may show a subset of the columns. Empty if it
+    /// must show all of them or none, as for a key.
+    pub values: Vec<String>,
+    /// The detail to report if no value may be shown.
+    pub redacted_detail: Option<String>,
 }
 
 /// The reason that a failed statement may succeed if it is retried. The statement had no effect.
@@ -152,6 +171,13 @@ impl SqlError {
     #[must_use]
     pub fn with_detail(mut self, detail: impl Into<String>) -> SqlError {
         self.fields.detail = Some(detail.into());
+        self
+    }
+
+    /// Records which table values the error's detail contains.
+    #[must_use]
+    pub fn with_quoted_values(mut self, quoted: QuotedValues) -> SqlError {
+        self.fields.quoted = Some(quoted);
         self
     }
 

@@ -27,9 +27,9 @@ pub const ARRAY_ELEMENTS_MAX: usize = 1 << 20;
 /// The maximum size of an encoded key in bytes (54000). Keys are copied into log entries, locks and
 /// range bounds.
 pub const KEY_BYTES_MAX: usize = 8 << 10;
-/// The maximum number of role, privilege and parameter changes in one statement (54000). Each
-/// change is a ring log entry, and a `GRANT` multiplies grantees by privileges by objects.
-pub const CATALOG_CHANGES_MAX: usize = 1_000;
+/// The maximum number of role and privilege changes in one statement (54000), all of which are
+/// applied in one turn. A `GRANT` multiplies grantees by objects and columns.
+pub const CATALOG_CHANGES_MAX: usize = 100_000;
 /// The maximum number of `FROM` items in a statement (54001). Each item adds a level to the join
 /// tree.
 pub const RELATIONS_MAX: usize = 500;

@@ -40,6 +40,8 @@ macro_rules! states {
 states! {
     SuccessfulCompletion = "00000",
     Warning = "01000",
+    PrivilegeNotRevoked = "01006",
+    PrivilegeNotGranted = "01007",
     ConnectionException = "08000",
     ConnectionFailure = "08006",
     TransactionResolutionUnknown = "08007",

@@ -5,9 +5,10 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`catalog`] | name lookup and privilege checks |
+//! | [`catalog`] | name lookup |
+//! | [`access`] | privileges, their checks, and the statements that change them |
 //! | [`ddl`] | resolution of DDL requests into the schema changes that shards apply |
-//! | [`roles`] | users, roles and privileges |
+//! | [`roles`] | roles, their attributes and memberships |
 //! | [`tier`] | the classes of instances in which tables are placed |
 //! | [`index_deparse`] | index keys and generated columns as SQL text |
 //!
@@ -22,6 +23,7 @@
 //! This crate must not know about SQL syntax, stored rows or how the catalog is replicated.
 //! `basalt-cluster` embeds the catalog in the state of the ring.
 
+pub mod access;
 pub mod catalog;
 pub mod ddl;
 pub mod index_deparse;

@@ -19,13 +19,12 @@ use basalt_base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId,
     Wire,
 };
+use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{
     DdlRequest, DdlResult, DdlState, PendingDdl, QueuedDdl, Resolver, SchemaChange, SchemaOp,
 };
-use basalt_catalog::roles::{
-    ADMIN, DefaultAcl, Grant, GrantedBy, Object, Privilege, Secret, User, UserChange,
-};
+use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use basalt_types::schema::{Distribution, TableDef, TableRef};
@@ -33,7 +32,7 @@ use bytes::Bytes;
 
 use super::placement;
 use crate::parameters;
-use crate::ring_entry::{Bootstrap, CreateUser, RingEntry};
+use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::topology::{
     BucketRange, Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState,
     Replicaset, ReplicasetSeed, ReplicasetState,
@@ -47,7 +46,6 @@ pub enum Applied {
     NoChange(String),
     /// A schema change was accepted. Pass this ticket to [`DdlState::status`] to get its outcome.
     Ddl(LogIndex),
-    User(UserId),
 }
 
 /// The result of [`RingState::apply`]. An error is a deterministic rejection of the entry.
@@ -263,14 +261,7 @@ impl RingState {
             }
             RingEntry::DdlCommit { version } => self.ddl_commit(*version),
             RingEntry::DdlAbort { version, error } => self.ddl_abort(*version, error),
-            RingEntry::CreateUser(create) => self.create_user(create, false, &[]),
-            RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
-                self.create_user(create, *superuser, privileges)
-            }
-            RingEntry::AlterUser { id, change } => self.alter_user(*id, change),
-            RingEntry::DropUser { id } => self.drop_user(*id),
-            RingEntry::Grant { grantor, grant } => self.grant(*grantor, grant),
-            RingEntry::Revoke { grant } => self.revoke(grant),
+            RingEntry::Access(request) => self.change_access(request),
             RingEntry::SetConfig { key, tier, value } => {
                 self.set_config(key, tier, value.as_deref())
             }
@@ -305,8 +296,9 @@ impl RingState {
         state.tiers = tiers.into_iter().map(|t| (t.name.clone(), t)).collect();
         state.add_replicaset(&bootstrap.replicaset)?;
         state.add_instance(&bootstrap.instance, bootstrap.at)?;
-        if bootstrap.admin.is_some() {
-            state.alter_user(ADMIN, &UserChange::Password(bootstrap.admin.clone()))?;
+        if let Some(admin) = state.catalog.users.get(ADMIN).filter(|_| bootstrap.admin.is_some()) {
+            let admin = User { verifier: bootstrap.admin.clone(), ..admin.clone() };
+            state.bump_catalog().users.put(admin);
         }
         *self = state;
         Ok(Applied::Done)
@@ -737,110 +729,14 @@ impl RingState {
         catalog
     }
 
-    fn create_user(
-        &mut self,
-        create: &CreateUser,
-        superuser: bool,
-        privileges: &[(Object, Privilege)],
-    ) -> ApplyOutcome {
-        if create.if_not_exists && self.catalog.users.by_name(&create.name).is_some() {
-            let notice = format!("role \"{}\" already exists, skipping", create.name);
-            return Ok(Applied::NoChange(notice));
+    fn change_access(&mut self, request: &AccessRequest) -> ApplyOutcome {
+        let (catalog, _) = self.catalog.apply_access(request)?;
+        let is_changed = catalog.users != self.catalog.users || catalog.acls != self.catalog.acls;
+        if is_changed {
+            self.catalog = Arc::new(catalog);
+            self.bump_catalog();
         }
-        let mut catalog = Catalog::clone(&self.catalog);
-        catalog.version.0 += 1;
-        let id = UserId(catalog.next_oid);
-        catalog.next_oid += 1;
-        catalog.users.create(User {
-            id,
-            name: create.name.clone(),
-            kind: create.kind,
-            superuser,
-            login: create.login,
-            verifier: create.verifier.clone(),
-            owner: create.owner,
-            settings: BTreeMap::new(),
-            schema_version: catalog.version.0,
-        })?;
-        let by = GrantedBy { grantor: create.owner, schema_version: catalog.version.0 };
-        for (object, privilege) in privileges {
-            catalog
-                .users
-                .grant(Grant { grantee: id, object: *object, privilege: *privilege }, by)?;
-        }
-        self.catalog = Arc::new(catalog);
-        Ok(Applied::User(id))
-    }
-
-    fn alter_user(&mut self, id: UserId, change: &UserChange) -> ApplyOutcome {
-        let mut catalog = Catalog::clone(&self.catalog);
-        catalog.version.0 += 1;
-        catalog.users.alter(id, change, catalog.version.0)?;
-        self.catalog = Arc::new(catalog);
-        Ok(Applied::Done)
-    }
-
-    fn drop_user(&mut self, id: UserId) -> ApplyOutcome {
-        let tables = self.catalog.tables.iter().filter(|t| t.owner == id);
-        let schemas = self.catalog.namespaces.iter().filter(|n| n.owner == id);
-        let functions = self.catalog.functions.iter().filter(|def| def.owner == id);
-        let types = self.catalog.types.iter().filter(|def| def.owner == id);
-        let owned = tables
-            .map(|t| ("table", t.name.as_str()))
-            .chain(schemas.map(|n| ("schema", n.name.as_str())))
-            .chain(types.map(|def| ("type", def.name())))
-            .chain(functions.map(|def| ("function", &*def.name)));
-        let owned: Vec<String> =
-            owned.map(|(kind, name)| format!("owner of {kind} {name}")).collect();
-        if !owned.is_empty() {
-            let name = self.catalog.users.get(id).map_or("?", |u| u.name.as_str());
-            return Err(SqlError::new(
-                SqlState::DependentObjectsStillExist,
-                format!("role \"{name}\" cannot be dropped because some objects depend on it"),
-            )
-            .with_detail(owned.join("\n")));
-        }
-        let mut catalog = Catalog::clone(&self.catalog);
-        catalog.version.0 += 1;
-        catalog.users.drop(id)?;
-        self.catalog = Arc::new(catalog);
-        Ok(Applied::Done)
-    }
-
-    fn grant(&mut self, grantor: UserId, grant: &Grant) -> ApplyOutcome {
-        if let Object::Table(Some(table)) = grant.object
-            && self.catalog.by_id(table).is_none()
-        {
-            return Err(SqlError::new(
-                SqlState::UndefinedTable,
-                format!("relation with OID {table} does not exist"),
-            ));
-        }
-        if let Object::Schema(Some(schema))
-        | Object::DefaultAcl(DefaultAcl { schema: Some(schema), .. }) = grant.object
-            && self.catalog.namespaces.by_id(schema).is_none()
-        {
-            let message = format!("schema with OID {schema} does not exist");
-            return Err(SqlError::new(SqlState::InvalidSchemaName, message));
-        }
-        let mut catalog = Catalog::clone(&self.catalog);
-        catalog.version.0 += 1;
-        let by = GrantedBy { grantor, schema_version: catalog.version.0 };
-        if !catalog.users.grant(*grant, by)? {
-            return Ok(Applied::NoChange(String::new()));
-        }
-        self.catalog = Arc::new(catalog);
-        Ok(Applied::Done)
-    }
-
-    fn revoke(&mut self, grant: &Grant) -> ApplyOutcome {
-        let mut catalog = Catalog::clone(&self.catalog);
-        catalog.version.0 += 1;
-        if !catalog.users.revoke(grant) {
-            return Ok(Applied::NoChange(String::new()));
-        }
-        self.catalog = Arc::new(catalog);
-        Ok(Applied::Done)
+        Ok(done_if(is_changed))
     }
 
     fn set_config(&mut self, key: &str, tier: &str, value: Option<&str>) -> ApplyOutcome {

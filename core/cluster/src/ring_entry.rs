@@ -12,8 +12,9 @@
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, SqlError, UserId, Wire, wire_struct};
+use basalt_catalog::access::AccessRequest;
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::{Grant, Object, Privilege, Secret, UserChange, UserKind, Verifier};
+use basalt_catalog::roles::{Secret, Verifier};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use bytes::Bytes;
@@ -37,17 +38,6 @@ pub struct Bootstrap {
     /// The superuser's password verifier, if a password was supplied at bootstrap.
     pub admin: Option<Verifier>,
     pub at: Wall,
-}
-
-/// A request to create a user or role.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CreateUser {
-    pub name: String,
-    pub kind: UserKind,
-    pub if_not_exists: bool,
-    pub login: bool,
-    pub verifier: Option<Verifier>,
-    pub owner: UserId,
 }
 
 /// An entry in the ring's log: one change to the topology, catalog, roles or configuration.
@@ -115,27 +105,8 @@ pub enum RingEntry {
         version: CatalogVersion,
         error: SqlError,
     },
-    CreateUser(CreateUser),
-    /// Creates a user or role with initial privileges and, optionally, superuser status.
-    CreateUserWithPrivileges {
-        create: CreateUser,
-        superuser: bool,
-        privileges: Vec<(Object, Privilege)>,
-    },
-    AlterUser {
-        id: UserId,
-        change: UserChange,
-    },
-    DropUser {
-        id: UserId,
-    },
-    Grant {
-        grantor: UserId,
-        grant: Grant,
-    },
-    Revoke {
-        grant: Grant,
-    },
+    /// Changes roles or privileges. The request is validated when the entry is applied.
+    Access(Box<AccessRequest>),
     /// Sets a configuration parameter. An empty `tier` means the whole cluster, and a `value` of
     /// `None` resets the parameter.
     SetConfig {
@@ -178,17 +149,12 @@ mod tag {
     pub const DDL_PREPARE: u8 = 9;
     pub const DDL_COMMIT: u8 = 10;
     pub const DDL_ABORT: u8 = 11;
-    pub const CREATE_USER: u8 = 12;
-    pub const ALTER_USER: u8 = 13;
-    pub const DROP_USER: u8 = 14;
-    pub const GRANT: u8 = 15;
-    pub const REVOKE: u8 = 16;
+    pub const ACCESS: u8 = 12;
     pub const SET_CONFIG: u8 = 17;
     pub const SET_CLUSTER_VERSION: u8 = 18;
     pub const BOOTSTRAP_WITH_SECRET: u8 = 19;
     pub const SET_BUCKET_OWNER: u8 = 20;
     pub const SET_MIGRATION_DESTINATIONS: u8 = 21;
-    pub const CREATE_USER_WITH_PRIVILEGES: u8 = 22;
     pub const EXPEL_REPLICASET: u8 = 23;
 }
 
@@ -263,14 +229,7 @@ impl Wire for RingEntry {
             }
             RingEntry::DdlCommit { version } => put!(w, tag::DDL_COMMIT, version),
             RingEntry::DdlAbort { version, error } => put!(w, tag::DDL_ABORT, version, error),
-            RingEntry::CreateUser(create) => put!(w, tag::CREATE_USER, create),
-            RingEntry::CreateUserWithPrivileges { create, superuser, privileges } => {
-                put!(w, tag::CREATE_USER_WITH_PRIVILEGES, create, superuser, privileges);
-            }
-            RingEntry::AlterUser { id, change } => put!(w, tag::ALTER_USER, id, change),
-            RingEntry::DropUser { id } => put!(w, tag::DROP_USER, id),
-            RingEntry::Grant { grantor, grant } => put!(w, tag::GRANT, grantor, grant),
-            RingEntry::Revoke { grant } => put!(w, tag::REVOKE, grant),
+            RingEntry::Access(request) => put!(w, tag::ACCESS, request),
             RingEntry::SetConfig { key, tier, value } => {
                 put!(w, tag::SET_CONFIG, key, tier, value);
             }
@@ -328,16 +287,7 @@ impl Wire for RingEntry {
             tag::DDL_ABORT => {
                 RingEntry::DdlAbort { version: Wire::read(r)?, error: Wire::read(r)? }
             }
-            tag::CREATE_USER => RingEntry::CreateUser(Wire::read(r)?),
-            tag::CREATE_USER_WITH_PRIVILEGES => RingEntry::CreateUserWithPrivileges {
-                create: Wire::read(r)?,
-                superuser: Wire::read(r)?,
-                privileges: Wire::read(r)?,
-            },
-            tag::ALTER_USER => RingEntry::AlterUser { id: Wire::read(r)?, change: Wire::read(r)? },
-            tag::DROP_USER => RingEntry::DropUser { id: Wire::read(r)? },
-            tag::GRANT => RingEntry::Grant { grantor: Wire::read(r)?, grant: Wire::read(r)? },
-            tag::REVOKE => RingEntry::Revoke { grant: Wire::read(r)? },
+            tag::ACCESS => RingEntry::Access(Wire::read(r)?),
             tag::SET_CONFIG => RingEntry::SetConfig {
                 key: Wire::read(r)?,
                 tier: Wire::read(r)?,
@@ -372,4 +322,3 @@ wire_struct!(Bootstrap {
     admin,
     at
 });
-wire_struct!(CreateUser { name, kind, if_not_exists, login, verifier, owner });

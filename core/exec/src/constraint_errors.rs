@@ -1,11 +1,17 @@
 //! Constraint violation errors, with PostgreSQL's wording.
+//!
+//! An error whose detail shows a row's values also lists them as [`QuotedValues`], so that the
+//! session can remove those that its user may not read.
 
+use basalt_base::error::QuotedValues;
 use basalt_base::{SqlError, SqlState};
 use basalt_catalog::ddl::not_null_column;
 use basalt_catalog::index_deparse;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, text_format};
+
+const MIXED_NULLS: &str = "MATCH FULL does not allow mixing of null and nonnull key values.";
 
 /// Returns the error (23502) for a NULL in a NOT NULL column of `row`.
 pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
@@ -15,6 +21,7 @@ pub fn not_null(table: &TableDef, column: &str, row: &[Datum]) -> SqlError {
     );
     SqlError::new(SqlState::NotNullViolation, message)
         .with_detail(failing_row(table, row))
+        .with_quoted_values(quoted_row(table, row))
         .with_table(&table.schema, &table.name)
         .with_column(column)
 }
@@ -30,6 +37,7 @@ pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
         format!("new row for relation \"{relation}\" violates check constraint \"{constraint}\"");
     SqlError::new(SqlState::CheckViolation, message)
         .with_detail(failing_row(table, row))
+        .with_quoted_values(quoted_row(table, row))
         .with_table(&table.schema, relation)
         .with_constraint(constraint)
 }
@@ -45,6 +53,7 @@ pub fn unique(
     let message = format!("duplicate key value violates unique constraint \"{constraint}\"");
     SqlError::new(SqlState::UniqueViolation, message)
         .with_detail(format!("Key {} already exists.", key(table, columns, row)))
+        .with_quoted_values(quoted_key(table, columns, None))
         .with_table(&table.schema, &table.name)
         .with_constraint(constraint)
 }
@@ -60,6 +69,7 @@ pub fn duplicated(
     let message = format!("could not create unique index \"{index}\"");
     SqlError::new(SqlState::UniqueViolation, message)
         .with_detail(format!("Key {} is duplicated.", key(table, columns, row)))
+        .with_quoted_values(quoted_key(table, columns, Some("Duplicate keys exist.".to_owned())))
         .with_table(&table.schema, &table.name)
         .with_constraint(index)
 }
@@ -73,12 +83,10 @@ pub fn no_parent(
     columns: &[ColumnIndex],
     row: &[Datum],
 ) -> SqlError {
-    let detail = match columns.iter().any(|column| row[usize::from(*column)].is_null()) {
-        true => "MATCH FULL does not allow mixing of null and nonnull key values.".to_owned(),
-        false => {
-            let key = key(child, columns, row);
-            format!("Key {key} is not present in table \"{}\".", parent.name)
-        }
+    let absence = format!("is not present in table \"{}\".", parent.name);
+    let (detail, redacted) = match columns.iter().any(|at| row[usize::from(*at)].is_null()) {
+        true => (MIXED_NULLS.to_owned(), MIXED_NULLS.to_owned()),
+        false => (format!("Key {} {absence}", key(child, columns, row)), format!("Key {absence}")),
     };
     let message = format!(
         "insert or update on table \"{}\" violates foreign key constraint \"{constraint}\"",
@@ -86,6 +94,7 @@ pub fn no_parent(
     );
     SqlError::new(SqlState::ForeignKeyViolation, message)
         .with_detail(detail)
+        .with_quoted_values(quoted_key(child, columns, Some(redacted)))
         .with_table(&child.schema, &child.name)
         .with_constraint(constraint)
 }
@@ -109,10 +118,10 @@ pub fn still_referenced(
         "update or delete on table \"{}\" violates foreign key constraint \"{constraint}\" on table \"{child_name}\"",
         parent.name
     );
+    let reference = format!("is still referenced from table \"{child_name}\".");
     SqlError::new(SqlState::ForeignKeyViolation, message)
-        .with_detail(format!(
-            "Key ({names})=({values}) is still referenced from table \"{child_name}\"."
-        ))
+        .with_detail(format!("Key ({names})=({values}) {reference}"))
+        .with_quoted_values(quoted_key(parent, referenced, Some(format!("Key {reference}"))))
         .with_table(&child.schema, child_name)
         .with_constraint(constraint)
 }
@@ -142,7 +151,7 @@ pub fn for_existing_row(error: SqlError) -> SqlError {
         _ => return error,
     };
     let mut error = SqlError { message, ..error };
-    error.fields.detail = None;
+    (error.fields.detail, error.fields.quoted) = (None, None);
     error
 }
 
@@ -158,6 +167,23 @@ fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
         .collect();
     let values: Vec<String> = positions().map(|at| value(table, at, row)).collect();
     format!("({})=({})", names.join(", "), values.join(", "))
+}
+
+fn quoted_key(
+    table: &TableDef,
+    columns: &[ColumnIndex],
+    redacted_detail: Option<String>,
+) -> QuotedValues {
+    let columns = columns.iter().map(|at| table.columns[usize::from(*at)].name.clone()).collect();
+    let (table, owner) = (table.id, table.owner);
+    QuotedValues { table, owner, columns, values: Vec::new(), redacted_detail }
+}
+
+fn quoted_row(table: &TableDef, row: &[Datum]) -> QuotedValues {
+    let declared = (0..row.len()).filter(|at| !table.columns[*at].hidden);
+    let (columns, values) =
+        declared.map(|at| (table.columns[at].name.clone(), value(table, at, row))).unzip();
+    QuotedValues { table: table.id, owner: table.owner, columns, values, redacted_detail: None }
 }
 
 fn failing_row(table: &TableDef, row: &[Datum]) -> String {

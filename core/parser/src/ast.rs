@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use basalt_types::function_def::{FunctionBody, FunctionVolatility};
-use basalt_types::object_kind::{DefaultAclKind, ObjectKind};
+use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{Engine, Identity};
 use basalt_types::sequence::SequenceOptions;
 use sqlparser::ast;
 
 use super::{LikeClause, Source};
+use crate::access_ast::AccessStmt;
 use crate::identifiers::QualifiedName;
 
 /// A parsed statement and its location in the query text.
@@ -112,6 +113,16 @@ pub enum Definition {
     },
     Type(TypeStmt),
     Function(FunctionStmt),
+    /// `REASSIGN OWNED BY`.
+    ReassignOwned {
+        from: Vec<RoleName>,
+        to: RoleName,
+    },
+    /// `DROP OWNED BY`.
+    DropOwned {
+        roles: Vec<RoleName>,
+        cascade: bool,
+    },
 }
 
 /// The name of a user-defined function, and its parameter types if they were specified.
@@ -362,8 +373,10 @@ pub enum SchemaDefinition {
 /// A role specification, as in `OWNER TO` or `AUTHORIZATION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoleName {
-    /// `CURRENT_USER`, `CURRENT_ROLE`, `SESSION_USER`.
+    /// `CURRENT_USER` or `CURRENT_ROLE`.
     Current,
+    /// `SESSION_USER`.
+    Session,
     Named(String),
 }
 
@@ -626,150 +639,6 @@ pub enum CopyValue {
     /// `*`, meaning all columns.
     All,
     Columns(Vec<String>),
-}
-
-/// A statement that manages users, roles or privileges.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AccessStmt {
-    CreateUser { name: String, if_not_exists: bool, options: UserOptions },
-    AlterUser { name: String, change: UserChange },
-    DropUser { names: Vec<String>, if_exists: bool },
-    CreateRole { name: String, if_not_exists: bool, options: UserOptions },
-    DropRole { names: Vec<String>, if_exists: bool },
-    Grant(Grant),
-    Revoke(Grant),
-    DefaultPrivileges(DefaultPrivileges),
-}
-
-/// `ALTER DEFAULT PRIVILEGES`, which grants or revokes privileges on objects created in the future.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DefaultPrivileges {
-    /// The roles whose new objects are affected (`FOR ROLE`). Empty means the current user.
-    pub creators: Vec<String>,
-    /// The schemas that are affected (`IN SCHEMA`). Empty means all schemas.
-    pub schemas: Vec<String>,
-    pub grant: Grant,
-    pub revoke: bool,
-}
-
-/// The options of `CREATE USER`, `CREATE ROLE` or `ALTER USER`. A field is `None` if the option was
-/// not specified.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct UserOptions {
-    pub password: Option<String>,
-    /// Whether `PASSWORD NULL` was specified.
-    pub no_password: bool,
-    pub method: Option<AuthMethod>,
-    pub login: Option<bool>,
-    pub superuser: Option<bool>,
-    /// True for `CREATEROLE` and false for `NOCREATEROLE`.
-    pub creates_roles: Option<bool>,
-    /// The roles that a new user becomes a member of (`IN ROLE`).
-    pub roles: Vec<String>,
-}
-
-impl std::fmt::Debug for UserOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let password = self.password.as_ref().map(|_| "…");
-        write!(f, "password {password:?}, method {:?}, login {:?}", self.method, self.login)?;
-        if let Some(superuser) = self.superuser {
-            write!(f, ", superuser {superuser}")?;
-        }
-        if let Some(creates) = self.creates_roles {
-            write!(f, ", creates roles {creates}")?;
-        }
-        if !self.roles.is_empty() {
-            write!(f, ", in {:?}", self.roles)?;
-        }
-        Ok(())
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UserChange {
-    Options(UserOptions),
-    Rename(String),
-    /// `SET name = …`, which sets a default for the user's new sessions.
-    Set {
-        name: String,
-        value: SetValue,
-    },
-    ResetAll,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthMethod {
-    ScramSha256,
-    Md5,
-}
-
-/// The contents of a `GRANT` or `REVOKE` statement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Grant {
-    pub subject: GrantSubject,
-    /// The names of the users or roles that gain or lose the privileges.
-    pub grantees: Vec<String>,
-    /// The role named in `GRANTED BY`, if any.
-    pub granted_by: Option<String>,
-}
-
-/// The subject of a `GRANT` or `REVOKE`: role memberships or privileges on objects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GrantSubject {
-    /// Membership in these roles.
-    Roles(Vec<String>),
-    Privileges {
-        privileges: Vec<Privilege>,
-        on: GrantObjects,
-    },
-}
-
-/// A privilege in `GRANT` or `REVOKE`. `SELECT` maps to `Read`, and `INSERT`, `UPDATE`, `DELETE`
-/// and `TRUNCATE` all map to `Write`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Privilege {
-    All,
-    Read,
-    Write,
-    Create,
-    Alter,
-    Drop,
-    Execute,
-    Login,
-    Usage,
-}
-
-/// The objects on which a privilege is granted or revoked.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum GrantObjects {
-    AllTables,
-    AllUsers,
-    AllRoles,
-    Tables(Vec<ast::ObjectName>),
-    Users(Vec<String>),
-    Roles(Vec<String>),
-    Schemas(Vec<String>),
-    /// `ALL TABLES IN SCHEMA`: the tables that currently exist in these schemas.
-    TablesIn(Vec<String>),
-    /// `ALL SEQUENCES IN SCHEMA`: the sequences that currently exist in these schemas.
-    SequencesIn(Vec<String>),
-    /// `ON DATABASE`. The name is ignored, because there is only one database.
-    Database,
-    /// Objects that every user may use, and for which access cannot be revoked.
-    Public(PublicObjects),
-    /// A class of future objects, in [`DefaultPrivileges`].
-    DefaultAcl(DefaultAclKind),
-}
-
-/// The objects in a `GRANT` or `REVOKE` that every user may always use: functions and types.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PublicObjects {
-    Functions(Vec<QualifiedName>),
-    /// All functions in these schemas.
-    FunctionsIn(Vec<String>),
-    Types(Vec<QualifiedName>),
-    /// Future functions or types, in [`DefaultPrivileges`].
-    DefaultAcl,
 }
 
 /// `ALTER SYSTEM …`.

@@ -9,6 +9,7 @@ mod create_table_as;
 mod do_block;
 mod function;
 mod prepare_cursor;
+mod role;
 mod schema;
 mod sequence;
 mod session;
@@ -55,6 +56,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         comment::parse,
         do_block::parse,
         function::parse,
+        role::parse_owned,
     ] {
         definition = match definition {
             None => parse(cursor)?,
@@ -63,6 +65,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     }
     if let Some(definition) = definition {
         return Ok(Some(Stmt::Definition(Box::new(definition), ddl_options::options(cursor)?)));
+    }
+    if let Some(stmt) = role::parse(cursor)? {
+        return Ok(Some(Stmt::Access(stmt)));
     }
     if let Some(stmt) = acl::parse(cursor)? {
         return Ok(Some(Stmt::Access(stmt)));

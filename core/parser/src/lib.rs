@@ -38,6 +38,7 @@
 //!
 //! This crate must not know about the catalog or the session, so it resolves no names.
 
+mod access_ast;
 pub mod ast;
 mod cache;
 pub mod conflict_target;
@@ -58,6 +59,7 @@ mod table_query;
 mod token_cursor;
 mod token_rewrite;
 
+pub use access_ast::*;
 pub use ast::*;
 pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};

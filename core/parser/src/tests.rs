@@ -38,14 +38,10 @@ fn shape(stmt: &Stmt) -> String {
         ),
         Stmt::Definition(definition, _) => format!("{definition:?}"),
         Stmt::Session(s) => format!("Session {s:?}"),
-        Stmt::Access(AccessStmt::Grant(g) | AccessStmt::Revoke(g)) => match &g.subject {
-            GrantSubject::Privileges { privileges, on: GrantObjects::Tables(tables) } => format!(
-                "Access {privileges:?} on {} to {:?}",
-                tables.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
-                g.grantees
-            ),
-            privileges => format!("Access {privileges:?} to {:?}", g.grantees),
-        },
+        Stmt::Access(AccessStmt::Privileges { grant, on: GrantObjects::Qualified(_, names) }) => {
+            let names: Vec<String> = names.iter().map(|name| name.display()).collect();
+            format!("Access {grant:?} on {}", names.join(","))
+        }
         Stmt::Access(s) => format!("Access {s:?}"),
         Stmt::AlterSystem(s) => format!("AlterSystem {s:?}"),
         Stmt::Copy(s) => format!("Copy {s:?}"),

@@ -151,11 +151,19 @@ impl<'a> Cursor<'a> {
 
     /// Parses a comma-separated list of one or more identifiers.
     pub fn names(&mut self) -> SqlResult<Vec<String>> {
-        let mut names = vec![self.name()?];
+        self.list(Cursor::name)
+    }
+
+    /// Parses a comma-separated list of one or more items.
+    pub fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Cursor<'a>) -> SqlResult<T>,
+    ) -> SqlResult<Vec<T>> {
+        let mut items = vec![item(self)?];
         while self.consume_token(&Token::Comma) {
-            names.push(self.name()?);
+            items.push(item(self)?);
         }
-        Ok(names)
+        Ok(items)
     }
 
     /// Parses a string literal, or returns a syntax error.

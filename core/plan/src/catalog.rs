@@ -93,6 +93,15 @@ pub trait Catalog {
     fn has_schema(&self, name: &str) -> bool;
     fn has_tier(&self, name: &str) -> bool;
     fn user(&self, name: &str) -> Option<UserId>;
+    /// Returns the role that `SESSION_USER` names, if it is known.
+    fn session_user(&self) -> Option<UserId> {
+        None
+    }
+    /// Returns whether `user` may look up names in `schema`. True if the schema does not exist.
+    fn may_use_schema(&self, user: UserId, schema: &str) -> bool {
+        let _ = (user, schema);
+        true
+    }
     /// Returns the size in bytes of a table's rows and indexes, or `None` if this instance does not
     /// store the table.
     fn table_bytes(&self, id: TableId) -> Option<u64>;

@@ -1,6 +1,7 @@
 //! Plans for schema changes. They use names and positions, because ids are assigned when the ring
 //! applies the change.
 
+use basalt_base::UserId;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, ObjectName};
 use basalt_types::schema::Engine;
 
@@ -18,6 +19,8 @@ pub struct Ddl {
     pub populate: Option<Populate>,
     /// The `ON COMMIT` action if the statement creates a temporary table.
     pub temporary: Option<OnCommit>,
+    /// The statement that revokes privileges afterward, for `DROP OWNED`.
+    pub revoke: Option<String>,
 }
 
 /// The `ON COMMIT` action of a temporary table.
@@ -38,6 +41,8 @@ pub struct Populate {
     /// The statement to run if the `INSERT` fails. It drops a new table or marks a materialized
     /// view as unpopulated again.
     pub undo: Option<String>,
+    /// The owner of a materialized view, as whom the statements run. `None` for a table.
+    pub owner: Option<UserId>,
 }
 
 impl Ddl {
@@ -53,7 +58,7 @@ impl Ddl {
 
     /// Creates a no-op plan that sends `notices` to the client.
     pub fn no_op(tag: &'static str, notices: Vec<String>) -> Ddl {
-        Ddl { tag, request: None, notices, populate: None, temporary: None }
+        Ddl { tag, request: None, notices, populate: None, temporary: None, revoke: None }
     }
 
     /// Returns the tables of a `TRUNCATE` and whether it has `RESTART IDENTITY`, or `None` for

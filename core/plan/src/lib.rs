@@ -52,7 +52,8 @@ pub use point_query::PointPlan;
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, SessionStmt};
@@ -149,19 +150,14 @@ pub struct TableAccess {
     /// All relations that are read, directly, through views or for foreign key checks, without
     /// duplicates.
     pub reads: Vec<TableId>,
-    /// The relations that the statement reads directly. The current user needs the read privilege
-    /// on them.
+    /// The relations that the statement itself names and reads.
     pub direct_reads: Vec<TableId>,
-    /// The relations read through views, each with the view owner, who needs the read privilege.
-    pub view_reads: Vec<(TableId, UserId)>,
     /// All tables that are written, including through views and referential actions.
     pub writes: Vec<TableId>,
-    /// The relations that the statement writes directly. The current user needs the write privilege
-    /// on them.
+    /// The relations that the statement itself names and writes.
     pub direct_writes: Vec<TableId>,
-    /// The relations written through views, each with the view owner, who needs the write
-    /// privilege.
-    pub view_writes: Vec<(TableId, UserId)>,
+    /// The privileges that the statement needs, in the order in which they are checked.
+    pub required: Vec<Required>,
     /// The tables that the statement alters, truncates or drops.
     pub alters: Vec<TableId>,
     /// The catalog version of each referenced table's definition. If these are equal on two
@@ -201,20 +197,8 @@ impl TableAccess {
         insert(&mut self.direct_reads, id);
     }
 
-    /// Requires the read privilege on a relation whose values the statement returns or uses in
-    /// expressions.
-    pub fn require_read(&mut self, id: TableId) {
-        insert(&mut self.direct_reads, id);
-    }
-
-    /// Records a read of the relation through a view owned by `owner`.
-    pub fn read_as_owner(&mut self, id: TableId, owner: UserId) {
-        insert(&mut self.reads, id);
-        insert(&mut self.view_reads, (id, owner));
-    }
-
-    /// Records a read for a foreign key check, which requires no privilege.
-    pub fn read_for_foreign_key(&mut self, id: TableId) {
+    /// Records a read through a view or for a foreign key check.
+    pub fn read_indirectly(&mut self, id: TableId) {
         insert(&mut self.reads, id);
     }
 
@@ -223,18 +207,12 @@ impl TableAccess {
         insert(&mut self.direct_writes, id);
     }
 
-    /// Records a write through a view. The current user needs the write privilege on the view.
+    /// Records a write through a view.
     pub fn write_through(&mut self, view: TableId) {
         insert(&mut self.direct_writes, view);
     }
 
-    /// Records that `owner` needs the write privilege on a relation underlying one of its views.
-    pub fn write_as_owner(&mut self, id: TableId, owner: UserId) {
-        insert(&mut self.view_writes, (id, owner));
-    }
-
-    /// Records a write caused by a referential action or made through a view, without requiring a
-    /// privilege.
+    /// Records a write caused by a referential action or made through a view.
     pub fn write_indirectly(&mut self, id: TableId) {
         insert(&mut self.writes, id);
     }

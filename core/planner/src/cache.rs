@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::CatalogVersion;
+use basalt_base::{CatalogVersion, UserId};
 use basalt_plan::Prepared;
 use basalt_types::{FormatSettings, SqlType};
 
@@ -21,6 +21,8 @@ pub struct CacheKey {
     pub params: Vec<SqlType>,
     pub search_path: Arc<[String]>,
     pub catalog_version: CatalogVersion,
+    /// The current user, whose privileges affect name resolution and have been checked.
+    pub user: UserId,
     pub style: FormatSettings,
 }
 
@@ -133,6 +135,7 @@ mod tests {
             params: vec![],
             search_path: Arc::new([]),
             catalog_version: CatalogVersion(1),
+            user: UserId(1),
             style: FormatSettings::default(),
         }
     }

@@ -17,7 +17,7 @@ use basalt_types::SqlType;
 
 use super::bind::{
     BindContext, Binder, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM, Returning,
-    SUBQUERY_PARAM, SubqueryBody,
+    SUBQUERY_PARAM, SubqueryBody, finish_requirements,
 };
 use crate::optimizer::rewrite;
 
@@ -29,11 +29,23 @@ pub fn prepare(
     context: BindContext<'_>,
     params: Vec<SqlType>,
 ) -> SqlResult<Prepared> {
+    let mut binder = Binder::new(context, source, params.clone());
+    let prepared = plan_statement(&mut binder, stmt, source, context, params);
+    binder.check_schema_usage(stmt)?;
+    prepared.map(finish_requirements)
+}
+
+fn plan_statement(
+    binder: &mut Binder<'_>,
+    stmt: &Stmt,
+    source: &Source<'_>,
+    context: BindContext<'_>,
+    declared_params: Vec<SqlType>,
+) -> SqlResult<Prepared> {
     let catalog_version = context.catalog.version();
     let style = context.style.clone();
     let search_path: Arc<[String]> = context.search_path.into();
-    let declared_params = params.clone();
-    let without_rows = |plan: Plan, access: TableAccess| Prepared {
+    let without_rows = |plan: Plan, access: &mut TableAccess| Prepared {
         text: source.text().into(),
         declared_params: declared_params.clone(),
         plan,
@@ -43,36 +55,37 @@ pub fn prepare(
         foreign_keys: None,
         outer_params: 0,
         converts_params: false,
-        access,
+        access: std::mem::take(access),
         catalog_version,
         style: style.clone(),
         search_path: search_path.clone(),
         planned_bytes: Vec::new(),
         analyze: None,
     };
-    let mut binder = Binder::new(context, source, params);
     let statement = match stmt {
         Stmt::Sql(statement) => statement,
         Stmt::Ddl(ddl) => {
             let change = binder.schema_change(ddl)?;
-            return Ok(without_rows(Plan::Ddl(change, ddl.options), binder.access));
+            return Ok(without_rows(Plan::Ddl(change, ddl.options), &mut binder.access));
         }
         Stmt::Definition(definition, options) => {
             let change = binder.definition(definition)?;
-            return Ok(without_rows(Plan::Ddl(change, *options), binder.access));
+            return Ok(without_rows(Plan::Ddl(change, *options), &mut binder.access));
         }
         Stmt::Session(stmt) => {
-            return Ok(without_rows(Plan::Session(stmt.clone()), binder.access));
+            binder.require_table_locks(stmt)?;
+            return Ok(without_rows(Plan::Session(stmt.clone()), &mut binder.access));
         }
         Stmt::Access(stmt) => {
-            return Ok(without_rows(Plan::Access(stmt.clone()), binder.access));
+            let stmt = binder.access_statement(stmt)?;
+            return Ok(without_rows(Plan::Access(stmt), &mut binder.access));
         }
         Stmt::AlterSystem(stmt) => {
-            return Ok(without_rows(Plan::AlterSystem(stmt.clone()), binder.access));
+            return Ok(without_rows(Plan::AlterSystem(stmt.clone()), &mut binder.access));
         }
         Stmt::Copy(stmt) => {
             let copy = binder.copy(stmt)?;
-            return Ok(without_rows(Plan::Copy(Arc::new(copy)), binder.access));
+            return Ok(without_rows(Plan::Copy(Arc::new(copy)), &mut binder.access));
         }
     };
     let bound = binder.statement(statement)?;

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::roles::PUBLIC;
 use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Severity, backend};
 use basalt_runtime::{Completion, Mono};
 
@@ -37,6 +38,8 @@ pub(super) struct ClientStream {
     preamble_start: Option<usize>,
     pub shared: Rc<SessionShared>,
     pub sessions: Rc<Sessions>,
+    /// The user whose privileges limit the values that errors at commit may show.
+    pub current_user: UserId,
     /// The client encoding, used for all text sent and received.
     pub encoding: Encoding,
     /// The lowest severity that is sent, from `client_min_messages`: 0 for notices, 1 for warnings,
@@ -68,6 +71,7 @@ impl ClientStream {
             connection,
             out,
             preamble_start: None,
+            current_user: PUBLIC,
             shared,
             sessions,
             encoding: Encoding::UTF8,

@@ -17,6 +17,7 @@ use basalt_base::{
     CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
     TransactionProgress, UserId,
 };
+use basalt_catalog::access::Required;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck};
 use basalt_expr::SessionValues;
@@ -38,8 +39,31 @@ use crate::result_rows::RowWriter;
 
 /// The database operations that a session needs.
 pub trait Engine: 'static {
-    /// Returns the credentials of the user `name`, or `None` if no such user may log in.
+    /// Returns the credentials of the user `name`, or `None` if there is no such role.
     fn login(&self, name: &str) -> Option<Credentials>;
+
+    /// Decides whether `user`, who has authenticated, may keep the session that it has just opened.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 28000 if the role may not log in, 42501 if it lacks `CONNECT`, or 53300
+    /// if it has too many sessions.
+    fn admit(&self, user: UserId) -> impl Future<Output = SqlResult<()>> {
+        let _ = user;
+        async { Ok(()) }
+    }
+
+    /// Returns the name of a role, or `None` if it does not exist.
+    fn role_name(&self, id: UserId) -> Option<String> {
+        let _ = id;
+        None
+    }
+
+    /// Removes the values that `user` may not read from the `error` of a statement that has the
+    /// requirements `required`.
+    fn redact(&self, user: UserId, required: &[Required], error: SqlError) -> SqlError {
+        let _ = (user, required);
+        error
+    }
 
     /// Returns the role that the user `member` assumes with `SET ROLE name`.
     ///
@@ -268,8 +292,8 @@ pub fn depends_on_schema(error: &SqlError) -> bool {
 pub struct Credentials {
     pub id: UserId,
     pub superuser: bool,
-    /// The password verifier. If `None`, the user has no password and password authentication
-    /// always fails.
+    /// The password verifier. If `None`, the user has no password or it has expired, and
+    /// password authentication always fails.
     pub verifier: Option<Verifier>,
     /// The user's default settings, as name-value pairs like those in the startup packet.
     pub settings: Vec<(String, String)>,

@@ -63,7 +63,7 @@ pub(super) async fn run<E: Engine>(
     let mut rows = RowWriter::new(buffer, columns, presentation, limit, memory);
     let attempt =
         if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
-    let outcome = match attempt {
+    let mut outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
         FastPathResult::MustWait => {
             rows.restart();
@@ -93,6 +93,8 @@ pub(super) async fn run<E: Engine>(
         }
         Some(_) => {}
     }
+    let required = &prepared.access.required;
+    outcome.result = outcome.result.map_err(|error| engine.redact(context.user, required, error));
     apply_outcome(client, outcome, mark)
 }
 
@@ -119,7 +121,7 @@ pub(super) async fn commit<E: Engine>(
         engine.try_commit(transaction)
     };
     let mut mark = client.out.bytes.len();
-    let outcome = match attempt {
+    let mut outcome = match attempt {
         FastPathResult::Done(outcome) => outcome,
         FastPathResult::MustWait => {
             client.submit_output();
@@ -130,6 +132,7 @@ pub(super) async fn commit<E: Engine>(
         }
     };
     client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok());
+    outcome.result = outcome.result.map_err(|error| engine.redact(client.current_user, &[], error));
     apply_outcome(client, outcome, mark)
 }
 

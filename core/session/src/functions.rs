@@ -4,14 +4,14 @@
 //! [`SessionFunctions`] implements these and delegates all other functions to the catalog.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::roles::{PUBLIC_NAME, role_denied};
+use basalt_catalog::roles::{ADMIN_NAME, role_denied};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::{Function, named};
 use basalt_parser::SetScope;
 use basalt_types::Datum;
 
 use super::engine::SessionContext;
-use super::settings::NO_ROLE;
+use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
 use crate::listen_notify;
 
 /// A function provider that layers the session's functions over the catalog's.
@@ -33,24 +33,19 @@ impl CatalogFunctions for SessionFunctions<'_> {
 }
 
 impl SessionFunctions<'_> {
-    /// Returns `true` if the session user may assume `role`. Returns `false` for `none`, or if no
+    /// Returns `true` if the user `member` may assume `role`. Returns `false` for `none`, or if no
     /// catalog is available.
     ///
     /// # Errors
     /// Fails like `SET ROLE` if the role does not exist or the user is not a member of it.
-    fn has_role(&self, role: &str) -> SqlResult<bool> {
+    fn has_role(&self, member: &str, role: &str) -> SqlResult<bool> {
         let (Some(catalog), Some(has_role)) = (self.catalog, named("pg_has_role").next()) else {
             return Ok(false);
         };
         if role == NO_ROLE {
             return Ok(false);
         }
-        if role == PUBLIC_NAME {
-            let message = format!("role \"{role}\" does not exist");
-            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
-        }
-        let user = Datum::Text(self.context.values.session_user.clone());
-        match catalog.call(has_role, &[user, Datum::text(role), Datum::text("MEMBER")]) {
+        match catalog.call(has_role, &[member, role, "MEMBER"].map(Datum::text)) {
             Ok(Datum::Bool(true)) => Ok(true),
             Err(error) if error.state == SqlState::UndefinedObject => {
                 Err(SqlError::new(SqlState::InvalidParameterValue, error.message))
@@ -130,8 +125,12 @@ fn set_config(
     let mut trial = settings.clone();
     match value {
         Datum::Text(value) => {
-            if name.eq_ignore_ascii_case("role") && functions.has_role(value)? {
+            let session_user = &context.values.session_user;
+            if name.eq_ignore_ascii_case("role") && functions.has_role(session_user, value)? {
                 trial.allow_role(value);
+            } else if name.eq_ignore_ascii_case(SESSION_AUTHORIZATION) {
+                // A superuser is a member of every role, so this only checks that the role exists.
+                functions.has_role(ADMIN_NAME, value)?;
             }
             trial.set_text(scope, name, value)?;
         }

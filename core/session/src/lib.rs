@@ -27,6 +27,7 @@
 //! | `planning`, `execution`, [`result_rows`] | planning, execution and result encoding |
 //! | `transaction_block`, [`ddl`] | transaction blocks, savepoints and rollback of DDL |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
+//! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
@@ -55,6 +56,7 @@ mod extended_query;
 mod fairness;
 pub mod functions;
 pub mod handle;
+mod identity;
 mod lifecycle;
 pub mod listen_notify;
 mod message_loop;

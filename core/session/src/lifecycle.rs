@@ -40,7 +40,14 @@ pub(super) async fn run<E: Engine>(
     handle.shared.logged_in();
     let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
     let mut session = Session::new(client, engine, login, &key);
-    if session.finish_startup(&key) {
+    // The admin socket must stay usable for repairing roles and privileges.
+    let admitted = match kind {
+        ConnKind::Admin => Ok(()),
+        ConnKind::Postgres => Box::pin(session.engine.admit(session.login.id)).await,
+    };
+    if let Err(error) = admitted {
+        session.client.fatal(&error);
+    } else if session.finish_startup(&key) {
         // Box the future, so that a connection that has not logged in does not carry the large
         // state of the message loop.
         Box::pin(session.serve()).await;

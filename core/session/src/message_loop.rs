@@ -24,7 +24,7 @@ use super::cursors::Cursors;
 use super::engine::{Engine, Notice, Role, SessionContext, session_values};
 use super::execution::{self, Execution};
 use super::planning::check_populated;
-use super::settings::{self, LoginInfo, Settings};
+use super::settings::{LoginInfo, Settings};
 use crate::ddl::undo_log::UndoStep;
 use crate::fairness::TurnQuota;
 use crate::lifecycle::AuthenticatedClient;
@@ -56,9 +56,14 @@ pub(super) struct Session<E> {
     /// Undo steps left by ended transactions that still have to be executed.
     pub(super) pending_undo: Vec<UndoStep>,
     share: TurnQuota,
+    /// The defaults from `ALTER ROLE … SET`, until they are applied.
+    role_settings: Vec<(String, String)>,
+    /// The settings from the startup packet, until they are applied.
     startup_settings: Vec<(String, String)>,
-    /// The role that authenticated (the session user).
-    login: Role,
+    /// The role that authenticated.
+    pub(super) login: Role,
+    /// The session user, which differs from `login` after `SET SESSION AUTHORIZATION`.
+    pub(super) session_role: Role,
     /// Whether the current role has ever changed in this session. Prepared statements are then
     /// replanned, because their privileges may have been checked for another role.
     pub(super) has_changed_role: bool,
@@ -66,7 +71,7 @@ pub(super) struct Session<E> {
 
 impl<E: Engine> Session<E> {
     pub fn new(
-        client: ClientStream,
+        mut client: ClientStream,
         engine: Rc<E>,
         login: AuthenticatedClient,
         key: &CancelKey,
@@ -78,6 +83,7 @@ impl<E: Engine> Session<E> {
         let user: Arc<str> = user.into();
         let values = session_values(&user, key.pid.cast_signed(), FormatSettings::defaults());
         client.shared.status.logged_in(key.pid, credentials.id, settings.clone());
+        client.current_user = credentials.id;
         let context = SessionContext {
             user: credentials.id,
             superuser,
@@ -104,10 +110,10 @@ impl<E: Engine> Session<E> {
             temporary: TempTables::default(),
             pending_undo: Vec::new(),
             share: TurnQuota::default(),
-            // Settings from the startup packet come last, because they override the role's
-            // defaults.
-            startup_settings: [credentials.settings, startup.settings].concat(),
+            role_settings: credentials.settings,
+            startup_settings: startup.settings,
             login: Role { id: credentials.id, superuser },
+            session_role: Role { id: credentials.id, superuser },
             has_changed_role: false,
         }
     }
@@ -115,10 +121,14 @@ impl<E: Engine> Session<E> {
     /// Applies the startup settings, then sends the client its cancel `key` and the first
     /// `ReadyForQuery`. Returns `false` after sending a fatal error if a setting is invalid.
     pub fn finish_startup(&mut self, key: &CancelKey) -> bool {
+        for (name, value) in std::mem::take(&mut self.role_settings) {
+            // A default that is no longer valid must not lock the role out.
+            if let Ok(Some(warning)) | Err(warning) = self.set_startup(&name, &value) {
+                self.client.notice(&Notice::warning(warning));
+            }
+        }
         for (name, value) in std::mem::take(&mut self.startup_settings) {
-            let is_role = name.eq_ignore_ascii_case("role");
-            let allowed = if is_role { self.allow_role(&value) } else { Ok(()) };
-            match allowed.and_then(|()| self.settings.borrow_mut().set_startup(&name, &value)) {
+            match self.set_startup(&name, &value) {
                 Ok(None) => {}
                 Ok(Some(warning)) => self.client.notice(&Notice::warning(warning)),
                 Err(error) => {
@@ -135,6 +145,11 @@ impl<E: Engine> Session<E> {
         backend::backend_key_data(&mut self.client.out.bytes, key.pid, &key.secret);
         self.ready();
         true
+    }
+
+    fn set_startup(&self, name: &str, value: &str) -> SqlResult<Option<SqlError>> {
+        self.check_identity_setting(name, value)?;
+        self.settings.borrow_mut().set_startup(name, value)
     }
 
     /// Processes messages until the connection ends.
@@ -275,39 +290,6 @@ impl<E: Engine> Session<E> {
         }
     }
 
-    /// Checks that the session user may `SET ROLE name`, and marks the role as allowed in the
-    /// settings.
-    ///
-    /// # Errors
-    /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the user is not a member
-    /// of it.
-    pub(super) fn allow_role(&self, name: &str) -> SqlResult<()> {
-        if name != settings::NO_ROLE && name != &*self.context.values.session_user {
-            self.engine.role(self.login.id, name)?;
-            self.settings.borrow_mut().allow_role(name);
-        }
-        Ok(())
-    }
-
-    /// Makes the `role` setting the current user, so that only that role's privileges apply.
-    fn apply_role(&mut self) {
-        let session_user = self.context.values.session_user.clone();
-        let role = self.settings.borrow().role().map(|name| Arc::from(&*name));
-        let name: Arc<str> = role.unwrap_or_else(|| session_user.clone());
-        if name == self.context.values.current_user {
-            return;
-        }
-        self.has_changed_role = true;
-        let role = if name == session_user {
-            self.login
-        } else {
-            self.engine.role(self.login.id, &name).unwrap_or(Role::UNPRIVILEGED)
-        };
-        (self.context.user, self.context.superuser) = (role.id, role.superuser);
-        self.context.values.current_user = name;
-        self.settings.borrow_mut().set_superuser(role.superuser);
-    }
-
     /// Copies the current settings into the session context, so that the next statement sees them.
     pub(super) fn apply_settings(&mut self) {
         self.apply_role();
@@ -315,11 +297,7 @@ impl<E: Engine> Session<E> {
         self.applied_settings_version = settings.version();
         self.client.encoding = settings.client_encoding();
         self.client.min_notice_level = settings.min_notice_level();
-        let user = &self.context.values.current_user;
-        let named = |name: String| if name == "$user" { user.to_string() } else { name };
-        let own = self.temporary.schema().map(str::to_owned);
-        let path: Arc<[String]> =
-            own.into_iter().chain(settings.search_path().into_iter().map(named)).collect();
+        let path = self.search_path_for(&self.context.values.current_user);
         let style = settings.text_style();
         if self.context.search_path != path {
             self.context.search_path = path;

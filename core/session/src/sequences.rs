@@ -35,6 +35,11 @@ impl SessionSequences {
             SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
         })
     }
+
+    /// Returns the sequence whose value `lastval` returns, if any.
+    pub fn last_sequence(&self) -> Option<TableId> {
+        self.last
+    }
 }
 
 wire_struct!(SessionSequences { values, last });

@@ -34,6 +34,8 @@ pub use definitions::SERVER_VERSION;
 
 /// The value of the `role` setting after `SET ROLE NONE`.
 pub const NO_ROLE: &str = "none";
+/// The name of the setting that holds the session user.
+pub const SESSION_AUTHORIZATION: &str = "session_authorization";
 /// The maximum total size of the names and values of custom settings.
 const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
@@ -47,8 +49,15 @@ pub struct LoginInfo<'a> {
 /// The settings of one session.
 #[derive(Clone, Debug)]
 pub struct Settings {
+    /// The user that logged in.
     user: String,
+    /// Whether that user was a superuser, and so may change the session user.
+    is_login_superuser: bool,
+    /// Whether the current user is a superuser.
     superuser: bool,
+    /// Whether the settings belong to a statement that runs as the owner of an object, and so must
+    /// not change its user.
+    is_restricted: bool,
     /// The values from the startup packet, keyed by index in the settings table.
     startup: BTreeMap<usize, String>,
     custom_startup: BTreeMap<String, String>,
@@ -116,7 +125,9 @@ impl Settings {
     pub fn new(login: &LoginInfo<'_>) -> Settings {
         Settings {
             user: login.user.to_owned(),
+            is_login_superuser: login.superuser,
             superuser: login.superuser,
+            is_restricted: false,
             startup: BTreeMap::new(),
             custom_startup: BTreeMap::new(),
             overrides: SettingOverrides::default(),
@@ -174,6 +185,7 @@ impl Settings {
         // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
+        self.before_identity_change(scope, at)?;
         self.change(scope, |overrides| {
             overrides.builtin.insert(at, value.clone());
         });
@@ -189,7 +201,47 @@ impl Settings {
         if SETTINGS[at].name == "role" && !is_allowed() {
             return Err(SqlError::unsupported("SET ROLE to another role"));
         }
+        let may_authorize = self.is_login_superuser || value == self.user;
+        if SETTINGS[at].name == SESSION_AUTHORIZATION && !may_authorize {
+            let message = format!("permission denied to set session authorization \"{value}\"");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
         Ok(value)
+    }
+
+    /// Prepares a change of the setting at index `at` if it determines the current user. A change
+    /// of the session user also ends `SET ROLE`. Fails with SQLSTATE 42501 if the settings are
+    /// restricted.
+    fn before_identity_change(&mut self, scope: SetScope, at: usize) -> SqlResult<()> {
+        let name = SETTINGS[at].name;
+        if self.is_restricted && is_identity(name) {
+            let message =
+                format!("cannot set parameter \"{name}\" within security-restricted operation");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        if name == SESSION_AUTHORIZATION {
+            self.change(scope, |overrides| {
+                overrides.builtin.insert(definitions::position("role"), NO_ROLE.to_owned());
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns a copy for a statement that runs as the owner of an object.
+    pub fn restricted(&self) -> Settings {
+        Settings { is_restricted: true, ..self.clone() }
+    }
+
+    /// Returns the name of the user that logged in.
+    pub fn login_user(&self) -> &str {
+        &self.user
+    }
+
+    /// Returns the user selected with `SET SESSION AUTHORIZATION`, or the one that logged in.
+    pub fn session_user(&self) -> &str {
+        let at = definitions::position(SESSION_AUTHORIZATION);
+        let selected = self.overrides.current.builtin.get(&at).or_else(|| self.startup.get(&at));
+        selected.unwrap_or(&self.user)
     }
 
     /// Allows `SET ROLE role` until another role is allowed. The caller must have checked that the
@@ -285,23 +337,20 @@ impl Settings {
             return Ok(());
         }
         let at = find(name)?;
-        if SETTINGS[at].name == "session_authorization" {
-            // The session user never changes, so there is nothing to reset.
-            return Ok(());
-        }
         SETTINGS[at].check_changeable()?;
+        self.before_identity_change(scope, at)?;
         self.change(scope, |overrides| {
             overrides.builtin.remove(&at);
         });
         Ok(())
     }
 
-    /// Executes `RESET ALL`, which resets everything except the role and the transaction modes.
+    /// Executes `RESET ALL`, which resets everything except the user, the role and the transaction modes.
     pub fn reset_all(&mut self) {
-        self.reset_matching(|name| name != "role");
+        self.reset_matching(|name| !is_identity(name));
     }
 
-    /// Resets the settings for `DISCARD ALL`, including the role.
+    /// Resets the settings for `DISCARD ALL`, including the user and the role.
     pub fn discard(&mut self) {
         self.reset_matching(|_| true);
     }
@@ -426,7 +475,7 @@ impl Settings {
     fn raw(&self, at: usize) -> Cow<'_, str> {
         let setting = &SETTINGS[at];
         match setting.name {
-            "session_authorization" => return Cow::Borrowed(&self.user),
+            SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
             name if is_transaction_mode(name)
                 && !self.overrides.current.builtin.contains_key(&at) =>
@@ -483,6 +532,11 @@ impl Settings {
 /// transaction.
 pub fn is_transaction_mode(name: &str) -> bool {
     name.get(..12).is_some_and(|start| start.eq_ignore_ascii_case("transaction_"))
+}
+
+/// Returns whether the setting with the canonical name `name` determines the current user.
+fn is_identity(name: &str) -> bool {
+    name == "role" || name == SESSION_AUTHORIZATION
 }
 
 /// Returns the index of a setting in the table. Fails with SQLSTATE 42704 if it is unknown.

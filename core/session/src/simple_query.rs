@@ -159,6 +159,9 @@ impl<E: Engine> Session<E> {
         self.queue_channel_actions(None).await?;
         self.register_temp_table(prepared);
         self.log_change(prepared, before).await;
+        if let Plan::Ddl(Ddl { revoke: Some(revoke), .. }, _) = &prepared.plan {
+            self.run_generated_sql(revoke).await?;
+        }
         let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
             return Ok(tag);
         };
@@ -168,9 +171,9 @@ impl<E: Engine> Session<E> {
             if filling.undo.is_none() {
                 self.begin_implicit();
             }
-            self.run_generated_sql(clear).await?;
+            self.run_generated_sql_as(filling.owner, clear).await?;
         }
-        match (self.run_generated_sql(&filling.insert).await, &filling.undo) {
+        match (self.run_generated_sql_as(filling.owner, &filling.insert).await, &filling.undo) {
             (Ok(_), _) if filling.clear.is_some() => Ok(tag),
             (Ok(Tag { rows, .. }), _) => Ok(Tag { command: "SELECT", rows }),
             (Err(error), Some(undo)) if self.block.is_none() => {
@@ -204,7 +207,13 @@ impl<E: Engine> Session<E> {
         for ObjectName { schema, name } in tables {
             let sql =
                 format!("DELETE FROM {}.{}", quote_identifier(schema), quote_identifier(name));
-            self.run_generated_sql(&sql).await?;
+            // The user has the `TRUNCATE` privilege, but may lack `DELETE`.
+            let owner = match &self.engine.prepare(&self.internal_context(), &sql, &[])?.plan {
+                Plan::Delete(delete) => Some(delete.table.owner),
+                _ => None,
+            };
+            let owner = owner.filter(|_| !self.context.superuser);
+            self.run_generated_sql_as(owner, &sql).await?;
         }
         for table in tables.iter().filter(|_| restarts) {
             self.restart_sequences(table).await?;

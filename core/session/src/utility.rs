@@ -6,8 +6,7 @@ use std::borrow::Cow;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::RowSink;
 use basalt_parser::{
-    AccessStmt, DiscardTarget, Grant, GrantSubject, Maintenance, SessionStmt, SetScope, SetValue,
-    TransactionModes,
+    DiscardTarget, Maintenance, SessionStmt, SetScope, SetValue, TransactionModes,
 };
 use basalt_plan::{Copy, Plan, Prepared, ResultColumn, RowLock};
 use basalt_sysviews::virtual_table::EXTENSIONS;
@@ -162,16 +161,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
             change.request.as_ref()?;
             change.tag
         }
-        Plan::Access(change) => match change {
-            AccessStmt::CreateUser { .. } | AccessStmt::CreateRole { .. } => "CREATE ROLE",
-            AccessStmt::AlterUser { .. } => "ALTER ROLE",
-            AccessStmt::DropUser { .. } | AccessStmt::DropRole { .. } => "DROP ROLE",
-            AccessStmt::Grant(Grant { subject: GrantSubject::Roles(_), .. }) => "GRANT ROLE",
-            AccessStmt::Grant(_) => "GRANT",
-            AccessStmt::Revoke(Grant { subject: GrantSubject::Roles(_), .. }) => "REVOKE ROLE",
-            AccessStmt::Revoke(_) => "REVOKE",
-            AccessStmt::DefaultPrivileges(_) => "ALTER DEFAULT PRIVILEGES",
-        },
+        Plan::Access(change) => change.tag(),
         Plan::Copy(copy) => match **copy {
             Copy::In(_) => "COPY FROM",
             Copy::Out(_) => return None,
@@ -214,10 +204,8 @@ fn set<E: Engine>(
         // Outside a block, the transaction ends with this statement, so the setting has no effect.
         return Ok(());
     }
-    if let SetValue::Values(values) = value
-        && name.eq_ignore_ascii_case("role")
-    {
-        session.allow_role(&values.concat())?;
+    if let SetValue::Values(values) = value {
+        session.check_identity_setting(name, &values.concat())?;
     }
     match value {
         SetValue::Default => session.settings.borrow_mut().reset(scope, name)?,

@@ -112,15 +112,18 @@ async fn dry_run(instance: &InstanceHandle, entries: &[RingEntry]) -> SqlResult<
 
 /// Executes a statement that changes roles, privileges or the system configuration.
 pub async fn execute_catalog_change(instance: &InstanceHandle, call: &Call<'_>) -> Outcome {
+    let mut notices = Vec::new();
     let (entries, deadline) = {
         let state = &mut *instance.borrow_mut();
         let deadline = state.now.mono + state.config.times.leader_wait_timeout;
+        let inputs = roles_and_parameters::AccessInputs::new(state);
         let entries = match (&call.prepared.plan, &state.ring) {
             (Plan::AlterSystem(stmt), Some(ring)) => {
                 roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)
             }
-            (Plan::Access(stmt), Some(_)) => {
-                roles_and_parameters::access_entries(state, call.context, stmt)
+            (Plan::Access(stmt), Some(ring)) => {
+                let (ring, context) = (&ring.state, call.context);
+                roles_and_parameters::access_entries(ring, context, stmt, inputs, &mut notices)
             }
             _ => Err(starting()),
         };
@@ -139,7 +142,7 @@ pub async fn execute_catalog_change(instance: &InstanceHandle, call: &Call<'_>) 
     }
     broadcast::wait_for_propagation(instance, propagation_deadline(instance)).await;
     let tag = Tag { command: command_tag_of(&call.prepared.plan), rows: None };
-    Outcome { result: Ok(CommandCompletion { tag, notices: Vec::new() }), barrier: None }
+    Outcome { result: Ok(CommandCompletion { tag, notices }), barrier: None }
 }
 
 fn command_tag_of(plan: &Plan) -> &'static str {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::roles::SIGNAL_BACKEND;
 use basalt_pgwire::CancelKey;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, pid};
@@ -179,7 +180,9 @@ impl State {
         if target.is_some_and(|target| catalog.is_superuser(target)) {
             return denied(format!("must be a superuser to {verb} superuser {object}"));
         }
-        if !target.is_some_and(|target| catalog.users.is_member(by, target)) {
+        let rights = catalog.rights(by);
+        if !target.is_some_and(|target| rights.includes(target) || rights.includes(SIGNAL_BACKEND))
+        {
             return denied(format!(
                 "must be a member of the role whose {object} is being {done} or member of pg_signal_backend"
             ));

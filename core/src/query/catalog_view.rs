@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, TableId, UserId};
+use basalt_catalog::access::Access;
 use basalt_catalog::ddl::namespaces;
 use basalt_cluster::RingState;
 use basalt_plan::catalog::{Catalog, Relation};
@@ -17,6 +18,8 @@ pub struct CatalogView<'a> {
     /// The local store, used for table size estimates.
     pub store: Option<&'a Store>,
     pub is_distributed: bool,
+    /// The name of the session user.
+    pub session_user: &'a str,
 }
 
 impl Catalog for CatalogView<'_> {
@@ -62,6 +65,16 @@ impl Catalog for CatalogView<'_> {
 
     fn user(&self, name: &str) -> Option<UserId> {
         self.ring.catalog.users.by_name(name).map(|u| u.id)
+    }
+
+    fn session_user(&self) -> Option<UserId> {
+        self.user(self.session_user)
+    }
+
+    fn may_use_schema(&self, user: UserId, schema: &str) -> bool {
+        let catalog = &self.ring.catalog;
+        let schema = catalog.namespaces.get(schema);
+        schema.is_none_or(|schema| catalog.rights(user).allows(Access::UseSchema(schema)))
     }
 
     fn table_bytes(&self, id: TableId) -> Option<u64> {

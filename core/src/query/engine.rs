@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::access::Required;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::{CommandTag, RowSink};
-use basalt_pgwire::{CancelKey, scram};
+use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
@@ -28,7 +29,7 @@ use super::distributed::coordinator;
 use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
-use super::{forward, local};
+use super::{forward, local, login};
 use crate::advisory::service;
 use crate::ddl::propose;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
@@ -53,21 +54,29 @@ impl InstanceEngine {
 
 impl Engine for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
-        let state = self.instance.borrow();
-        let user = state.ring.as_ref()?.state.catalog.login(name).ok()?;
-        Some(Credentials {
-            id: user.id,
-            superuser: user.superuser,
-            verifier: user.verifier.as_ref().and_then(|v| scram::Verifier::parse(&v.0)),
-            settings: user.settings.clone().into_iter().collect(),
-        })
+        login::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
+    }
+
+    fn admit(&self, user: UserId) -> impl Future<Output = SqlResult<()>> {
+        login::admit(&self.instance, user)
+    }
+
+    fn role_name(&self, id: UserId) -> Option<String> {
+        Some(self.instance.borrow().ring.as_ref()?.state.catalog.users.get(id)?.name.clone())
+    }
+
+    fn redact(&self, user: UserId, required: &[Required], error: SqlError) -> SqlError {
+        match &self.instance.borrow().ring {
+            Some(ring) => ring.state.catalog.redact(user, required, error),
+            None => error,
+        }
     }
 
     fn role(&self, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.instance.borrow();
         let Some(ring) = &state.ring else { return Err(starting()) };
         let role = ring.state.catalog.assumable_role(member, name)?;
-        Ok(Role { id: role.id, superuser: role.superuser })
+        Ok(Role { id: role.id, superuser: role.is_superuser() })
     }
 
     fn salt_secret(&self) -> [u8; 32] {

@@ -21,6 +21,7 @@ pub mod eval_context;
 pub mod finish_attempt;
 pub mod forward;
 pub mod local;
+mod login;
 pub mod planning;
 pub mod point_query;
 pub mod route;

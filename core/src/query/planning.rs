@@ -6,8 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_catalog::catalog::Access;
-use basalt_catalog::roles::Privilege;
 use basalt_expr::SessionValues;
 use basalt_parser::{SessionStmt, SetScope};
 use basalt_plan::{Plan, Prepared};
@@ -32,8 +30,9 @@ pub const SESSION_USER: &str = "session_authorization";
 const REFRESH_TIMEOUT_DIVISOR: u32 = 4;
 
 impl State {
-    /// Plans a statement, or fetches its cached plan, and checks the user's privileges. Privilege
-    /// changes bump the catalog version, so prepared statements are checked again after one.
+    /// Plans a statement and checks the user's privileges, or fetches the plan from the cache.
+    /// Plans are cached per user, and privilege changes bump the catalog version, so a cached plan
+    /// needs no check.
     pub fn prepare(
         &mut self,
         context: &SessionContext,
@@ -43,12 +42,14 @@ impl State {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_distributed = self.bucket_map.groups().len() > 1;
-        let catalog = CatalogView { ring: &ring.state, store, is_distributed };
+        let session_user = &*context.values.session_user;
+        let catalog = CatalogView { ring: &ring.state, store, is_distributed, session_user };
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
             search_path: context.search_path.clone(),
             catalog_version: ring.state.catalog.version,
+            user: context.user,
             style: context.values.style.clone(),
         };
         let known = self.query.resources.plans.get(&key);
@@ -70,55 +71,18 @@ impl State {
                 };
                 let source = parsed.source(sql);
                 let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
+                ring.state.catalog.check_statement(context.user, &plan.access.required)?;
                 plan.text = key.text.clone();
                 let plan = Arc::new(plan);
-                // Do not cache DDL plans, because they embed the creating user as the owner and are
-                // rarely repeated.
+                // Do not cache DDL plans, because they can embed the session user and are rarely
+                // repeated.
                 if !matches!(plan.plan, Plan::Ddl(..)) {
                     self.query.resources.plans.insert(key, plan.clone());
                 }
                 plan
             }
         };
-        self.check_privileges(context, &plan)?;
         Ok(plan)
-    }
-
-    fn check_privileges(&self, context: &SessionContext, plan: &Prepared) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
-        let catalog = &ring.state.catalog;
-        let touches = &plan.access;
-        for (id, owner) in touches.view_reads.iter().filter(|(id, _)| !is_virtual(id)) {
-            if let Some(table) = catalog.by_id(*id) {
-                catalog.check(*owner, Access::Read(table))?;
-            }
-        }
-        for (id, owner) in &touches.view_writes {
-            if let Some(table) = catalog.by_id(*id) {
-                catalog.check(*owner, Access::Write(table))?;
-            }
-        }
-        if context.superuser && catalog.is_superuser(context.user) {
-            return Ok(());
-        }
-        let reads = touches.direct_reads.iter().map(|id| (id, Privilege::Read));
-        let writes = touches.direct_writes.iter().map(|id| (id, Privilege::Write));
-        let locks = touches.locks_any_rows();
-        let locked = touches.direct_reads.iter().filter(|_| locks);
-        let locked = locked.map(|id| (id, Privilege::Write));
-        for (id, privilege) in reads.chain(writes).chain(locked).filter(|(id, _)| !is_virtual(id)) {
-            if let Some(table) = catalog.by_id(*id) {
-                if let Some(schema) = catalog.namespaces.get(&table.schema) {
-                    catalog.check(context.user, Access::UseSchema(schema))?;
-                }
-                let access = match privilege {
-                    Privilege::Write => Access::Write(table),
-                    _ => Access::Read(table),
-                };
-                catalog.check(context.user, access)?;
-            }
-        }
-        Ok(())
     }
 
     /// Returns whether this instance can execute the statement against its local state: it reads
@@ -209,27 +173,22 @@ impl State {
         let Some(known) = ring.state.catalog.users.get(forwarded.user) else {
             return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
         };
-        let mut settings =
-            Settings::new(&LoginInfo { user: &known.name, superuser: known.superuser });
-        let name: Arc<str> = known.name.as_str().into();
-        let mut session_user = name.clone();
-        for (name, value) in &forwarded.settings {
-            match name.as_str() {
-                SESSION_USER => session_user = value.as_str().into(),
-                name => {
-                    // Skip the membership check, because privileges are determined by the forwarded
-                    // user ID.
-                    if name == "role" {
-                        settings.allow_role(value);
-                    }
-                    settings.set_text(SetScope::Session, name, value)?;
-                }
+        let (name, superuser): (Arc<str>, _) = (known.name.as_str().into(), known.is_superuser());
+        let session_user = forwarded.settings.iter().find(|(name, _)| name == SESSION_USER);
+        let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
+        let mut settings = Settings::new(&LoginInfo { user: &session_user, superuser });
+        for (name, value) in forwarded.settings.iter().filter(|(name, _)| name != SESSION_USER) {
+            // Skip the membership check, because privileges are determined by the forwarded user
+            // ID.
+            if name == "role" {
+                settings.allow_role(value);
             }
+            settings.set_text(SetScope::Session, name, value)?;
         }
         let values = session_values(&name, forwarded.backend_pid, settings.text_style());
         Ok(SessionContext {
             user: forwarded.user,
-            superuser: known.superuser,
+            superuser,
             values: SessionValues { session_user, ..values },
             search_path: forwarded.search_path.as_slice().into(),
             settings: Rc::new(RefCell::new(settings)),

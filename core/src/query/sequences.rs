@@ -12,6 +12,7 @@ use basalt_session::SessionContext;
 use basalt_shard::ShardReplica;
 use basalt_shard::sequences::{SequenceRef, Sequences, row_location};
 use basalt_types::Datum;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
@@ -46,7 +47,7 @@ impl CatalogFunctions for SequenceFunctions<'_> {
                 self.set(*oid, *value, *is_called)
             }
             ("currval", [Datum::Oid(oid)]) => self.current(*oid),
-            ("lastval", []) => self.context.sequences.borrow().last_value(),
+            ("lastval", []) => self.last(),
             _ => return self.fallback.call(function, args),
         };
         number.map(Datum::Int8)
@@ -76,22 +77,23 @@ impl SequenceFunctions<'_> {
             let message = format!("\"{}\" is not a sequence", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let has_access = |access| catalog.check(self.context.user, access).is_ok();
-        let is_allowed = match operation {
-            SequenceOperation::NextOfIdentity => true,
-            SequenceOperation::Next => {
-                has_access(Access::UseSequence(table)) || has_access(Access::Write(table))
-            }
-            SequenceOperation::Read => {
-                has_access(Access::UseSequence(table)) || has_access(Access::Read(table))
-            }
-            SequenceOperation::Set => has_access(Access::Write(table)),
+        let any = match operation {
+            SequenceOperation::NextOfIdentity => return Ok(table),
+            SequenceOperation::Next => Privileges::USAGE | Privileges::UPDATE,
+            SequenceOperation::Read => Privileges::USAGE | Privileges::SELECT,
+            SequenceOperation::Set => Privileges::UPDATE,
         };
-        if is_allowed {
-            return Ok(table);
+        catalog.check(self.context.user, Access::Relation(table, any))?;
+        Ok(table)
+    }
+
+    /// Implements `lastval`, which needs the same privileges as `currval`.
+    fn last(&self) -> SqlResult<i64> {
+        let sequences = self.context.sequences.borrow();
+        if let Some(table) = sequences.last_sequence().and_then(|id| self.ring.catalog.by_id(id)) {
+            self.sequence(table.id.0, SequenceOperation::Read)?;
         }
-        let message = format!("permission denied for sequence {}", table.name);
-        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+        sequences.last_value()
     }
 
     /// Returns the local shard's definition of a sequence. Fails with a retryable error if the

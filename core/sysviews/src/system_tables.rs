@@ -3,15 +3,17 @@
 //!
 //! Structured values are JSON. No table contains a password, verifier or other secret.
 
-use basalt_base::{CatalogVersion, GroupId, IndexId, InstanceId};
+use basalt_base::{CatalogVersion, GroupId, IndexId, InstanceId, UserId};
+use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
-use basalt_catalog::roles::{Object, User};
+use basalt_catalog::roles::{self, Membership, User};
 use basalt_cluster::parameters::PARAMETERS;
 use basalt_cluster::ring::RingState;
 use basalt_cluster::topology::{FailureDomain, IncarnationState, Instance};
 use basalt_runtime::Wall;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Float8, Int8, Json, Text, TimestampTz};
+use basalt_types::privilege::{AclKind, Privileges, RoleAttribute};
 use basalt_types::schema::{Distribution, Engine, IndexColumn, RelationKind, TableDef};
 use serde_json::{Value, json};
 
@@ -465,27 +467,71 @@ fn users(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         vec![
             bigint(u.id.0),
             text(u.name.as_str()),
-            bigint(u.schema_version),
+            Datum::Int8(0),
             text_or_null(u.verifier.as_ref().map(|_| "scram-sha256")),
-            bigint(u.owner.0),
-            text(u.kind.name()),
+            bigint(u.creator.0),
+            text(if u.has(RoleAttribute::Login) { "user" } else { "role" }),
         ]
     };
     view.ring.catalog.users.iter().map(row).collect()
 }
 
+/// The predefined roles that stand for Picodata's privileges on all objects of a kind, as (role,
+/// privilege, object type).
+const WILDCARD_ROLES: [(UserId, &str, &str); 8] = [
+    (roles::READ_ALL_DATA, "read", "table"),
+    (roles::WRITE_ALL_DATA, "write", "table"),
+    (roles::CREATE_TABLES, "create", "table"),
+    (roles::ALTER_TABLES, "alter", "table"),
+    (roles::DROP_TABLES, "drop", "table"),
+    (roles::CREATE_ROLES, "create", "user"),
+    (roles::ALTER_ROLES, "alter", "user"),
+    (roles::DROP_ROLES, "drop", "user"),
+];
+
+/// Returns the memberships in roles, and the privileges that were granted on relations, schemas and
+/// roles to anyone but their owners.
 fn privileges(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let grants = view.ring.catalog.users.grants();
-    let grants = grants.filter(|(grant, _)| !matches!(grant.object, Object::DefaultAcl(_)));
-    let rows = grants.map(|(grant, by)| {
-        vec![
-            bigint(by.grantor.0),
-            bigint(grant.grantee.0),
-            text(grant.privilege.name()),
-            text(grant.object.kind_name()),
-            Datum::Int8(grant.object.id()),
-            bigint(by.schema_version),
-        ]
-    });
-    rows.collect()
+    let catalog = &view.ring.catalog;
+    let mut rows = Vec::new();
+    let mut add = |grantor: UserId, grantee: UserId, privilege: &str, kind: &str, id: i64| {
+        let (grantor, grantee) = (bigint(grantor.0), bigint(grantee.0));
+        let (id, version) = (Datum::Int8(id), Datum::Int8(0));
+        rows.push(vec![grantor, grantee, text(privilege), text(kind), id, version]);
+    };
+    for &Membership { role, member, grantor, .. } in catalog.users.memberships() {
+        match WILDCARD_ROLES.iter().find(|(known, ..)| *known == role) {
+            Some((_, privilege, kind)) => add(grantor, member, privilege, kind, -1),
+            None => add(grantor, member, "execute", "role", role.0.into()),
+        }
+    }
+    for (object, acl) in catalog.acls.iter() {
+        let (kind, id) = match object {
+            AclObject::Relation(id) => ("table", id.0),
+            AclObject::Schema(id) => ("schema", id.0),
+            AclObject::Role(id) if catalog.users.has(id, RoleAttribute::Login) => ("user", id.0),
+            AclObject::Role(id) => ("role", id.0),
+            _ => continue,
+        };
+        let owner = catalog.securable(object).filter(|s| s.kind != AclKind::Role).map(|s| s.owner);
+        for item in acl.items.iter().filter(|item| Some(item.grantee) != owner) {
+            for name in privilege_names(item.privileges) {
+                add(item.grantor, item.grantee, &name, kind, id.into());
+            }
+        }
+    }
+    rows
+}
+
+/// Names `privileges` in Picodata's terms where it has one, and in PostgreSQL's otherwise.
+fn privilege_names(mut privileges: Privileges) -> Vec<String> {
+    let mut names = Vec::new();
+    for (set, name) in [(Privileges::SELECT, "read"), (Privileges::WRITE, "write")] {
+        if privileges.contains(set) {
+            names.push(name.to_owned());
+            privileges = privileges - set;
+        }
+    }
+    names.extend(privileges.iter().map(|privilege| privilege.keyword().to_lowercase()));
+    names
 }

@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use basalt_base::{GroupId, InstanceId};
+use basalt_base::{GroupId, InstanceId, TableId};
+use basalt_catalog::access::{
+    AccessChange, AccessRequest, CreateRole, RoleProperties, restricted_catalog,
+};
 use basalt_catalog::ddl::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
     UniqueRequest,
 };
-use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, UserKind, Verifier};
+use basalt_catalog::roles::{ADMIN, Verifier};
 use basalt_cluster::placement::parse_failure_domain;
-use basalt_cluster::ring_entry::CreateUser;
 use basalt_cluster::testing::*;
 use basalt_cluster::{RingEntry, RingState, activity};
+use basalt_types::privilege::RoleAttribute;
 use basalt_types::schema::{ColumnDef, IndexMethod};
 use basalt_types::{Datum, SqlType};
 
@@ -72,19 +75,20 @@ fn sample() -> RingState {
         }),
     )
     .unwrap();
-    let user = CreateUser {
-        name: "ann".into(),
-        kind: UserKind::User,
-        if_not_exists: false,
-        login: true,
-        verifier: Some(Verifier("SCRAM-SHA-256$4096:c2FsdA==$hush:hush".into())),
-        owner: ADMIN,
+    let properties = RoleProperties {
+        attributes: [(RoleAttribute::Login, true)].into(),
+        password: Some(Some(Verifier("SCRAM-SHA-256$4096:c2FsdA==$hush:hush".into()))),
+        ..RoleProperties::default()
     };
-    apply(&mut state, RingEntry::CreateUser(user)).unwrap();
-    let grantee = state.catalog.users.by_name("ann").unwrap().id;
-    let object = Object::Table(None);
-    let grant = Grant { grantee, object, privilege: Privilege::Create };
-    apply(&mut state, RingEntry::Grant { grantor: ADMIN, grant }).unwrap();
+    let (name, in_roles) = ("ann".into(), vec!["pg_create_tables".into()]);
+    let change = AccessChange::CreateRole(CreateRole {
+        name,
+        properties,
+        in_roles,
+        ..CreateRole::default()
+    });
+    let request = AccessRequest { requester: ADMIN, session_user: ADMIN, change };
+    apply(&mut state, RingEntry::Access(Box::new(request))).unwrap();
     state
 }
 
@@ -238,7 +242,12 @@ fn every_row_fits_its_columns_and_holds_no_secret() {
             assert_eq!(row.len(), table.columns.len(), "{}: {row:?}", table.name);
             for (datum, (name, ty)) in row.iter().zip(table.columns) {
                 assert!(fits(datum, *ty), "{}.{name}: {datum:?} is not a {ty:?}", table.name);
-                assert!(!show(datum).contains("hush"), "{}.{name} shows a verifier", table.name);
+                let is_restricted = restricted_catalog(TableId(table.oid)).is_some();
+                assert!(
+                    is_restricted || !show(datum).contains("hush"),
+                    "{}.{name} shows a verifier",
+                    table.name
+                );
             }
         }
     }

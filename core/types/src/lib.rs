@@ -49,6 +49,7 @@ pub mod lock_tag;
 pub mod memcomparable;
 pub mod numeric;
 pub mod object_kind;
+pub mod privilege;
 pub mod range;
 pub mod row;
 pub mod row_write;

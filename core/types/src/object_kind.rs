@@ -41,14 +41,4 @@ impl ObjectKind {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DefaultAclKind {
-    /// Tables and views.
-    Tables,
-    Sequences,
-    Schemas,
-}
-
 wire_tags!(ObjectKind { Table = 0, Index = 1, Schema = 2, Sequence = 3, View = 4, Type = 5, MaterializedView = 6 });
-
-wire_tags!(DefaultAclKind { Tables = 0, Sequences = 1, Schemas = 2 });

@@ -44,6 +44,9 @@ pub struct ColumnDef {
     /// The value in rows written before the column was added (PostgreSQL's `attmissingval`), in
     /// binary format. `None` means NULL.
     pub missing: Option<Bytes>,
+    /// The number of removed columns between the preceding column and this one. It keeps
+    /// [`TableDef::column_id`] stable when columns are renumbered.
+    pub removed_before: u32,
 }
 
 impl ColumnDef {
@@ -62,6 +65,7 @@ impl ColumnDef {
             domain: None,
             comment: None,
             missing: None,
+            removed_before: 0,
         }
     }
 }
@@ -346,6 +350,20 @@ impl TableDef {
     pub fn column(&self, name: &str) -> Option<ColumnIndex> {
         let at = self.columns.iter().position(|c| c.name == name)?;
         ColumnIndex::try_from(at).ok()
+    }
+
+    /// Returns the identifier of each column, in column order. Unlike a column's name and position,
+    /// its identifier never changes.
+    pub fn column_ids(&self) -> impl Iterator<Item = u32> {
+        self.columns.iter().scan(0u32, |id, column| {
+            *id = id.saturating_add(column.removed_before).saturating_add(1);
+            Some(*id)
+        })
+    }
+
+    /// Returns the identifier of the column at `position`, or 0 if there is no such column.
+    pub fn column_id(&self, position: ColumnIndex) -> u32 {
+        self.column_ids().nth(usize::from(position)).unwrap_or(0)
     }
 
     /// Returns whether the table has a declared primary key rather than a hidden one.

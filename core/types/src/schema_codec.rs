@@ -29,6 +29,8 @@ const GENERATED: u8 = 8;
 const CALLS: u8 = 16;
 /// Column flag: the value for rows written before the column was added follows.
 const MISSING_VALUE: u8 = 32;
+/// Column flag: the number of removed columns before the column follows.
+const REMOVED_BEFORE: u8 = 64;
 
 /// Encodes the name, type, type modifier, nullability, default and identity kind, then a flags
 /// byte, then the optional fields that the flags mark as present.
@@ -46,7 +48,9 @@ impl Wire for ColumnDef {
         let generated = flag(self.generated.is_some(), GENERATED);
         let calls = flag(!self.calls.is_empty(), CALLS);
         let missing = flag(self.missing.is_some(), MISSING_VALUE);
-        w.u8(flag(self.hidden, HIDDEN) | has_domain | has_comment | generated | calls | missing);
+        let removed = flag(self.removed_before != 0, REMOVED_BEFORE);
+        let hidden = flag(self.hidden, HIDDEN);
+        w.u8(hidden | has_domain | has_comment | generated | calls | missing | removed);
         if let Some(domain) = &self.domain {
             domain.write(w);
         }
@@ -62,12 +66,17 @@ impl Wire for ColumnDef {
         if let Some(value) = &self.missing {
             value.write(w);
         }
+        if self.removed_before != 0 {
+            self.removed_before.write(w);
+        }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let (name, ty, typmod) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let (nullable, default, identity) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
         let flags = r.u8()?;
-        if flags > HIDDEN | HAS_DOMAIN | HAS_COMMENT | GENERATED | CALLS | MISSING_VALUE {
+        if flags
+            > HIDDEN | HAS_DOMAIN | HAS_COMMENT | GENERATED | CALLS | MISSING_VALUE | REMOVED_BEFORE
+        {
             return r.unknown_tag(flags);
         }
         let hidden = flags & HIDDEN != 0;
@@ -76,6 +85,7 @@ impl Wire for ColumnDef {
         let generated = if flags & GENERATED == 0 { None } else { Some(Wire::read(r)?) };
         let calls = if flags & CALLS == 0 { Vec::new() } else { Wire::read(r)? };
         let missing = if flags & MISSING_VALUE == 0 { None } else { Some(Wire::read(r)?) };
+        let removed_before = if flags & REMOVED_BEFORE == 0 { 0 } else { Wire::read(r)? };
         Ok(ColumnDef {
             name,
             ty,
@@ -89,6 +99,7 @@ impl Wire for ColumnDef {
             domain,
             comment,
             missing,
+            removed_before,
         })
     }
 }

@@ -26,7 +26,6 @@ use super::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, ColumnSequence, ColumnTypeChange,
     DropOptions, Resolver, SchemaOp, TableAlteration, check_name,
 };
-use crate::catalog::Access;
 
 impl Resolver<'_> {
     pub(super) fn alter_table(
@@ -70,6 +69,7 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         match alteration {
             TableAlteration::RenameTo(to) => {
+                self.check_create_in(&table.schema)?;
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
                 self.rename_in_views(builder)?;
@@ -135,10 +135,7 @@ impl Resolver<'_> {
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
-                // The privilege to alter a table is not enough to change its owner.
-                self.catalog.check(self.requester, Access::GrantOn(table))?;
-                self.check_can_assign_owner(*owner)?;
-                table.owner = *owner;
+                self.set_table_owner(table, *owner)?;
                 self.update_owned_sequences(builder);
             }
             TableAlteration::SetSchema(to) => {
@@ -198,6 +195,7 @@ impl Resolver<'_> {
         table: &mut TableDef,
         request: &ColumnSequence,
     ) -> SqlResult<TableDef> {
+        self.check_create_in(&table.schema)?;
         let tables = &self.catalog.tables;
         let schema = table.schema.clone();
         let mut names = NameAllocator::new(tables, &schema);
@@ -556,8 +554,7 @@ impl Resolver<'_> {
     /// Moves a table and its indexes to another schema. Fails with 42P07 if the name of the table,
     /// an index or an owned sequence is already taken in that schema.
     fn move_to_schema(&self, table: &mut TableDef, schema: &str) -> SqlResult<()> {
-        let namespace = self.catalog.namespaces.require(schema)?;
-        self.catalog.check(self.requester, Access::CreateIn(namespace))?;
+        self.check_may_move(&table.schema, schema)?;
         if table.schema == schema {
             return Ok(());
         }

@@ -11,10 +11,13 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
 use basalt_types::object_kind::ObjectKind;
+use basalt_types::privilege::RoleAttribute;
 use basalt_types::schema::TableDef;
 
+use super::namespaces::DATABASE;
 use super::resolve::undefined_table_column;
 use super::{ObjectName, Relation, Resolver, SchemaOp};
+use crate::access::denied;
 use crate::catalog::{Access, relation_kind_name};
 
 /// The OID of `pg_class`. This and the following constants identify PostgreSQL's system catalogs.
@@ -142,17 +145,30 @@ impl Resolver<'_> {
                 (PG_CONSTRAINT, constraint_oid(&table, constraint)?)
             }
             CommentTarget::Oid { class, oid } => {
-                let access = match *class {
-                    PG_PROC => self.catalog.functions.by_oid(*oid).map(|f| Access::OwnFunction(f)),
-                    PG_EXTENSION => Some(Access::CreateNamespace),
-                    PG_AUTHID => self.catalog.users.get(UserId(*oid)).map(Access::AlterUser),
-                    _ => None,
-                };
-                self.catalog.check(self.requester, access.unwrap_or(Access::Administer))?;
+                self.check_may_comment(*class, *oid)?;
                 (*class, *oid)
             }
         };
         Ok(Some(SchemaOp::PutComment(Comment { class, oid, text })))
+    }
+
+    /// Checks that the user may comment on the object `oid` of the system catalog `class`.
+    fn check_may_comment(&self, class: u32, oid: u32) -> SqlResult<()> {
+        let (catalog, user) = (self.catalog, self.requester);
+        let message = match class {
+            _ if catalog.is_superuser(user) => return Ok(()),
+            PG_PROC => {
+                let def = catalog.functions.by_oid(oid);
+                return catalog
+                    .check(user, def.map_or(Access::Administer, |f| Access::OwnFunction(f)));
+            }
+            PG_EXTENSION => return catalog.check(user, Access::CreateNamespace),
+            PG_AUTHID if catalog.is_superuser(UserId(oid)) => "must be superuser".to_owned(),
+            PG_AUTHID if catalog.users.has(user, RoleAttribute::CreateRole) => return Ok(()),
+            PG_AUTHID => "must have CREATEROLE privilege".to_owned(),
+            _ => format!("must be owner of database {DATABASE}"),
+        };
+        Err(denied(message))
     }
 
     /// Resolves an object name to its system catalog OID and object OID, and checks that the user
@@ -177,7 +193,7 @@ impl Resolver<'_> {
             _ => match catalog.tables.relation(&name.schema, &name.name) {
                 Some(Relation::Index(table, index)) if kind == ObjectKind::Index => {
                     let table = catalog.by_id(table).ok_or_else(undefined)?;
-                    catalog.check(self.requester, Access::AlterTable(table))?;
+                    self.check_index_owner(table, &name.name)?;
                     Ok((PG_CLASS, index.0))
                 }
                 Some(Relation::Table(_)) if kind != ObjectKind::Index => {

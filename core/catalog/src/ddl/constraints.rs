@@ -51,6 +51,10 @@ impl Resolver<'_> {
         builder: &mut TableBuilder,
         request: &ConstraintRequest,
     ) -> SqlResult<()> {
+        if matches!(request, ConstraintRequest::PrimaryKey { .. } | ConstraintRequest::Unique(_)) {
+            // The constraint's index is a new relation in the schema.
+            self.check_create_in(&builder.table.schema)?;
+        }
         match request {
             ConstraintRequest::PrimaryKey { name, columns, is_deferrable } => {
                 self.set_primary_key(builder, columns, name.as_deref())?;

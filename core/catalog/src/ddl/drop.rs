@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::function;
 use basalt_types::SqlType;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
@@ -73,7 +73,7 @@ impl<'a> Resolver<'a> {
                 Some(Relation::Table(id)) => {
                     let Some(table) = self.catalog.tables.get(id) else { continue };
                     check_kind(request.kind, table)?;
-                    self.check_drop(table)?;
+                    self.check_drop(&table.schema, Access::DropTable(table))?;
                     dropped.push(table);
                 }
                 Some(Relation::Index(..)) => {
@@ -101,7 +101,7 @@ impl<'a> Resolver<'a> {
                 let message = format!("function with OID {oid} does not exist");
                 return Err(SqlError::new(SqlState::UndefinedFunction, message));
             };
-            self.catalog.check(self.requester, Access::OwnFunction(def))?;
+            self.check_drop(&def.schema, Access::OwnFunction(def))?;
             functions.push(def);
         }
         let description = match functions.as_slice() {
@@ -405,15 +405,54 @@ impl<'a> Resolver<'a> {
         Ok(changed)
     }
 
-    /// Checks that the user may drop a relation. A schema's owner may drop any relation in the
-    /// schema.
-    fn check_drop(&self, table: &TableRef) -> SqlResult<()> {
+    /// Checks that the user may drop an object in `schema`, which requires `access` unless the user
+    /// owns the schema.
+    fn check_drop(&self, schema: &str, access: Access<'_>) -> SqlResult<()> {
+        if self.owns_schema(schema) { Ok(()) } else { self.catalog.check(self.requester, access) }
+    }
+
+    fn owns_schema(&self, schema: &str) -> bool {
+        let rights = self.catalog.rights(self.requester);
+        self.catalog.namespaces.get(schema).is_some_and(|schema| rights.includes(schema.owner))
+    }
+
+    /// Returns the schema change that implements `DROP OWNED BY roles`, except for the revocation
+    /// of their privileges.
+    pub(super) fn drop_owned(
+        &mut self,
+        roles: &[UserId],
+        cascade: bool,
+    ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
-        let namespace = catalog.namespaces.get(&table.schema);
-        if namespace.is_some_and(|n| catalog.check(self.requester, Access::OwnSchema(n)).is_ok()) {
-            return Ok(());
-        }
-        catalog.check(self.requester, Access::DropTable(table))
+        roles.iter().try_for_each(|role| catalog.check_may_drop_owned(self.requester, *role))?;
+        let schemas: Vec<&Namespace> =
+            catalog.namespaces.iter().filter(|schema| roles.contains(&schema.owner)).collect();
+        // The objects of other roles in a dropped schema need CASCADE.
+        let mut named = Vec::new();
+        let mut is_dropped = |owner: UserId, schema: &str, object: String| {
+            let is_foreign = !roles.contains(&owner);
+            let is_inside = schemas.iter().any(|dropped| dropped.name == schema);
+            if is_foreign && is_inside {
+                named.push(Dependent { object, depends_on: format!("schema {schema}") });
+            }
+            !is_foreign || is_inside
+        };
+        let mut gone = DropSet::default();
+        let relations = catalog.tables.iter();
+        let relations = relations.filter(|t| t.sequence().is_none_or(|s| s.owner.is_none()));
+        gone.relations
+            .extend(relations.filter(|t| is_dropped(t.owner, &t.schema, describe_relation(t))));
+        gone.types.extend(catalog.types.iter().filter(|def| {
+            let name = qualified_name(&def.schema, def.name());
+            is_dropped(def.owner, &def.schema, format!("type {name}"))
+        }));
+        gone.functions.extend(catalog.functions.iter().filter(|def| {
+            let name = qualified_name(&def.schema, &def.signature());
+            is_dropped(def.owner, &def.schema, format!("function {name}"))
+        }));
+        let mut ops = self.drop_with_dependents(gone, SEVERAL_OBJECTS, cascade, named)?;
+        ops.extend(schemas.iter().map(|schema| SchemaOp::DropNamespace(schema.id)));
+        Ok(SchemaOp::batch(ops))
     }
 
     fn drop_indexes(&mut self, request: &DropRequest) -> SqlResult<Vec<SchemaOp>> {
@@ -425,6 +464,9 @@ impl<'a> Resolver<'a> {
                 continue;
             };
             let (table, index) = self.index(name, relation)?;
+            if !self.owns_schema(&table.schema) {
+                self.check_index_owner(&table, name)?;
+            }
             if table.is_constraint(index) {
                 return Err(needed_by_constraint(name, &table.name));
             }
@@ -494,7 +536,7 @@ impl<'a> Resolver<'a> {
         for object in &request.names {
             match self.catalog.types.get(&object.schema, &object.name) {
                 Some(found) => {
-                    self.catalog.check(self.requester, Access::OwnType(found))?;
+                    self.check_drop(&found.schema, Access::OwnType(found))?;
                     dropped.push(found);
                 }
                 None => self.handle_missing_object(request, object)?,
@@ -601,12 +643,13 @@ fn wrong_kind_error(kind: ObjectKind, name: &str, is: &str) -> SqlError {
 
 /// Describes a relation for a message, such as `table t`. The name is schema-qualified unless it is
 /// in `public`.
-pub(super) fn describe_relation(table: &TableDef) -> String {
-    let word = relation_kind_name(table);
-    match table.schema.as_str() {
-        PUBLIC_SCHEMA => format!("{word} {}", table.name),
-        schema => format!("{word} {schema}.{}", table.name),
-    }
+pub(crate) fn describe_relation(table: &TableDef) -> String {
+    format!("{} {}", relation_kind_name(table), qualified_name(&table.schema, &table.name))
+}
+
+/// Returns `name` for a message, qualified with `schema` unless that is `public`.
+pub(crate) fn qualified_name(schema: &str, name: &str) -> String {
+    if schema == PUBLIC_SCHEMA { name.to_owned() } else { format!("{schema}.{name}") }
 }
 
 /// Returns the 2BP01 error for a drop that `dependents` block. `description` names the object being
@@ -636,7 +679,8 @@ fn cascade_notice(dependents: &[Dependent]) -> Option<SqlError> {
     }
 }
 
-fn format_dependents(mut lines: Vec<String>) -> String {
+/// Joins the descriptions of dependent objects into an error detail of bounded length.
+pub(crate) fn format_dependents(mut lines: Vec<String>) -> String {
     let more = lines.len().saturating_sub(REPORTED_DEPENDENTS_MAX);
     lines.truncate(REPORTED_DEPENDENTS_MAX);
     if more > 0 {

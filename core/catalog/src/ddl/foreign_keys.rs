@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId};
 use basalt_types::SqlType;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, ForeignKeyDef, RelationKind, TableDef, TableRef,
 };
@@ -42,6 +43,12 @@ impl Resolver<'_> {
         };
         let parent = other.as_ref().unwrap_or(table);
         let (referenced, index) = referenced_key(parent, request)?;
+        let rights = self.catalog.rights(self.requester);
+        let may_reference =
+            |at: &ColumnIndex| rights.on_column(parent, *at).contains(Privileges::REFERENCES);
+        if !referenced.iter().all(may_reference) {
+            rights.check(Access::Relation(parent, Privileges::REFERENCES))?;
+        }
         if parent.constraints.deferrable.contains(&index) {
             let is_primary = index == parent.primary_key_id;
             let description = if is_primary { "primary key" } else { "unique constraint" };
@@ -87,7 +94,6 @@ impl Resolver<'_> {
             let message = format!("referenced relation \"{}\" is not a table", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        self.catalog.check(self.requester, Access::Read(table))?;
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 

@@ -68,6 +68,10 @@ impl Resolver<'_> {
         let namespace = catalog.namespaces.require(&def.schema)?;
         catalog.check(self.requester, Access::CreateIn(namespace))?;
         check_name(&def.name)?;
+        let columns = def.returns.columns.iter().map(|(_, ty)| *ty);
+        for ty in def.types().into_iter().chain(def.returns.ty).chain(columns) {
+            self.check_type_usage(ty)?;
+        }
         let mut existing = catalog.functions.named(&def.schema, &def.name);
         let existing = existing.find(|existing| existing.types() == def.types());
         let (oid, owner) = match existing {
@@ -94,10 +98,13 @@ impl Resolver<'_> {
         oids: &[u32],
         owner: UserId,
     ) -> SqlResult<Option<SchemaOp>> {
-        self.check_can_assign_owner(owner)?;
         let mut ops = Vec::with_capacity(oids.len());
         for def in oids.iter().filter_map(|oid| self.catalog.functions.by_oid(*oid)) {
+            if def.owner == owner {
+                continue;
+            }
             self.catalog.check(self.requester, Access::OwnFunction(def))?;
+            self.check_new_owner(owner, &def.schema)?;
             let def = FunctionDef { owner, version: self.version, ..FunctionDef::clone(def) };
             ops.push(SchemaOp::PutFunction(def.into()));
         }

@@ -47,6 +47,7 @@ mod foreign_keys;
 mod functions;
 mod global_validation;
 pub mod namespaces;
+mod ownership;
 mod pending_drop;
 mod relation_names;
 mod request;
@@ -81,6 +82,7 @@ pub use constraints::{
     not_null_check, not_null_column, remap_columns,
 };
 pub use drop::needed_by_constraint;
+pub(crate) use drop::{describe_relation, format_dependents, qualified_name};
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
 pub use global_validation::GlobalValidation;

@@ -16,7 +16,7 @@ use basalt_types::user_type::TypeDef;
 
 use super::{NamespaceAlteration, PUBLIC_SCHEMA, Resolver, SchemaOp, check_name};
 use crate::catalog::Access;
-use crate::roles::ADMIN;
+use crate::roles::{ADMIN, DATABASE_OWNER};
 
 pub const PG_CATALOG: &str = "pg_catalog";
 pub const INFORMATION_SCHEMA: &str = "information_schema";
@@ -26,7 +26,7 @@ pub const DATABASE: &str = "basalt";
 /// The OID of the `public` schema, as in PostgreSQL.
 pub const PUBLIC_NAMESPACE: NamespaceId = NamespaceId(2_200);
 /// The schema name prefix reserved for the system, as in PostgreSQL.
-const RESERVED_PREFIX: &str = "pg_";
+pub(crate) const RESERVED_PREFIX: &str = "pg_";
 /// The name prefix of the schemas that hold temporary tables.
 pub const TEMPORARY_PREFIX: &str = "pg_temp_";
 
@@ -44,7 +44,8 @@ pub struct Namespaces(BTreeMap<String, Namespace>);
 
 impl Default for Namespaces {
     fn default() -> Namespaces {
-        let public = Namespace { id: PUBLIC_NAMESPACE, name: PUBLIC_SCHEMA.into(), owner: ADMIN };
+        let public =
+            Namespace { id: PUBLIC_NAMESPACE, name: PUBLIC_SCHEMA.into(), owner: DATABASE_OWNER };
         Namespaces(BTreeMap::from([(public.name.clone(), public)]))
     }
 }
@@ -103,15 +104,20 @@ impl Namespaces {
 }
 
 impl Resolver<'_> {
-    /// Returns the definition of the temporary schema `name`, which is created along with a
-    /// session's first temporary table or view. Returns `None` if `name` lacks the `pg_temp_`
-    /// prefix or the schema already exists.
-    pub(super) fn new_temporary_schema(&mut self, name: &str, owner: UserId) -> Option<Namespace> {
-        let is_missing = self.catalog.namespaces.get(name).is_none();
-        (is_missing && name.starts_with(TEMPORARY_PREFIX)).then(|| {
-            let id = NamespaceId(self.allocate_oid());
-            Namespace { id, name: name.to_owned(), owner }
-        })
+    /// Checks that the user may create a relation in the schema `name`. Returns the definition of
+    /// the schema if it must be created too, as a session's temporary schema is along with its
+    /// first table or view.
+    pub(super) fn prepare_schema(&mut self, name: &str) -> SqlResult<Option<Namespace>> {
+        if self.catalog.namespaces.get(name).is_some() || !name.starts_with(TEMPORARY_PREFIX) {
+            return self.check_create_in(name).map(|()| None);
+        }
+        self.catalog.check(self.requester, Access::CreateTemporary)?;
+        // The schema outlives `SET ROLE`, so it does not belong to the current user.
+        Ok(Some(Namespace {
+            id: NamespaceId(self.allocate_oid()),
+            name: name.into(),
+            owner: ADMIN,
+        }))
     }
 
     pub(super) fn create_namespace(
@@ -153,6 +159,7 @@ impl Resolver<'_> {
         let (mut tables, mut types, mut functions) = (Vec::new(), Vec::new(), Vec::new());
         match alteration {
             NamespaceAlteration::RenameTo(to) => {
+                catalog.check(self.requester, Access::CreateNamespace)?;
                 catalog.namespaces.check_new_name(to)?;
                 for table in catalog.tables.in_schema(name) {
                     self.check_no_dependent_view(table.id, "renaming the schema of a relation")?;
@@ -178,6 +185,7 @@ impl Resolver<'_> {
             }
             NamespaceAlteration::OwnerTo(owner) => {
                 self.check_can_assign_owner(*owner)?;
+                catalog.check(self.requester, Access::CreateNamespace)?;
                 changed.owner = *owner;
             }
         }

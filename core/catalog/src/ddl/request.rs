@@ -105,6 +105,16 @@ pub enum DdlRequest {
         name: ObjectName,
         alteration: TypeAlteration,
     },
+    /// `REASSIGN OWNED`.
+    ReassignOwned {
+        from: Vec<UserId>,
+        to: UserId,
+    },
+    /// The part of `DROP OWNED` that drops objects.
+    DropOwned {
+        roles: Vec<UserId>,
+        cascade: bool,
+    },
 }
 
 /// A schema-qualified object name.
@@ -650,6 +660,16 @@ impl Wire for DdlRequest {
                 name.write(w);
                 fields.write(w);
             }
+            DdlRequest::ReassignOwned { from, to } => {
+                w.u8(40);
+                from.write(w);
+                to.write(w);
+            }
+            DdlRequest::DropOwned { roles, cascade } => {
+                w.u8(41);
+                roles.write(w);
+                cascade.write(w);
+            }
             DdlRequest::Comment(request) => {
                 w.u8(15);
                 request.write(w);
@@ -696,6 +716,8 @@ impl Wire for DdlRequest {
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
+            40 => DdlRequest::ReassignOwned { from: Wire::read(r)?, to: Wire::read(r)? },
+            41 => DdlRequest::DropOwned { roles: Wire::read(r)?, cascade: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::{Expr, function};
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
     RelationKind, TableDef, TableRef,
@@ -100,6 +101,8 @@ impl Resolver<'_> {
                 self.alter_functions_owner(oids, *owner)
             }
             DdlRequest::AlterType { name, alteration } => self.alter_type(name, alteration),
+            DdlRequest::ReassignOwned { from, to } => self.reassign_owned(from, *to),
+            DdlRequest::DropOwned { roles, cascade } => self.drop_owned(roles, *cascade),
         }
     }
 
@@ -108,11 +111,7 @@ impl Resolver<'_> {
         request: &CreateTableRequest,
     ) -> SqlResult<Option<SchemaOp>> {
         let catalog = self.catalog;
-        let temp_schema = self.new_temporary_schema(&request.schema, request.owner);
-        if temp_schema.is_none() {
-            let namespace = catalog.namespaces.require(&request.schema)?;
-            catalog.check(self.requester, Access::CreateIn(namespace))?;
-        }
+        let temp_schema = self.prepare_schema(&request.schema)?;
         check_relation_name(&request.name)?;
         if catalog.tables.relation(&request.schema, &request.name).is_some() {
             return self.handle_duplicate_relation(&request.name, request.if_not_exists);
@@ -295,6 +294,7 @@ impl Resolver<'_> {
             let message = format!("cannot create index on relation \"{}\"", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
+        self.check_create_in(&table.schema)?;
         if let Some(name) = &request.name
             && catalog.tables.relation(&request.schema, name).is_some()
         {
@@ -369,6 +369,8 @@ impl Resolver<'_> {
         let relation = self.catalog.tables.relation(schema, name);
         let (mut table, index) =
             self.index(name, relation.ok_or_else(|| undefined_relation(name))?)?;
+        self.check_index_owner(&table, name)?;
+        self.check_create_in(schema)?;
         let to = NameAllocator::new(&self.catalog.tables, schema).claim(to)?;
         if index == table.primary_key_id {
             table.primary_key_name = to;
@@ -383,7 +385,7 @@ impl Resolver<'_> {
         for ObjectName { schema, name } in tables {
             let table = self.table(schema, name)?;
             check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
-            self.catalog.check(self.requester, Access::Write(table))?;
+            self.catalog.check(self.requester, Access::Relation(table, Privileges::TRUNCATE))?;
             if self.is_distributed {
                 // The new table version keeps statements from seeing the table truncated in one
                 // replica set before it is truncated in all of them.
@@ -440,8 +442,8 @@ impl Resolver<'_> {
 
     /// Prepares to alter the index that `relation` identifies. Returns an editable copy of its
     /// table's definition, stamped with the catalog version of this schema change, and the index
-    /// ID. Fails if `relation` is not an index or the user may not alter the table. `name` is used
-    /// in error messages.
+    /// ID. Fails if `relation` is not an index. `name` is used in error messages. The caller must
+    /// check the user's privileges.
     pub(super) fn index(&self, name: &str, relation: Relation) -> SqlResult<(TableDef, IndexId)> {
         let Relation::Index(table, index) = relation else {
             let message = format!("\"{name}\" is not an index");
@@ -450,7 +452,7 @@ impl Resolver<'_> {
         let Some(table) = self.catalog.tables.get(table) else {
             return Err(undefined_relation(name));
         };
-        Ok((self.table_to_alter(&table.schema, &table.name)?, index))
+        Ok((TableDef { version: self.version, ..TableDef::clone(table) }, index))
     }
 
     pub(super) fn check_owner(&self, owner: UserId) -> SqlResult<()> {
@@ -461,20 +463,6 @@ impl Resolver<'_> {
                 format!("role with OID {owner} does not exist"),
             )),
         }
-    }
-
-    /// Checks that the user may assign ownership to `owner`, which requires membership in that role
-    /// or superuser status. The check prevents privilege escalation: a view, for example, reads
-    /// with its owner's privileges.
-    pub(super) fn check_can_assign_owner(&self, owner: UserId) -> SqlResult<()> {
-        self.check_owner(owner)?;
-        let users = &self.catalog.users;
-        if self.catalog.is_superuser(self.requester) || users.is_member(self.requester, owner) {
-            return Ok(());
-        }
-        let name = users.get(owner).map_or("?", |user| user.name.as_str());
-        let message = format!("must be member of role \"{name}\"");
-        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
     }
 
     pub(super) fn allocate_oid(&mut self) -> u32 {

@@ -371,10 +371,13 @@ impl TableBuilder {
         let new_position =
             |position: ColumnIndex| position - dropped.range(..position).count() as ColumnIndex;
         let table = &mut self.table;
-        let mut position = 0;
-        table.columns.retain(|_| {
+        let (mut position, mut removed) = (0, 0u32);
+        table.columns.retain_mut(|column| {
             position += 1;
-            !dropped.contains(&(position - 1))
+            let is_kept = !dropped.contains(&(position - 1));
+            column.removed_before = column.removed_before.saturating_add(removed);
+            removed = if is_kept { 0 } else { column.removed_before.saturating_add(1) };
+            is_kept
         });
         let renumber_all =
             |columns: &mut Vec<ColumnIndex>| columns.iter_mut().for_each(|c| *c = new_position(*c));

@@ -115,6 +115,7 @@ impl Resolver<'_> {
         let namespace = self.catalog.namespaces.require(&name.schema)?;
         self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_owner(*owner)?;
+        self.check_type_usage(*ty)?;
         self.check_new_type(&name.schema, &name.name)?;
         let (oid, array_oid) = (self.allocate_oid(), self.allocate_oid());
         let mut existing: Vec<CheckDef> = Vec::with_capacity(checks.len());
@@ -147,6 +148,7 @@ impl Resolver<'_> {
         check_column_count(fields.len())?;
         for field in fields {
             check_column(&ColumnDef::plain(&field.name, field.ty, field.typmod))?;
+            self.check_type_usage(field.ty)?;
         }
         let (oid, array_oid, relation_oid) =
             (self.allocate_oid(), self.allocate_oid(), self.allocate_oid());
@@ -186,8 +188,10 @@ impl Resolver<'_> {
     }
 
     /// Updates a column to the current definition of its type and domain, because the request may
-    /// carry an older one. Fails with 42704 if the type has been dropped.
+    /// carry an older one. Fails with 42704 if the type has been dropped, and with 42501 if the
+    /// user may not use it.
     pub(super) fn refresh_column_type(&self, column: &mut ColumnDef) -> SqlResult<()> {
+        self.check_type_oid(column.domain.as_ref().map_or(column.ty.info().oid, |def| def.oid))?;
         column.ty = self.current_type(column.ty)?;
         if let Some(requested) = &column.domain {
             let def = self.current_def(requested.oid, &requested.name)?;
@@ -244,12 +248,13 @@ impl Resolver<'_> {
                 def.rename(to);
             }
             TypeAlteration::OwnerTo(owner) => {
-                self.check_can_assign_owner(*owner)?;
+                if def.owner != *owner {
+                    self.check_new_owner(*owner, &def.schema)?;
+                }
                 def.owner = *owner;
             }
             TypeAlteration::SetSchema(to) => {
-                let namespace = self.catalog.namespaces.require(to)?;
-                self.catalog.check(self.requester, Access::CreateIn(namespace))?;
+                self.check_may_move(&def.schema, to)?;
                 if def.schema != *to {
                     self.check_new_type(to, def.name())?;
                 }

@@ -23,15 +23,14 @@ impl Resolver<'_> {
         // was cached for another user.
         let owner = self.requester;
         let catalog = self.catalog;
-        let temp_schema = self.new_temporary_schema(schema, owner);
-        if temp_schema.is_none() {
-            catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(schema)?))?;
-        }
+        let temp_schema = self.prepare_schema(schema)?;
         check_relation_name(name)?;
         check_columns(columns)?;
         let kind = RelationKind::View(view.clone());
         if *or_replace && catalog.tables.relation(schema, name).is_some() {
             let planned = self.table_to_alter(schema, name)?;
+            // The privilege to alter a view is not enough, because its query runs as its owner.
+            catalog.check(self.requester, Access::OwnTable(&planned))?;
             check_replaceable(&planned, columns)?;
             let mut columns = columns.clone();
             let key = add_hidden_key(&mut columns)?;

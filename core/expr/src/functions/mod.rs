@@ -11,6 +11,7 @@ mod hash;
 mod inet;
 pub mod json;
 mod math;
+mod privileges;
 pub mod range;
 pub mod record;
 mod regexp;
@@ -56,6 +57,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     json::TABLES[5],
     regexp::ROWS,
     catalog::ROWS,
+    privileges::ROWS,
     domain::ROWS,
     record::ROWS,
     inet::ROWS,

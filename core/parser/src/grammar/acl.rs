@@ -1,325 +1,38 @@
-//! Parsing of access control statements: users, roles, `GRANT` and `REVOKE`.
+//! Parsing of `GRANT`, `REVOKE` and `ALTER DEFAULT PRIVILEGES`.
+//!
+//! The words after the verb are privileges or role names, depending on what follows them:
+//!
+//! ```text
+//!   GRANT select ON t TO r        privileges on objects
+//!   GRANT staff TO r              membership in a role
+//!   GRANT read TABLE TO r         Picodata's shorthand for membership in a predefined role
+//! ```
 
-use basalt_base::{SqlError, SqlResult};
-use basalt_types::object_kind::DefaultAclKind;
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
 use sqlparser::tokenizer::Token;
 
 use super::function::signature;
-use super::session::{set_value, setting_name};
-use crate::ast::{
-    AccessStmt, AuthMethod, DefaultPrivileges, Grant, GrantObjects, GrantSubject, Privilege,
-    PublicObjects, SetValue, UserChange, UserOptions,
-};
+use super::role::{cascade, roles};
+use super::schema::role;
+use crate::access_ast::{AccessStmt, GrantClause, GrantObjects, MembershipStmt};
+use crate::ast::RoleName;
 use crate::token_cursor::Cursor;
 
-pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
-    let stmt = if cursor.consume_keywords(&["CREATE", "USER"]) {
-        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
-        let name = cursor.name()?;
-        AccessStmt::CreateUser { name, if_not_exists, options: user_options(cursor, true)? }
-    } else if cursor.consume_keywords(&["ALTER", "USER"])
-        || cursor.consume_keywords(&["ALTER", "ROLE"])
-    {
-        let name = cursor.name()?;
-        AccessStmt::AlterUser { name, change: user_change(cursor)? }
-    } else if cursor.consume_keywords(&["DROP", "USER"]) {
-        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
-        AccessStmt::DropUser { names: cursor.names()?, if_exists }
-    } else if cursor.consume_keywords(&["CREATE", "ROLE"]) {
-        create_role(cursor)?
-    } else if cursor.consume_keywords(&["DROP", "ROLE"]) {
-        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
-        AccessStmt::DropRole { names: cursor.names()?, if_exists }
-    } else if cursor.consume_keyword("GRANT") {
-        AccessStmt::Grant(grant(cursor, "TO")?)
-    } else if cursor.consume_keyword("REVOKE") {
-        if cursor.consume_keywords(&["GRANT", "OPTION", "FOR"]) {
-            return Err(SqlError::unsupported("GRANT OPTION"));
-        }
-        if cursor.consume_keywords(&["ADMIN", "OPTION", "FOR"]) {
-            return Err(SqlError::unsupported("ADMIN OPTION"));
-        }
-        AccessStmt::Revoke(grant(cursor, "FROM")?)
-    } else if cursor.consume_keywords(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
-        AccessStmt::DefaultPrivileges(default_privileges(cursor)?)
-    } else {
-        return Ok(None);
-    };
-    Ok(Some(stmt))
-}
-
-/// Parses the rest of `CREATE ROLE`. With `LOGIN` or a password it creates a user, and otherwise a
-/// role.
-fn create_role(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
-    let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
-    let name = cursor.name()?;
-    let mut options = user_options(cursor, true)?;
-    if options.login == Some(true) || options.password.is_some() {
-        options.login.get_or_insert(false);
-        return Ok(AccessStmt::CreateUser { name, if_not_exists, options });
-    }
-    Ok(AccessStmt::CreateRole { name, if_not_exists, options })
-}
-
-fn user_change(cursor: &mut Cursor<'_>) -> SqlResult<UserChange> {
-    if cursor.consume_keywords(&["RENAME", "TO"]) {
-        return Ok(UserChange::Rename(cursor.name()?));
-    }
-    if cursor.consume_keywords(&["RESET", "ALL"]) {
-        return Ok(UserChange::ResetAll);
-    }
-    if cursor.consume_keyword("RESET") {
-        return Ok(UserChange::Set { name: setting_name(cursor)?, value: SetValue::Default });
-    }
-    if cursor.consume_keyword("SET") {
-        let name = setting_name(cursor)?;
-        if !cursor.consume_keyword("TO") {
-            cursor.expect_token(&Token::Eq)?;
-        }
-        return Ok(UserChange::Set { name, value: set_value(cursor)? });
-    }
-    let start = cursor.offset();
-    let options = user_options(cursor, false)?;
-    if cursor.offset() == start {
-        return Err(cursor.unexpected());
-    }
-    Ok(UserChange::Options(options))
-}
-
-/// Parses user options in any order: `[WITH] [ENCRYPTED] PASSWORD 'x' [USING method]`, `LOGIN`,
-/// `NOLOGIN` and so on. `IN ROLE` is accepted only if `is_new` is set.
-fn user_options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<UserOptions> {
-    cursor.consume_keyword("WITH");
-    let mut options = UserOptions::default();
-    loop {
-        if cursor.consume_keywords(&["PASSWORD", "NULL"]) {
-            options.no_password = true;
-        } else if cursor.consume_keyword("PASSWORD")
-            || cursor.consume_keywords(&["ENCRYPTED", "PASSWORD"])
-        {
-            options.password = Some(cursor.string()?);
-        } else if cursor.consume_keyword("USING") {
-            options.method = Some(auth_method(cursor)?);
-        } else if cursor.consume_keyword("LOGIN") {
-            options.login = Some(true);
-        } else if cursor.consume_keyword("NOLOGIN") {
-            options.login = Some(false);
-        } else if cursor.consume_keyword("SUPERUSER") {
-            options.superuser = Some(true);
-        } else if cursor.consume_keyword("NOSUPERUSER") {
-            options.superuser = Some(false);
-        } else if cursor.consume_keyword("CREATEROLE") {
-            options.creates_roles = Some(true);
-        } else if cursor.consume_keyword("NOCREATEROLE") {
-            options.creates_roles = Some(false);
-        } else if is_new
-            && (cursor.consume_keywords(&["IN", "ROLE"])
-                || cursor.consume_keywords(&["IN", "GROUP"]))
-        {
-            options.roles = cursor.names()?;
-        } else if consume_default_option(cursor) {
-            // The option restates a fixed default, so there is nothing to store.
-        } else if let Some(word) = unsupported_option(cursor) {
-            return Err(SqlError::unsupported(format_args!("{word} of a user")));
-        } else {
-            return Ok(options);
-        }
-    }
-}
-
-/// Consumes a user option that only restates Basalt's fixed behavior, such as `NOCREATEDB` or
-/// `CONNECTION LIMIT -1`. Returns whether it did.
-fn consume_default_option(cursor: &mut Cursor<'_>) -> bool {
-    const WORDS: &[&str] = &["NOCREATEDB", "INHERIT", "NOREPLICATION", "NOBYPASSRLS"];
-    if WORDS.iter().any(|word| cursor.consume_keyword(word)) {
-        return true;
-    }
-    let [one, infinity] =
-        [Token::Number("1".into(), false), Token::SingleQuotedString("infinity".into())];
-    let long: [(&[&str], &[Token]); 2] =
-        [(&["CONNECTION", "LIMIT"], &[Token::Minus, one]), (&["VALID", "UNTIL"], &[infinity])];
-    long.iter().any(|(words, value)| {
-        let value_token = |n| cursor.peek_token_at(words.len() + n);
-        let matches = cursor.peek_keywords(words)
-            && value.iter().enumerate().all(|(n, token)| value_token(n) == token);
-        matches
-            && cursor.consume_keywords(words)
-            && value.iter().all(|token| cursor.consume_token(token))
-    })
-}
-
-/// Returns the next keyword if it starts a PostgreSQL user option that Basalt does not support.
-fn unsupported_option(cursor: &Cursor<'_>) -> Option<&'static str> {
-    const WORDS: &[&str] = &[
-        "CREATEDB",
-        "REPLICATION",
-        "BYPASSRLS",
-        "CONNECTION",
-        "VALID",
-        "IN",
-        "ADMIN",
-        "ROLE",
-        "USER",
-        "NOINHERIT",
-        "SYSID",
-    ];
-    WORDS.iter().find(|word| cursor.peek_keywords(&[word])).copied()
-}
-
-/// Parses an authentication method: `md5`, `scram-sha256` or PostgreSQL's spelling `scram-sha-256`.
-/// Unless quoted, a hyphenated name arrives as several tokens.
-fn auth_method(cursor: &mut Cursor<'_>) -> SqlResult<AuthMethod> {
-    let word = match cursor.optional_string() {
-        Some(text) => text,
-        None => {
-            let mut text = cursor.name()?;
-            while cursor.consume_token(&Token::Minus) {
-                text.push('-');
-                match cursor.optional_number() {
-                    Some(digits) => text.push_str(&digits),
-                    None => text.push_str(&cursor.name()?),
-                }
-            }
-            text
-        }
-    };
-    match word.as_str() {
-        "md5" => Ok(AuthMethod::Md5),
-        "scram-sha256" | "scram-sha-256" => Ok(AuthMethod::ScramSha256),
-        other => Err(SqlError::unsupported(format_args!("authentication method \"{other}\""))),
-    }
-}
-
-/// Parses the rest of `GRANT` or `REVOKE`: privileges or roles, the keyword `to` (`TO` or `FROM`),
-/// and the grantees.
-fn grant(cursor: &mut Cursor<'_>, to: &str) -> SqlResult<Grant> {
-    let granted = match privileges(cursor)? {
-        Some(privileges) => GrantSubject::Privileges { privileges, on: objects(cursor)? },
-        None => GrantSubject::Roles(cursor.names()?),
-    };
-    grantees(cursor, to, granted)
-}
-
-fn grantees(cursor: &mut Cursor<'_>, to: &str, granted: GrantSubject) -> SqlResult<Grant> {
-    cursor.expect_keyword(to)?;
-    let mut grantees = vec![grantee(cursor)?];
-    while cursor.consume_token(&Token::Comma) {
-        grantees.push(grantee(cursor)?);
-    }
-    if cursor.peek_keywords(&["WITH", "GRANT", "OPTION"])
-        || cursor.peek_keywords(&["WITH", "ADMIN", "OPTION"])
-    {
-        return Err(SqlError::unsupported("GRANT OPTION"));
-    }
-    let granted_by =
-        if cursor.consume_keywords(&["GRANTED", "BY"]) { Some(grantee(cursor)?) } else { None };
-    // `CASCADE` and `RESTRICT` are equivalent, because without grant options no privilege depends
-    // on another.
-    if to == "FROM" && !cursor.consume_keyword("CASCADE") {
-        cursor.consume_keyword("RESTRICT");
-    }
-    Ok(Grant { subject: granted, grantees, granted_by })
-}
-
-/// Parses the rest of `ALTER DEFAULT PRIVILEGES`.
-fn default_privileges(cursor: &mut Cursor<'_>) -> SqlResult<DefaultPrivileges> {
-    let is_for =
-        cursor.consume_keywords(&["FOR", "ROLE"]) || cursor.consume_keywords(&["FOR", "USER"]);
-    let creators = if is_for { cursor.names()? } else { Vec::new() };
-    let schemas =
-        if cursor.consume_keywords(&["IN", "SCHEMA"]) { cursor.names()? } else { Vec::new() };
-    let revoke = cursor.consume_keyword("REVOKE");
-    if revoke && cursor.peek_keywords(&["GRANT", "OPTION", "FOR"]) {
-        return Err(SqlError::unsupported("GRANT OPTION"));
-    }
-    if !revoke {
-        cursor.expect_keyword("GRANT")?;
-    }
-    let Some(privileges) = privileges(cursor)? else { return Err(cursor.unexpected()) };
-    cursor.expect_keyword("ON")?;
-    let common = GrantObjects::Public(PublicObjects::DefaultAcl);
-    let objects = [
-        ("TABLES", GrantObjects::DefaultAcl(DefaultAclKind::Tables)),
-        ("SEQUENCES", GrantObjects::DefaultAcl(DefaultAclKind::Sequences)),
-        ("SCHEMAS", GrantObjects::DefaultAcl(DefaultAclKind::Schemas)),
-        ("FUNCTIONS", common.clone()),
-        ("ROUTINES", common.clone()),
-        ("TYPES", common),
-    ];
-    let Some((_, on)) = objects.into_iter().find(|(word, _)| cursor.consume_keyword(word)) else {
-        return Err(cursor.unexpected());
-    };
-    let granted = GrantSubject::Privileges { privileges, on };
-    let grant = grantees(cursor, if revoke { "FROM" } else { "TO" }, granted)?;
-    Ok(DefaultPrivileges { creators, schemas, grant, revoke })
-}
-
-fn grantee(cursor: &mut Cursor<'_>) -> SqlResult<String> {
-    let _ = cursor.consume_keyword("ROLE") || cursor.consume_keyword("USER");
-    cursor.name()
-}
-
-/// Parses a list of privileges, sorted and deduplicated. Returns `None` if the next word is not a
-/// privilege, in which case the statement grants roles.
-fn privileges(cursor: &mut Cursor<'_>) -> SqlResult<Option<Vec<Privilege>>> {
-    let Some(first) = privilege(cursor)? else { return Ok(None) };
-    let mut privileges = vec![first];
-    while cursor.consume_token(&Token::Comma) {
-        let Some(next) = privilege(cursor)? else { return Err(cursor.unexpected()) };
-        privileges.push(next);
-    }
-    privileges.sort_unstable();
-    privileges.dedup();
-    Ok(Some(privileges))
-}
-
-fn privilege(cursor: &mut Cursor<'_>) -> SqlResult<Option<Privilege>> {
-    const NAMES: &[(&str, Privilege)] = &[
-        ("ALL", Privilege::All),
-        ("READ", Privilege::Read),
-        ("SELECT", Privilege::Read),
-        ("WRITE", Privilege::Write),
-        ("INSERT", Privilege::Write),
-        ("UPDATE", Privilege::Write),
-        ("DELETE", Privilege::Write),
-        ("TRUNCATE", Privilege::Write),
-        ("CREATE", Privilege::Create),
-        ("ALTER", Privilege::Alter),
-        ("DROP", Privilege::Drop),
-        ("EXECUTE", Privilege::Execute),
-        ("LOGIN", Privilege::Login),
-        ("USAGE", Privilege::Usage),
-    ];
-    if let Some(words) = unsupported_privilege(cursor) {
-        return Err(SqlError::unsupported(format_args!("the privilege {}", words.join(" "))));
-    }
-    let Some((_, privilege)) = NAMES.iter().find(|(name, _)| cursor.consume_keyword(name)) else {
-        return Ok(None);
-    };
-    if *privilege == Privilege::All {
-        cursor.consume_keyword("PRIVILEGES");
-    }
-    if cursor.peek().token == Token::LParen {
-        return Err(SqlError::unsupported("a privilege on columns"));
-    }
-    Ok(Some(*privilege))
-}
-
-/// Returns the next keywords if they name a PostgreSQL privilege that Basalt does not support.
-/// Directly before `TO` or `FROM`, such a word is a role name instead.
-fn unsupported_privilege(cursor: &Cursor<'_>) -> Option<&'static [&'static str]> {
-    const NAMES: &[&[&str]] = &[
-        &["ALTER", "SYSTEM"],
-        &["CONNECT"],
-        &["REFERENCES"],
-        &["SET"],
-        &["TEMP"],
-        &["TEMPORARY"],
-        &["TRIGGER"],
-    ];
-    let is_role = cursor.peek_keywords_at(1, &["TO"]) || cursor.peek_keywords_at(1, &["FROM"]);
-    NAMES.iter().copied().find(|words| !is_role && cursor.peek_keywords(words))
-}
+/// The predefined role that stands for each privilege on all tables.
+const ON_ALL_TABLES: &[(Privileges, &str)] = &[
+    (Privileges::SELECT, "pg_read_all_data"),
+    (Privileges::WRITE, "pg_write_all_data"),
+    (Privileges::CREATE, "pg_create_tables"),
+    (Privileges::ALTER, "pg_alter_tables"),
+    (Privileges::DROP, "pg_drop_tables"),
+];
+/// The predefined role that stands for each privilege on all roles.
+const ON_ALL_ROLES: &[(Privileges, &str)] = &[
+    (Privileges::CREATE, "pg_create_roles"),
+    (Privileges::ALTER, "pg_alter_roles"),
+    (Privileges::DROP, "pg_drop_roles"),
+];
 
 /// The object types on which PostgreSQL has privileges and Basalt does not.
 const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
@@ -329,86 +42,239 @@ const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
     &["LARGE", "OBJECT"],
     &["PARAMETER"],
     &["PROCEDURE"],
-    &["ROUTINE"],
+    &["ALL", "PROCEDURES"],
     &["TABLESPACE"],
 ];
 
-fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
-    if !cursor.consume_keyword("ON") {
-        return Ok(if cursor.consume_keyword("TABLE") {
-            GrantObjects::AllTables
-        } else if cursor.consume_keyword("USER")
-            || cursor.peek_keywords(&["TO"])
-            || cursor.peek_keywords(&["FROM"])
-        {
-            GrantObjects::AllUsers
-        } else if cursor.consume_keyword("ROLE") {
-            GrantObjects::AllRoles
-        } else if cursor.peek_keywords(&["PROCEDURE"]) {
-            return Err(SqlError::unsupported("a privilege on procedures"));
-        } else {
-            return Err(cursor.unexpected());
-        });
-    }
-    if cursor.consume_keywords(&["ALL", "TABLES", "IN", "SCHEMA"]) {
-        return Ok(GrantObjects::TablesIn(cursor.names()?));
-    }
-    if cursor.consume_keywords(&["ALL", "SEQUENCES", "IN", "SCHEMA"]) {
-        return Ok(GrantObjects::SequencesIn(cursor.names()?));
-    }
-    for word in ["FUNCTIONS", "ROUTINES", "PROCEDURES"] {
-        if cursor.consume_keywords(&["ALL", word, "IN", "SCHEMA"]) {
-            return Ok(GrantObjects::Public(PublicObjects::FunctionsIn(cursor.names()?)));
-        }
-    }
-    if cursor.consume_keyword("SCHEMA") {
-        return Ok(GrantObjects::Schemas(cursor.names()?));
-    }
-    if cursor.consume_keyword("DATABASE") {
-        cursor.names()?;
-        return Ok(GrantObjects::Database);
-    }
-    if cursor.consume_keyword("USER") {
-        return Ok(GrantObjects::Users(cursor.names()?));
-    }
-    if cursor.consume_keyword("ROLE") {
-        return Ok(GrantObjects::Roles(cursor.names()?));
-    }
-    if cursor.consume_keyword("FUNCTION") {
-        let functions = list(cursor, |cursor| signature(cursor).map(|(name, _)| name))?;
-        return Ok(GrantObjects::Public(PublicObjects::Functions(functions)));
-    }
-    if cursor.consume_keyword("TYPE") || cursor.consume_keyword("DOMAIN") {
-        return Ok(GrantObjects::Public(PublicObjects::Types(list(
-            cursor,
-            Cursor::qualified_name,
-        )?)));
-    }
-    for other in UNSUPPORTED_OBJECTS {
-        // The keyword may also be the name of a table.
-        let is_table =
-            ["TO", "FROM"].iter().any(|word| cursor.peek_keywords_at(other.len(), &[word]))
-                || matches!(cursor.peek_token_at(other.len()), Token::Comma | Token::Period);
-        if cursor.peek_keywords(other) && !is_table {
-            return Err(SqlError::unsupported(format_args!(
-                "a privilege on a {}",
-                other.join(" ")
-            )));
-        }
-    }
-    let _ = cursor.consume_keyword("TABLE") || cursor.consume_keyword("SEQUENCE");
-    let table =
-        |cursor: &mut Cursor<'_>| cursor.with_sqlparser(|parser| parser.parse_object_name(false));
-    Ok(GrantObjects::Tables(list(cursor, table)?))
+/// A privilege or role name after `GRANT` or `REVOKE`, with its column list.
+struct Item {
+    word: String,
+    columns: Vec<String>,
 }
 
-fn list<'s, T>(
-    cursor: &mut Cursor<'s>,
-    mut item: impl FnMut(&mut Cursor<'s>) -> SqlResult<T>,
-) -> SqlResult<Vec<T>> {
-    let mut items = vec![item(cursor)?];
-    while cursor.consume_token(&Token::Comma) {
-        items.push(item(cursor)?);
+/// The clauses that follow the objects of a `GRANT` or `REVOKE`.
+struct Recipients {
+    action: GrantAction,
+    grantees: Vec<RoleName>,
+    granted_by: Option<RoleName>,
+}
+
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
+    if cursor.consume_keywords(&["ALTER", "DEFAULT", "PRIVILEGES"]) {
+        return default_privileges(cursor).map(Some);
     }
-    Ok(items)
+    let Some(action) = verb(cursor) else { return Ok(None) };
+    let items = cursor.list(item)?;
+    if cursor.consume_keyword("ON") {
+        let on = objects(cursor)?;
+        let grant = grant_clause(cursor, action, &items)?;
+        return Ok(Some(match on {
+            GrantObjects::Named(AclKind::Role, roles)
+                if grant.privileges.whole == Privileges::EXECUTE =>
+            {
+                let GrantClause { action, grantees, granted_by, .. } = grant;
+                Recipients { action, grantees, granted_by }.membership(roles, true)
+            }
+            on => AccessStmt::Privileges { grant, on },
+        }));
+    }
+    let predefined = if cursor.consume_keyword("TABLE") {
+        ON_ALL_TABLES
+    } else if cursor.consume_keyword("USER") || cursor.consume_keyword("ROLE") {
+        ON_ALL_ROLES
+    } else if cursor.peek_keywords(&["PROCEDURE"]) {
+        return Err(SqlError::unsupported("a privilege on procedures"));
+    } else if items.iter().any(|item| !item.columns.is_empty()) {
+        let message = "column names cannot be included in GRANT/REVOKE ROLE";
+        return Err(SqlError::new(SqlState::InvalidGrantOperation, message));
+    } else {
+        let roles = items.into_iter().map(|item| item.word).collect();
+        return Ok(Some(recipients(cursor, action)?.membership(roles, false)));
+    };
+    let roles = predefined_roles(&privilege_list(&items)?, predefined)?;
+    Ok(Some(recipients(cursor, action)?.membership(roles, true)))
+}
+
+impl Recipients {
+    fn membership(self, roles: Vec<String>, is_shorthand: bool) -> AccessStmt {
+        let Recipients { action, grantees: members, granted_by } = self;
+        AccessStmt::Membership(MembershipStmt { action, roles, members, granted_by, is_shorthand })
+    }
+}
+
+/// Parses `GRANT` or `REVOKE [{GRANT | ADMIN} OPTION FOR]`, or returns `None` for other words.
+fn verb(cursor: &mut Cursor<'_>) -> Option<GrantAction> {
+    if cursor.consume_keyword("GRANT") {
+        return Some(GrantAction::default());
+    }
+    cursor.consume_keyword("REVOKE").then(|| {
+        let option = cursor.consume_keywords(&["GRANT", "OPTION", "FOR"])
+            || cursor.consume_keywords(&["ADMIN", "OPTION", "FOR"]);
+        GrantAction { is_revoke: true, option, cascade: false }
+    })
+}
+
+fn item(cursor: &mut Cursor<'_>) -> SqlResult<Item> {
+    if ["ON", "TO", "FROM"].iter().any(|word| cursor.peek_keywords(&[word])) {
+        return Err(cursor.unexpected());
+    }
+    let word = if cursor.consume_keywords(&["ALTER", "SYSTEM"]) {
+        "alter system".to_owned()
+    } else if cursor.consume_keywords(&["ALL", "PRIVILEGES"]) {
+        "all".to_owned()
+    } else {
+        cursor.name()?
+    };
+    let mut columns = Vec::new();
+    if cursor.consume_token(&Token::LParen) {
+        columns = cursor.names()?;
+        cursor.expect_token(&Token::RParen)?;
+    }
+    Ok(Item { word, columns })
+}
+
+fn privilege_list(items: &[Item]) -> SqlResult<PrivilegeList> {
+    let mut list = PrivilegeList::default();
+    for Item { word, columns } in items {
+        let is_all = word == "all" && items.len() == 1;
+        let all = is_all.then(|| AclKind::Column.all());
+        let Some(privileges) = all.or_else(|| Privileges::from_keyword(word)) else {
+            let message = format!("unrecognized privilege type \"{word}\"");
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        };
+        if !columns.is_empty() {
+            list.columns.extend(columns.iter().map(|column| (column.clone(), privileges)));
+        } else if is_all {
+            list.is_all = true;
+        } else {
+            list.whole |= privileges;
+        }
+    }
+    Ok(list)
+}
+
+/// Returns the roles in `predefined` that stand for the privileges in `list`. Fails with 0LP01 if a
+/// privilege has no such role.
+fn predefined_roles(
+    list: &PrivilegeList,
+    predefined: &[(Privileges, &str)],
+) -> SqlResult<Vec<String>> {
+    let (mut roles, mut remaining) = (Vec::new(), list.whole);
+    for (privileges, role) in predefined {
+        if list.is_all || list.whole.contains(*privileges) {
+            roles.push((*role).to_owned());
+            remaining = remaining - *privileges;
+        }
+    }
+    list.columns.iter().for_each(|(_, privileges)| remaining |= *privileges);
+    if remaining.is_empty() {
+        return Ok(roles);
+    }
+    let message = format!("invalid privilege type {} without an object", remaining.keyword());
+    Err(SqlError::new(SqlState::InvalidGrantOperation, message)
+        .with_hint("Name the objects with ON."))
+}
+
+fn grant_clause(
+    cursor: &mut Cursor<'_>,
+    action: GrantAction,
+    items: &[Item],
+) -> SqlResult<GrantClause> {
+    let Recipients { action, grantees, granted_by } = recipients(cursor, action)?;
+    Ok(GrantClause { action, privileges: privilege_list(items)?, grantees, granted_by })
+}
+
+fn recipients(cursor: &mut Cursor<'_>, mut action: GrantAction) -> SqlResult<Recipients> {
+    cursor.expect_keyword(if action.is_revoke { "FROM" } else { "TO" })?;
+    let grantees = cursor.list(|cursor| {
+        let _ = ["GROUP", "ROLE", "USER"].iter().any(|word| cursor.consume_keyword(word));
+        role(cursor)
+    })?;
+    if !action.is_revoke {
+        action.option = cursor.consume_keywords(&["WITH", "GRANT", "OPTION"])
+            || cursor.consume_keywords(&["WITH", "ADMIN", "OPTION"]);
+    }
+    let has_grantor = cursor.consume_keywords(&["GRANTED", "BY"]);
+    let granted_by = if has_grantor { Some(role(cursor)?) } else { None };
+    action.cascade = action.is_revoke && cascade(cursor);
+    Ok(Recipients { action, grantees, granted_by })
+}
+
+/// Parses the rest of `ALTER DEFAULT PRIVILEGES`.
+fn default_privileges(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
+    const KINDS: [(&str, AclKind); 6] = [
+        ("TABLES", AclKind::Table),
+        ("SEQUENCES", AclKind::Sequence),
+        ("FUNCTIONS", AclKind::Function),
+        ("ROUTINES", AclKind::Function),
+        ("TYPES", AclKind::Type),
+        ("SCHEMAS", AclKind::Schema),
+    ];
+    let (mut creators, mut schemas) = (Vec::new(), Vec::new());
+    let action = loop {
+        if creators.is_empty()
+            && (cursor.consume_keywords(&["FOR", "ROLE"])
+                || cursor.consume_keywords(&["FOR", "USER"]))
+        {
+            creators = roles(cursor)?;
+        } else if schemas.is_empty() && cursor.consume_keywords(&["IN", "SCHEMA"]) {
+            schemas = cursor.names()?;
+        } else {
+            break verb(cursor).ok_or_else(|| cursor.unexpected())?;
+        }
+    };
+    let items = cursor.list(item)?;
+    cursor.expect_keyword("ON")?;
+    let Some((_, kind)) = KINDS.into_iter().find(|(word, _)| cursor.consume_keyword(word)) else {
+        return Err(cursor.unexpected());
+    };
+    let grant = grant_clause(cursor, action, &items)?;
+    Ok(AccessStmt::DefaultPrivileges { creators, schemas, kind, grant })
+}
+
+/// Parses the objects after `ON`.
+fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
+    const IN_SCHEMAS: [(&str, AclKind); 4] = [
+        ("TABLES", AclKind::Table),
+        ("SEQUENCES", AclKind::Sequence),
+        ("FUNCTIONS", AclKind::Function),
+        ("ROUTINES", AclKind::Function),
+    ];
+    const KINDS: [(&str, AclKind); 10] = [
+        ("TABLE", AclKind::Table),
+        ("SEQUENCE", AclKind::Sequence),
+        ("FUNCTION", AclKind::Function),
+        ("ROUTINE", AclKind::Function),
+        ("TYPE", AclKind::Type),
+        ("DOMAIN", AclKind::Type),
+        ("SCHEMA", AclKind::Schema),
+        ("DATABASE", AclKind::Database),
+        ("USER", AclKind::Role),
+        ("ROLE", AclKind::Role),
+    ];
+    for (word, kind) in IN_SCHEMAS {
+        if cursor.consume_keywords(&["ALL", word, "IN", "SCHEMA"]) {
+            return Ok(GrantObjects::InSchemas(kind, cursor.names()?));
+        }
+    }
+    if let Some(words) = UNSUPPORTED_OBJECTS.iter().find(|words| consume_kind(cursor, words)) {
+        let noun = words.join(" ").replace("ALL PROCEDURES", "PROCEDURE");
+        return Err(SqlError::unsupported(format_args!("a privilege on a {noun}")));
+    }
+    let named = KINDS.into_iter().find(|(word, _)| consume_kind(cursor, &[word]));
+    Ok(match named.map_or(AclKind::Table, |(_, kind)| kind) {
+        AclKind::Function => GrantObjects::Functions(cursor.list(signature)?),
+        kind @ (AclKind::Schema | AclKind::Database | AclKind::Role) => {
+            GrantObjects::Named(kind, cursor.names()?)
+        }
+        kind => GrantObjects::Qualified(kind, cursor.list(Cursor::qualified_name)?),
+    })
+}
+
+/// Consumes the keywords of an object type, unless they are used as the name of a table. Returns
+/// whether it did.
+fn consume_kind(cursor: &mut Cursor<'_>, words: &[&str]) -> bool {
+    let is_table = ["TO", "FROM"].iter().any(|word| cursor.peek_keywords_at(words.len(), &[word]))
+        || matches!(cursor.peek_token_at(words.len()), Token::Comma | Token::Period);
+    !is_table && cursor.consume_keywords(words)
 }

@@ -80,9 +80,11 @@ fn set_schema(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
 
 /// Parses the role after `OWNER TO` or `AUTHORIZATION`.
 pub fn role(cursor: &mut Cursor<'_>) -> SqlResult<RoleName> {
-    let current = ["CURRENT_USER", "CURRENT_ROLE", "SESSION_USER"];
-    if current.iter().any(|word| cursor.consume_keyword(word)) {
+    if cursor.consume_keyword("CURRENT_USER") || cursor.consume_keyword("CURRENT_ROLE") {
         return Ok(RoleName::Current);
+    }
+    if cursor.consume_keyword("SESSION_USER") {
+        return Ok(RoleName::Session);
     }
     cursor.name().map(RoleName::Named)
 }

@@ -169,14 +169,14 @@ fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
     } else if cursor.consume_keywords(&["XML", "OPTION"]) {
         return Err(SqlError::unsupported("SET XML OPTION"));
     } else if cursor.consume_keyword("ROLE") {
+        let _ = cursor.consume_keyword("TO") || cursor.consume_token(&Token::Eq);
         let value = set_value(cursor)?;
         return Ok(SessionStmt::Set { scope, name: "role".into(), value });
-    } else if cursor.consume_keyword("AUTHORIZATION") {
-        if cursor.consume_keyword("DEFAULT") {
-            let name = "session_authorization".into();
-            return Ok(SessionStmt::Set { scope, name, value: SetValue::Default });
-        }
-        return Err(SqlError::unsupported("SET SESSION AUTHORIZATION"));
+    } else if cursor.consume_keyword("AUTHORIZATION")
+        || cursor.consume_keywords(&["SESSION", "AUTHORIZATION"])
+    {
+        let value = set_value(cursor)?;
+        return Ok(SessionStmt::Set { scope, name: "session_authorization".into(), value });
     } else {
         setting_name(cursor)?
     };

@@ -13,7 +13,9 @@ use basalt_catalog::ddl::{
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{DropColumnProperty, as_drop_action, fold, object_name, parse_expression};
+use basalt_parser::{
+    DropColumnProperty, RoleName, as_drop_action, fold, object_name, parse_expression,
+};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
@@ -439,11 +441,10 @@ impl Binder<'_> {
     }
 
     fn owner(&self, owner: &Owner) -> SqlResult<UserId> {
-        let Owner::Ident(ident) = owner else { return Ok(self.context.user) };
-        let name = fold(ident);
-        self.context.catalog.user(&name).ok_or_else(|| {
-            let message = format!("role \"{name}\" does not exist");
-            SqlError::new(SqlState::UndefinedObject, message)
+        self.role(&match owner {
+            Owner::Ident(ident) => RoleName::Named(fold(ident)),
+            Owner::CurrentRole | Owner::CurrentUser => RoleName::Current,
+            Owner::SessionUser => RoleName::Session,
         })
     }
 

@@ -139,6 +139,7 @@ pub(super) fn draft_scope(table: &CreateTableRequest) -> SqlResult<Scope> {
         typmod: column.typmod,
         origin: None,
         qualified_only: column.hidden,
+        required: None,
     };
     let mut scope = Scope::default();
     let entry = ScopeTable { name: table.name.clone(), ..ScopeTable::default() };

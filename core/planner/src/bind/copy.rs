@@ -12,6 +12,7 @@ use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
 
 use super::insert::target_scope;
+use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
 /// Characters that are reserved for backslash escapes, and so cannot be the delimiter in text
@@ -96,6 +97,8 @@ impl Binder<'_> {
         self.access.write(table.id);
         let available = copyable_columns(&table, listed)?;
         let names = copied_columns(&table.name, &available, listed)?;
+        let copied = names.iter().filter_map(|name| table.column(name));
+        self.require_inserts(&DmlTarget::from_table(table.clone()), copied);
         let forced =
             [("FORCE_NOT_NULL", &options.force_not_null), ("FORCE_NULL", &options.force_null)];
         for (option, forced) in forced {
@@ -178,7 +181,7 @@ impl Binder<'_> {
     }
 }
 
-fn without_position(mut error: SqlError) -> SqlError {
+pub(super) fn without_position(mut error: SqlError) -> SqlError {
     error.fields.position = None;
     error
 }

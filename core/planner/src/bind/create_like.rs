@@ -2,6 +2,7 @@
 //! the properties selected by `INCLUDING`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{
     CheckRequest, ColumnSequence, CreateIndexRequest, CreateTableRequest, IndexExpression,
@@ -10,6 +11,7 @@ use basalt_catalog::ddl::{
 use basalt_catalog::index_deparse;
 use basalt_parser::LikeClause;
 use basalt_plan::catalog::Relation;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::sequence::{SequenceDef, SequenceOptions};
 
@@ -28,6 +30,7 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("LIKE with a system catalog"));
         };
         self.access.read(source.id);
+        self.require(Requirement::Relation(source.id, Privileges::SELECT));
         let first = table.columns.len() as ColumnIndex;
         for column in source.columns.iter().filter(|column| !column.hidden) {
             if table.columns.iter().any(|existing| existing.name == column.name) {

@@ -7,8 +7,8 @@ use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Definition, RoleName, SchemaDefinition};
 use basalt_plan::Ddl;
 
-use super::Binder;
 use super::view::AlterViewTarget;
+use super::{BindContext, Binder};
 
 impl Binder<'_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
@@ -37,6 +37,8 @@ impl Binder<'_> {
             Definition::RefreshMaterializedView { name, with_data } => {
                 self.refresh_view(name, *with_data)
             }
+            Definition::ReassignOwned { from, to } => self.reassign_owned(from, to),
+            Definition::DropOwned { roles, cascade } => self.drop_owned(roles, *cascade),
             Definition::Comment(stmt) => self.comment(stmt),
             Definition::CreateSequence { name, if_not_exists, stmt } => {
                 self.create_sequence(name, *if_not_exists, stmt)
@@ -95,11 +97,16 @@ impl Binder<'_> {
         })
     }
 
-    /// Resolves a role name or `CURRENT_USER` to a user id, or returns `42704` if there is no such
-    /// role.
+    /// Resolves a role name, `CURRENT_USER` or `SESSION_USER` to a user id, or returns `42704` if
+    /// there is no such role.
     pub(super) fn role(&self, role: &RoleName) -> SqlResult<UserId> {
-        let RoleName::Named(name) = role else { return Ok(self.context.user) };
-        self.context.catalog.user(name).ok_or_else(|| {
+        let BindContext { catalog, user, .. } = self.context;
+        let name = match role {
+            RoleName::Named(name) => name,
+            RoleName::Current => return Ok(user),
+            RoleName::Session => return Ok(catalog.session_user().unwrap_or(user)),
+        };
+        catalog.user(name).ok_or_else(|| {
             let message = format!("role \"{name}\" does not exist");
             SqlError::new(SqlState::UndefinedObject, message)
         })

@@ -382,6 +382,7 @@ impl Binder<'_> {
         to_drop: bool,
     ) -> SqlResult<Option<ObjectName>> {
         let catalog = self.context.catalog;
+        self.require_schema_usage(name);
         let found = match &name.schema {
             Some(schema) => catalog.index(schema, &name.name),
             None => self.schemas().find_map(|schema| catalog.index(schema, &name.name)),

@@ -3,9 +3,10 @@
 //!
 //! The query text is normalized like a view definition, so that its names resolve the same way
 //! after the new table exists. A materialized view also stores the text in the catalog, and
-//! `REFRESH` deletes all rows and runs the `INSERT` again.
+//! `REFRESH` deletes all rows and runs the `INSERT` again, as the view's owner.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
 use basalt_parser::CreateTableAsStmt;
 use basalt_parser::identifiers::QualifiedName;
@@ -56,6 +57,7 @@ impl Binder<'_> {
             clear: None,
             insert: format!("INSERT INTO {table} {query}"),
             undo: Some(format!("DROP {kind} {table}")),
+            owner: stmt.is_view.then_some(self.context.user),
         });
         let request = match stmt.is_view {
             true => {
@@ -89,6 +91,7 @@ impl Binder<'_> {
             let message = format!("\"{}\" is not a materialized view", relation.name());
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         };
+        self.require(Requirement::Own(table.id));
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let query = if with_data { &*view.query } else { "SELECT WHERE false" };
         let populates = with_data && !table.is_populated();
@@ -96,6 +99,7 @@ impl Binder<'_> {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
             undo: populates.then(|| format!("REFRESH MATERIALIZED VIEW {name} WITH NO DATA")),
+            owner: Some(table.owner),
         };
         let request = (with_data != table.is_populated()).then(|| {
             self.access.alters.push(table.id);

@@ -3,12 +3,12 @@
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind};
+use basalt_types::privilege::Privileges;
 use sqlparser::ast::{Delete, FromTable};
 
 use super::Binder;
 use super::foreign_key::DmlKind;
 use super::statement::BoundDelete;
-use super::updatable_view::DmlTarget;
 
 impl Binder<'_> {
     pub(super) fn delete(&mut self, delete: &Delete) -> SqlResult<BoundDelete> {
@@ -26,23 +26,22 @@ impl Binder<'_> {
         }
         let (target, alias) = self.target_factor(&target.relation, "delete from")?;
         let (mut source, mut scope) = self.target_rows(&target, alias)?;
-        let DmlTarget { table, visible, .. } = target;
+        let table = target.table.clone();
+        self.require_change(&target, Privileges::DELETE);
         if let Some(using) = &delete.using {
             let (right, right_scope) = self.table_list(using)?;
             source = Logical::Join(Join::new(JoinKind::Inner, source, right, Vec::new()));
             scope.append(right_scope)?;
         }
         if let Some(condition) = &delete.selection {
-            self.access.read(visible.id);
+            self.access.read(target.visible.id);
             source = self.filter(source, &scope, condition, "WHERE")?;
         }
         let returning = match &delete.returning {
-            Some(items) => {
-                self.access.require_read(visible.id);
-                Some(self.returning(items, &scope)?)
-            }
+            Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        self.require_view_definition(&target)?;
         self.changes.push((table.clone(), DmlKind::Delete));
         Ok(BoundDelete { table, source, returning })
     }

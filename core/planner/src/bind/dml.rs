@@ -31,6 +31,7 @@ impl Binder<'_> {
                 check_writable(&table)?;
                 if table.query().is_some() {
                     self.access.changes_view = Some(table.name.clone());
+                    self.begin_refresh_text();
                 }
                 self.access.write(table.id);
                 Ok(table)
@@ -119,7 +120,11 @@ impl Binder<'_> {
                 // each to the result of the previous one.
                 let current = match earlier {
                     Some(earlier) => bound.remove(earlier).1,
-                    None => old_column_value(table, index, at, part.span)?,
+                    None => {
+                        let old = old_column_value(table, index, at, part.span)?;
+                        self.require_reads(at.scope, old.columns());
+                        old
+                    }
                 };
                 partially_assigned.push(index);
                 bound.push((index, self.assign_part(current, ident, part, value, column, at)?));
@@ -195,7 +200,7 @@ impl Binder<'_> {
         };
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT");
-        let bound = self.expr(&parsed, &mut at)?;
+        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, &mut at))?;
         at.reject_marks()?;
         self.assign(bound, column)
     }

@@ -152,6 +152,7 @@ impl Binder<'_> {
         match found {
             Ok(index) => {
                 self.qualify_column_name(parts, at.scope, index);
+                self.require_reads(at.scope, [index]);
                 Ok(column_ref(at, index, parts[0].span))
             }
             Err((error, span)) => {
@@ -218,6 +219,7 @@ impl Binder<'_> {
         match at.scope.column_of(entry, &fold(name)) {
             ColumnLookup::Column(index) => {
                 self.qualify_column_name(parts, at.scope, index);
+                self.require_reads(at.scope, [index]);
                 Ok(column_ref(at, index, table.span))
             }
             ColumnLookup::Ambiguous => {

@@ -158,6 +158,11 @@ impl Binder<'_> {
                         ReferentialAction::Cascade if change == DmlKind::Delete => DmlKind::Delete,
                         _ => DmlKind::Update(columns()),
                     };
+                    if cascaded != DmlKind::Delete {
+                        let sets_default = action == ReferentialAction::SetDefault;
+                        let defaults = if sets_default { &key.columns[..] } else { &[] };
+                        self.require_referential_update(&found.tables[child], defaults)?;
+                    }
                     self.access.write_indirectly(found.tables[child].table.id);
                     worklist.push((child, cascaded));
                 }
@@ -178,7 +183,7 @@ impl Binder<'_> {
         if let Some(at) = found.tables.iter().position(|existing| existing.table.id == table.id) {
             return Ok(at);
         }
-        self.access.read_for_foreign_key(table.id);
+        self.access.read_indirectly(table.id);
         self.access.definitions.push(table.version);
         let (layout, checks) = (layout_of(table), RowCheckStep::for_table(table)?);
         found.tables.push(FkTable { table: table.clone(), layout, checks });
@@ -239,7 +244,9 @@ impl Binder<'_> {
                     ReferentialAction::Restrict => return Ok(FkAction::Restrict),
                     ReferentialAction::Cascade => return Ok(FkAction::Cascade),
                     ReferentialAction::SetNull => Expr::null(column.ty),
-                    ReferentialAction::SetDefault => self.column_default(column)?,
+                    ReferentialAction::SetDefault => {
+                        self.without_requirements(|binder| binder.column_default(column))?
+                    }
                 },
             ));
         }

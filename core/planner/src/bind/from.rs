@@ -233,14 +233,16 @@ impl Binder<'_> {
             TableFactor::Table { name, alias, args: None, .. } => {
                 reject_unsupported_clauses(factor)?;
                 self.rename_in_from(name, alias.as_ref())?;
-                let (plan, scope) = self.table_factor(&object_name(name)?, alias.as_ref())?;
+                let (name, alias) = (object_name(name)?, alias.as_ref());
+                let (plan, scope) =
+                    self.as_from_item(|binder| binder.table_factor(&name, alias))?;
                 self.table_sample(plan, scope, factor)
             }
             TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
-                self.derived(subquery, alias.as_ref())
+                self.as_from_item(|binder| binder.derived(subquery, alias.as_ref()))
             }
             TableFactor::Derived { lateral: true, subquery, alias, sample: None } => {
-                self.lateral(|binder| binder.derived(subquery, alias.as_ref()))
+                self.as_from_item(|binder| binder.lateral(|b| b.derived(subquery, alias.as_ref())))
             }
             TableFactor::NestedJoin { table_with_joins, alias: None } => {
                 self.with_depth_check(|binder| binder.table_item(table_with_joins))
@@ -255,7 +257,12 @@ impl Binder<'_> {
                 let columns = columns.collect();
                 let exprs = scope.star.iter().map(|at| scope_expr(&scope, *at)).collect();
                 let plan = Logical::Project { input: Box::new(plan), exprs };
-                self.aliased(BoundQuery { plan, columns }, "", Some(alias))
+                let (plan, mut renamed) =
+                    self.aliased(BoundQuery { plan, columns }, "", Some(alias))?;
+                for (column, at) in renamed.columns.iter_mut().zip(&scope.star) {
+                    column.required = scope.columns[*at].required;
+                }
+                Ok((plan, renamed))
             }
             _ => Err(SqlError::unsupported("this item of FROM")),
         }
@@ -342,9 +349,11 @@ impl Binder<'_> {
         }
         let relation = self.relation(name)?;
         match self.view_owner {
-            Some(owner) => self.access.read_as_owner(relation.id(), owner),
+            Some(_) => self.access.read_indirectly(relation.id()),
             None => self.access.read(relation.id()),
         }
+        let id = relation.id();
+        self.require_from_relation(id);
         if let Relation::Table(table) = &relation {
             self.access.reads_sequence |= table.sequence().is_some();
             if !table.is_populated() {
@@ -355,10 +364,13 @@ impl Binder<'_> {
                 let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;
                 let relation_id = scope_table(&relation, alias).relation;
                 scope.tables.iter_mut().for_each(|table| table.relation = relation_id);
+                self.protect_columns(&mut scope, id);
                 return Ok((plan, scope));
             }
         }
-        self.scan(relation, alias)
+        let (plan, mut scope) = self.scan(relation, alias)?;
+        self.protect_columns(&mut scope, id);
+        Ok((plan, scope))
     }
 
     /// Returns a scan of all columns of a relation and its scope, with table and column aliases
@@ -553,6 +565,7 @@ impl Binder<'_> {
         scope.append(right_scope)?;
         let mut on = Vec::new();
         for (l, r) in &pairs {
+            self.require_reads(&scope, [*l, left_width + *r]);
             let (left, right) = (scope_expr(&scope, *l), scope_expr(&scope, left_width + *r));
             on.push(self.exprs.binary("=", left, right)?);
         }
@@ -630,8 +643,8 @@ impl Binder<'_> {
             scope.star[at] = scope.columns.len();
             let name = scope.columns[visible].name.clone();
             scope.columns[visible].qualified_only = true;
-            let (typmod, origin, qualified_only) = (-1, None, false);
-            scope.columns.push(ScopeColumn { name, ty: common, typmod, origin, qualified_only });
+            let (ty, typmod, origin, qualified_only, required) = (common, -1, None, false, None);
+            scope.columns.push(ScopeColumn { name, ty, typmod, origin, qualified_only, required });
         }
         if exprs.len() == width {
             return Ok((plan, scope));
@@ -669,6 +682,7 @@ impl Binder<'_> {
                 typmod,
                 origin: None,
                 qualified_only: false,
+                required: None,
             });
             exprs.push(value);
         }
@@ -848,7 +862,8 @@ pub(super) fn scope_columns(relation: &Relation) -> Vec<ScopeColumn> {
             };
             let number = i16::try_from(index + 1).unwrap_or(i16::MAX);
             let origin = Some((relation.id(), number));
-            Some(ScopeColumn { name: name.to_owned(), ty, typmod, origin, qualified_only })
+            let name = name.to_owned();
+            Some(ScopeColumn { name, ty, typmod, origin, qualified_only, required: None })
         })
         .collect()
 }

@@ -7,6 +7,7 @@ use basalt_parser::insert_overriding::{self, Overriding};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject,
@@ -17,6 +18,7 @@ use super::create_table::without_parens;
 use super::dml::is_default;
 use super::foreign_key::DmlKind;
 use super::from::scope_columns;
+use super::privileges::arbiter_columns;
 use super::scope::{Scope, ScopeTable};
 use super::sequence::check_not_identity;
 use super::statement::{BoundConflict, BoundConflictUpdate, BoundInsert};
@@ -39,17 +41,16 @@ impl Binder<'_> {
         };
         let targets = self.insert_targets(&target, &insert.columns)?;
         let targets = InsertTargets { overriding: insert_overriding::get(insert), ..targets };
-        let source = self.insert_source(&table, &targets, insert)?;
-        let on_conflict = self.on_conflict(&visible, &alias, insert)?;
-        let mut scope = target_scope(&visible, &alias)?;
+        self.require_change(&target, Privileges::INSERT);
+        let source = self.insert_source(&target, &targets, insert)?;
+        let on_conflict = self.on_conflict(&target, &alias, insert)?;
+        let mut scope = target.protect(target_scope(&visible, &alias)?);
         target.apply_view_order(&mut scope);
         let returning = match &insert.returning {
-            Some(items) => {
-                self.access.require_read(visible.id);
-                Some(self.returning(items, &scope)?)
-            }
+            Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let changes = dml_kinds(&table, &on_conflict);
         self.changes.extend(changes.map(|change| (table.clone(), change)));
@@ -89,17 +90,22 @@ impl Binder<'_> {
     /// defaults for the omitted ones.
     fn insert_source(
         &mut self,
-        table: &TableRef,
+        target: &DmlTarget,
         targets: &InsertTargets,
         insert: &Insert,
     ) -> SqlResult<Logical> {
+        let table = &target.table;
         let Some(query) = &insert.source else {
             let row = self.full_row(table, &[], Vec::new())?;
             return Ok(Logical::Values { width: row.len(), rows: vec![row] });
         };
         match plain_values(query) {
-            Some(values) => self.insert_values(table, targets, values),
-            None => self.insert_query(table, targets, query),
+            Some(values) => {
+                let width = values.rows.first().map_or(0, |row| row.content.len());
+                self.require_inserts(target, targets.columns.iter().copied().take(width));
+                self.insert_values(table, targets, values)
+            }
+            None => self.insert_query(target, targets, query),
         }
     }
 
@@ -159,18 +165,22 @@ impl Binder<'_> {
         values: &[ast::Expr],
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
-        let targets = self.insert_targets(&DmlTarget::from_table(table.clone()), columns)?;
+        let target = DmlTarget::from_table(table.clone());
+        let targets = self.insert_targets(&target, columns)?;
+        self.require_inserts(&target, targets.columns.iter().copied().take(values.len()));
         self.values_row(table, &targets, values, at)
     }
 
     fn insert_query(
         &mut self,
-        table: &TableRef,
+        target: &DmlTarget,
         targets: &InsertTargets,
         query: &Query,
     ) -> SqlResult<Logical> {
+        let table = &target.table;
         let mut bound = self.untyped_query(query)?;
         targets.check_width(bound.columns.len())?;
+        self.require_inserts(target, targets.columns.iter().copied().take(bound.columns.len()));
         let mut supplied = Vec::with_capacity(bound.columns.len());
         for (index, target) in targets.columns.iter().take(bound.columns.len()).enumerate() {
             let column = &table.columns[usize::from(*target)];
@@ -214,10 +224,11 @@ impl Binder<'_> {
 
     fn on_conflict(
         &mut self,
-        table: &TableRef,
+        target: &DmlTarget,
         alias: &str,
         insert: &Insert,
     ) -> SqlResult<BoundConflict> {
+        let table = &target.visible;
         let conflict = match &insert.on {
             None => return Ok(BoundConflict::Error),
             Some(OnInsert::OnConflict(conflict)) => conflict,
@@ -230,6 +241,10 @@ impl Binder<'_> {
                 None => None,
             },
         };
+        let mut scope = target.protect(target_scope(table, alias)?);
+        if let Some(arbiter) = arbiter {
+            self.require_reads(&scope, arbiter_columns(table, arbiter)?);
+        }
         let is_deferrable = |arbiter: Arbiter| {
             let index = match arbiter {
                 Arbiter::PrimaryKey => table.primary_key_id,
@@ -253,10 +268,10 @@ impl Binder<'_> {
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
         self.access.read(table.id);
-        let mut scope = target_scope(table, alias)?;
-        scope.append(target_scope(table, "excluded")?)?;
+        scope.append(target.protect(target_scope(table, "excluded")?))?;
         let mut at = ExprBinder::new(&scope, "ON CONFLICT");
         let assignments = self.assignments(table, &update.assignments, &mut at)?;
+        self.require_updates(target, &assignments);
         let condition = match &update.selection {
             Some(condition) => Some(self.condition(condition, &mut at)?),
             None => None,

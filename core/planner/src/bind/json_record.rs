@@ -164,6 +164,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let span = source_expr.span();
         let columns = at.scope.expand_star(table).into_iter();
+        self.require_reads(at.scope, columns.clone());
         let columns = columns
             .map(|index| (at.scope.columns[index].name.clone(), column_ref(at, index, span)))
             .collect();
@@ -192,6 +193,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let columns = at.scope.expand_star(table);
+        self.require_reads(at.scope, columns.iter().copied());
         let fields = columns.iter().map(|index| column_ref(at, *index, span)).collect();
         let record = self.exprs.record(fields)?;
         if !table.is_nullable_side {

@@ -12,14 +12,15 @@
 //! ```
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
 use sqlparser::ast::{self, MergeClauseKind, MergeInsertKind, MergeUpdateKind, TableWithJoins};
 
 use super::foreign_key::DmlKind;
 use super::scope::Scope;
+use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
 /// A bound `MERGE` statement, whose source is still a logical plan.
@@ -42,11 +43,11 @@ impl Binder<'_> {
         if target.is_view() {
             return Err(SqlError::unsupported("MERGE into a view"));
         }
-        let table = target.table;
+        let table = target.table.clone();
         self.access.read(table.id);
         let from = TableWithJoins { relation: merge.source.clone(), joins: Vec::new() };
         let (source, source_scope) = self.table_list(&[from])?;
-        let (target, target_scope) = self.scan(Relation::Table(table.clone()), alias)?;
+        let (target, target_scope) = self.target_rows(&target, alias)?;
         let target_offset = source.width();
         let mut scope = source_scope.clone();
         scope.append(target_scope)?;
@@ -92,9 +93,14 @@ impl Binder<'_> {
             Some(condition) => Some(self.condition(condition, &mut at)?),
             None => None,
         };
+        let target = DmlTarget::from_table(table.clone());
         let action = match &clause.action {
-            ast::MergeAction::DoNothing { .. } => MergeAction::Nothing,
+            ast::MergeAction::DoNothing { .. } => {
+                self.require_change(&target, Privileges::SELECT);
+                MergeAction::Nothing
+            }
             ast::MergeAction::Delete { .. } => {
+                self.require_change(&target, Privileges::DELETE);
                 self.changes.push((table.clone(), DmlKind::Delete));
                 MergeAction::Delete
             }
@@ -106,6 +112,7 @@ impl Binder<'_> {
                     return Err(SqlError::unsupported("WHERE in an action of MERGE"));
                 }
                 let assignments = self.assignments(table, assignments, &mut at)?;
+                self.require_updates(&target, &assignments);
                 let assigned = assignments.iter().map(|(column, _)| *column).collect();
                 self.changes.push((table.clone(), DmlKind::Update(assigned)));
                 MergeAction::Update(assignments)
@@ -123,6 +130,7 @@ impl Binder<'_> {
                         "INSERT in MERGE must specify exactly one row",
                     ));
                 };
+                self.require_change(&target, Privileges::INSERT);
                 self.changes.push((table.clone(), DmlKind::Insert));
                 let row = self.merge_insert_row(table, &insert.columns, &row.content, &mut at)?;
                 MergeAction::Insert(row)

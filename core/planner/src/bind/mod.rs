@@ -39,11 +39,13 @@ mod foreign_key;
 mod from;
 mod function;
 mod gin_index;
+mod grant;
 mod group_by;
 mod insert;
 mod json_record;
 mod merge;
 mod modifying_cte;
+mod privileges;
 mod query;
 mod recursive_cte;
 mod scope;
@@ -66,6 +68,7 @@ mod view_rename;
 mod window;
 
 pub use merge::BoundMerge;
+pub use privileges::finish_requirements;
 pub use query::BoundQuery;
 pub use scope::Scope;
 pub use statement::{
@@ -177,6 +180,7 @@ pub struct Binder<'a> {
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
+    privileges: privileges::PrivilegeState,
     /// The views that are being expanded, outermost first. Never contains a view twice.
     view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.
@@ -312,6 +316,7 @@ impl<'a> Binder<'a> {
             in_cte: false,
             in_branch: false,
             view_owner: None,
+            privileges: privileges::PrivilegeState::default(),
             view_stack: Vec::new(),
             function_stack: Vec::new(),
             inlined_nodes: 0,
@@ -379,15 +384,19 @@ impl<'a> Binder<'a> {
 
     fn find_relation(&self, name: &QualifiedName) -> Option<Relation> {
         let catalog = self.context.catalog;
+        self.require_schema_usage(name);
         if let Some(schema) = &name.schema {
             return catalog.relation(self.resolve_schema_alias(schema), &name.name);
         }
         self.schemas().find_map(|schema| catalog.relation(schema, &name.name))
     }
 
-    /// Returns the schemas to search for an unqualified name, in order.
+    /// Returns the schemas to search for an unqualified name, in order. Skips those on which the
+    /// user lacks `USAGE`.
     fn schemas(&self) -> impl Iterator<Item = &'a str> {
-        let path = self.context.search_path.iter().map(String::as_str);
+        let context = self.context;
+        let path = context.search_path.iter().map(String::as_str);
+        let path = path.filter(move |schema| privileges::may_use_schema(&context, schema));
         let implicit = (!self.context.search_path.iter().any(|s| s == CATALOG_SCHEMA))
             .then_some(CATALOG_SCHEMA);
         implicit.into_iter().chain(path)
@@ -398,13 +407,21 @@ impl<'a> Binder<'a> {
     fn creation_schema(&self, name: &QualifiedName) -> SqlResult<String> {
         let catalog = self.context.catalog;
         if let Some(schema) = &name.schema {
+            if schema.starts_with(TEMPORARY_PREFIX) && schema != self.temporary_schema() {
+                let message = "cannot create relations in temporary schemas of other sessions";
+                return Err(self.error_at(SqlState::InvalidTableDefinition, message, name.span));
+            }
             if catalog.has_schema(schema) {
                 return Ok(schema.clone());
             }
             let message = format!("schema \"{schema}\" does not exist");
             return Err(self.error_at(SqlState::InvalidSchemaName, message, name.span));
         }
-        let is_eligible = |schema: &&String| !is_temporary(schema) && catalog.has_schema(schema);
+        let is_eligible = |schema: &&String| {
+            !is_temporary(schema)
+                && catalog.has_schema(schema)
+                && catalog.may_use_schema(self.context.user, schema)
+        };
         let schema = self.context.search_path.iter().find(is_eligible);
         schema.cloned().ok_or_else(|| {
             SqlError::new(SqlState::InvalidSchemaName, "no schema has been selected to create in")

@@ -93,7 +93,7 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("SKIP LOCKED combined with another locking clause"));
         }
         let modifiers = query_modifiers(query)?;
-        self.body(&query.body, modifiers)
+        self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }
 
     /// Binds a query's `WITH` clause, if any, and brings its CTEs into scope. The caller removes
@@ -102,7 +102,7 @@ impl Binder<'_> {
         let allows_dml = std::mem::take(&mut self.allows_modifying_cte);
         let Some(with) = &query.with else { return Ok(()) };
         let saved = std::mem::replace(&mut self.in_cte, true);
-        let result = self.bind_ctes(with, allows_dml);
+        let result = self.outside_from(|binder| binder.bind_ctes(with, allows_dml));
         self.in_cte = saved;
         result
     }
@@ -714,6 +714,7 @@ fn output_scope(bound: &BoundQuery) -> Scope {
         typmod: column.typmod,
         origin: column.origin,
         qualified_only: false,
+        required: None,
     });
     Scope { columns: columns.collect(), tables: Vec::new(), star: Vec::new() }
 }

@@ -2,6 +2,7 @@
 //! positions in its input row.
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::access::Required;
 use basalt_parser::fold;
 use basalt_types::SqlType;
 use sqlparser::ast::Ident;
@@ -17,6 +18,8 @@ pub struct ScopeColumn {
     /// Whether the column is invisible to unqualified names and `*`. This applies to hidden columns
     /// and to join columns that `USING` has merged into another.
     pub qualified_only: bool,
+    /// The privilege that a reference to the column needs, if any.
+    pub required: Option<Required>,
 }
 
 /// A table, subquery or function in scope. Its columns are the `count` scope columns starting at

@@ -425,6 +425,7 @@ impl Binder<'_> {
                     }
                     let star = at.scope.star.clone();
                     self.record_star_expansion(options.wildcard_token.0.span, at.scope, &star);
+                    self.require_reads(at.scope, star.iter().copied());
                     for index in star {
                         outputs.column(at.scope, index);
                     }
@@ -504,6 +505,7 @@ impl Binder<'_> {
             at.scope,
             &columns,
         );
+        self.require_reads(at.scope, columns.iter().copied());
         for index in columns {
             outputs.column(at.scope, index);
         }

@@ -154,6 +154,7 @@ impl Binder<'_> {
         if function != "lastval" && !FUNCTIONS.contains(&function) {
             return Ok(());
         }
+        self.require_built_in(function);
         self.access.uses_sequences = true;
         let Some(first) = args.first_mut() else { return Ok(()) };
         let Some(text) = literal(first) else { return Ok(()) };

@@ -50,6 +50,7 @@ const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("jsonb_each_text", &["key", "value"]),
     ("_pg_expandarray", &["x", "n"]),
     ("pg_options_to_table", &["option_name", "option_value"]),
+    ("aclexplode", &["grantor", "grantee", "privilege_type", "is_grantable"]),
     ("pg_listening_channels", &[]),
     ("pg_partition_ancestors", &["relid"]),
     ("pg_partition_tree", &["relid", "parentrelid", "isleaf", "level"]),
@@ -277,6 +278,7 @@ impl Binder<'_> {
             sets.push(self.srf_array(&call.name, args)?);
         } else {
             // A scalar function appends its value to each input row.
+            self.require_built_in(&call.name);
             let value = self.exprs.call(&call.name, args)?;
             column(&call.name, value.ty());
             let inputs = left.types().into_iter().enumerate();
@@ -321,6 +323,7 @@ impl Binder<'_> {
             ("pg_options_to_table", "option_name") => {
                 self.srf_array("pg_options_to_table_name", vec![arg])
             }
+            ("aclexplode", _) => self.srf_array(&format!("{name}_{field}"), vec![arg]),
             (_, "key") => self.srf_array(&format!("{name}_key"), vec![arg]),
             _ => self.srf_array(name, vec![arg]),
         }
@@ -347,6 +350,7 @@ fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> S
         typmod: column.typmod,
         origin: None,
         qualified_only: false,
+        required: None,
     });
     let mut scope = Scope::default();
     let table = ScopeTable { name, is_scalar, ..ScopeTable::default() };

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::DdlRequest;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
@@ -71,6 +72,7 @@ impl Binder<'_> {
     /// Returns the user-defined functions called `name`, in search path order.
     pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
+        self.require_schema_usage(name);
         match &name.schema {
             Some(schema) => catalog.functions(schema, &name.name),
             None => {
@@ -127,6 +129,7 @@ impl Binder<'_> {
         self.qualify_function_name(name, &def);
         self.access.definitions.push(def.version);
         self.access.calls.push(def.oid);
+        self.require(Requirement::Execute(def.oid));
         Ok(SqlCall { def, args: all })
     }
 
@@ -344,7 +347,7 @@ impl Binder<'_> {
         let edits = self.edits.take();
         // The body runs with the caller's privileges, even if it is called from a view.
         let view_owner = self.view_owner.take();
-        let bound = self.with_depth_check(|binder| binder.query(query));
+        let bound = self.in_function_body(|binder| binder.with_depth_check(|b| b.query(query)));
         if def.is_strict && bound.is_ok() {
             // A strict function tests every argument for NULL, so each needs a parameter even if
             // the body does not use it.
@@ -687,6 +690,7 @@ fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
         typmod: -1,
         origin: None,
         qualified_only: false,
+        required: None,
     };
     let columns: Vec<ScopeColumn> = def.parameters.iter().enumerate().map(column).collect();
     let table = ScopeTable { name: def.name.clone(), ..ScopeTable::default() };

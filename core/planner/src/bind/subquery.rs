@@ -117,6 +117,7 @@ impl Binder<'_> {
             if !inner.chain([at.scope]).any(shadows) {
                 self.qualify_column_name(parts, &scope, index);
             }
+            self.require_reads(&scope, [index]);
             return Ok(Some(self.correlated_param(level, index)));
         }
         Ok(None)
@@ -153,7 +154,7 @@ impl Binder<'_> {
     ) -> SqlResult<SubqueryBinding> {
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
         self.outer.push(OuterScope::new(at.scope));
-        let bound = self.with_depth_check(|binder| binder.query(query));
+        let bound = self.outside_from(|binder| binder.with_depth_check(|b| b.query(query)));
         let outer = self.outer.pop().expect("pushed above");
         let is_correlated = self.outermost <= self.outer.len();
         self.outermost = self.outermost.min(saved);

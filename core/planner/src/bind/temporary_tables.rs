@@ -22,7 +22,7 @@ pub fn is_temporary(schema: &str) -> bool {
 impl<'a> Binder<'a> {
     /// Returns the name of the session's temporary schema, or `pg_temp` if it has not been created
     /// yet.
-    fn temporary_schema(&self) -> &'a str {
+    pub(super) fn temporary_schema(&self) -> &'a str {
         let own = self.context.search_path.first().filter(|schema| is_temporary(schema));
         own.map_or(TEMPORARY_SCHEMA, String::as_str)
     }

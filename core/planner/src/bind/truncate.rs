@@ -2,8 +2,10 @@
 //! are ordered to avoid foreign key violations.
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{DdlRequest, ObjectName, check_truncated};
 use basalt_plan::Ddl;
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
 use sqlparser::ast::{CascadeOption, Truncate, TruncateIdentityOption};
 
@@ -25,6 +27,9 @@ impl Binder<'_> {
         if truncate.cascade == Some(CascadeOption::Cascade) {
             self.add_children(&mut tables, &mut notices);
         }
+        for table in &tables {
+            self.require(Requirement::Relation(table.id, Privileges::TRUNCATE));
+        }
         let tables = children_first(tables);
         let name = |table: &TableRef| ObjectName {
             schema: table.schema.clone(),
@@ -35,6 +40,9 @@ impl Binder<'_> {
             check_truncated(table, &names, |id| self.context.catalog.table(id))?;
         }
         let restart_identity = truncate.identity == Some(TruncateIdentityOption::Restart);
+        for table in tables.iter().filter(|_| restart_identity) {
+            self.require_sequence_ownership(table);
+        }
         let request = DdlRequest::Truncate { tables: names, restart_identity };
         Ok(Ddl { notices, ..Ddl::new("TRUNCATE TABLE", request) })
     }

@@ -6,7 +6,8 @@
 //!   UPDATE v SET amount = 1             becomes             UPDATE t SET n = 1 WHERE is_open
 //! ```
 //!
-//! The user needs the write privilege on the view, and the view's owner needs it on the base table.
+//! The user needs the statement's privileges on the view, and the view's owner needs them on the
+//! base table.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use sqlparser::ast::{
 };
 
 use super::from::scope_expr;
+use super::privileges::TargetRelation;
 use super::scope::Scope;
 use super::view::parsed_view_query;
 use super::{Binder, ExprBinder};
@@ -44,6 +46,8 @@ struct ViewLayer {
     source: TableRef,
     alias: Option<ast::TableAlias>,
     condition: Option<AstExpr>,
+    /// The base table's column indexes in the view's column order.
+    order: Vec<ColumnIndex>,
 }
 
 impl DmlTarget {
@@ -63,6 +67,19 @@ impl DmlTarget {
         }
         let declared = self.table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
         declared.map(|(at, _)| at as ColumnIndex).collect()
+    }
+
+    /// Returns the relations on which the statement needs privileges, from the one that it names
+    /// down to the base table.
+    pub fn relations(&self) -> Vec<TargetRelation<'_>> {
+        let mut role = None;
+        let mut relations = Vec::with_capacity(self.views.len() + 1);
+        for ViewLayer { view, order, .. } in self.views.iter().rev() {
+            let role = role.replace(view.owner);
+            relations.push(TargetRelation { relation: view, role, order: Some(order) });
+        }
+        relations.push(TargetRelation { relation: &self.table, role, order: None });
+        relations
     }
 
     /// Makes `*` expand to the view's columns in the view's order. The target must be the first
@@ -123,8 +140,7 @@ impl Binder<'_> {
             Relation::Table(inner) if from.joins.is_empty() => inner,
             _ => return Err(not_updatable(single)),
         };
-        self.access.read_as_owner(inner.id, view.owner);
-        self.access.write_as_owner(inner.id, view.owner);
+        self.access.read_indirectly(inner.id);
         let mut target = if inner.view().is_some() {
             self.within_view(view, def, |binder| binder.view_target(&inner, action))?
         } else if inner.kind == RelationKind::Table {
@@ -139,6 +155,7 @@ impl Binder<'_> {
             source: std::mem::replace(&mut target.visible, visible),
             alias: alias.clone(),
             condition: select.selection.clone(),
+            order: order.clone(),
         });
         target.order = order;
         Ok(target)
@@ -176,7 +193,8 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         if !target.is_view() {
-            return self.scan(Relation::Table(target.table.clone()), alias);
+            let (plan, scope) = self.scan(Relation::Table(target.table.clone()), alias)?;
+            return Ok((plan, target.protect(scope)));
         }
         let (mut plan, _) = self.scan(Relation::Table(target.table.clone()), None)?;
         for layer in &target.views {
@@ -200,7 +218,7 @@ impl Binder<'_> {
         }
         let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
         target.apply_view_order(&mut scope);
-        Ok((plan, scope))
+        Ok((plan, target.protect(scope)))
     }
 }
 

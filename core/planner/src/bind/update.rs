@@ -3,12 +3,12 @@
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::{Logical, RowCheckStep};
+use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use sqlparser::ast::{Update, UpdateTableFromKind};
 
 use super::foreign_key::DmlKind;
 use super::statement::BoundUpdate;
-use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
 /// Returns the indexes of a table's generated columns, which every update recomputes.
@@ -29,7 +29,8 @@ impl Binder<'_> {
         }
         let (target, alias) = self.target_factor(&update.table.relation, "update")?;
         let (mut source, mut scope) = self.target_rows(&target, alias)?;
-        let DmlTarget { table, visible, .. } = target;
+        let (table, visible) = (target.table.clone(), &target.visible);
+        self.require_change(&target, Privileges::UPDATE);
         let from = match &update.from {
             None => &[][..],
             Some(UpdateTableFromKind::AfterSet(from) | UpdateTableFromKind::BeforeSet(from)) => {
@@ -47,17 +48,14 @@ impl Binder<'_> {
         }
         let mut at = ExprBinder::new(&scope, "UPDATE");
         at.allows_marks = true;
-        let mut assignments = self.assignments(&visible, &update.assignments, &mut at)?;
-        if update.returning.is_some()
-            || assignments.iter().any(|(_, value)| value.columns().next().is_some())
-        {
-            self.access.require_read(visible.id);
-        }
+        let mut assignments = self.assignments(visible, &update.assignments, &mut at)?;
+        self.require_updates(&target, &assignments);
         source = at.attach_subplans(source, assignments.iter_mut().map(|(_, value)| value));
         let returning = match &update.returning {
             Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let assigned = assignments.iter().map(|(column, _)| *column);
         let assigned = assigned.chain(generated_columns(&table)).collect();

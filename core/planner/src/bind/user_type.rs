@@ -103,8 +103,9 @@ impl Binder<'_> {
         check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
     }
 
-    fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
+    pub(super) fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
         let catalog = self.context.catalog;
+        self.require_schema_usage(name);
         match &name.schema {
             Some(schema) => catalog.user_type(schema, &name.name),
             None => self.schemas().find_map(|schema| catalog.user_type(schema, &name.name)),

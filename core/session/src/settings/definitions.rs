@@ -295,7 +295,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "Compatible PostgreSQL version.",
     ),
     row("server_version_num", "150000", SettingKind::Fixed, "Server version as an integer."),
-    reported("session_authorization", "", SettingKind::Fixed, "The session user name."),
+    reported("session_authorization", "", SettingKind::Text, "The session user name."),
     row(
         "session_replication_role",
         "origin",

@@ -1,160 +1,152 @@
-//! Formats access control lists, such as `pg_class.relacl`, in PostgreSQL's `aclitem` syntax.
+//! The text form of access control lists, such as `pg_class.relacl`, and the functions on it.
 //!
 //! ```text
-//!   {owner=arwdDxt/owner,alice=r/owner,=r/owner}
+//!   {owner=arwdDxt/owner,alice=r*w/owner,=r/owner}
 //! ```
 //!
-//! Each item is `grantee=privileges/grantor`, and an empty grantee means `PUBLIC`. The read
-//! privilege maps to `r`. The write privilege maps to `a`, `w`, `d` and `D`: insert, update, delete
-//! and truncate. Sequences and schemas use their own letters. See "Privileges" in the PostgreSQL
-//! manual.
+//! Each item is `grantee=privileges/grantor`. An empty grantee means `PUBLIC`, and `*` marks the
+//! grant option. See "Privileges" in the PostgreSQL manual. Picodata's `ALTER` and `DROP` are
+//! omitted, because PostgreSQL's tools would reject them.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use basalt_base::{NamespaceId, UserId};
-use basalt_catalog::roles::{DefaultAcl, Object, PUBLIC, Privilege, Users};
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::access::{Acl, AclItem, AclObject};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::roles::{PUBLIC, Users};
 use basalt_types::Datum;
-use basalt_types::object_kind::DefaultAclKind;
-use basalt_types::schema::TableDef;
+use basalt_types::privilege::{AclKind, Privileges};
 
-use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, SchemaInfo};
 use crate::virtual_table::{array, text};
 
-/// Returns the read and write privileges granted on a table, as a map from (grantee, grantor) to
-/// (can read, can write).
-pub(super) fn table_grants(
-    users: &Users,
-    table: &TableDef,
-) -> BTreeMap<(UserId, UserId), (bool, bool)> {
-    let mut granted: BTreeMap<(UserId, UserId), (bool, bool)> = BTreeMap::new();
-    for (grant, by) in users.grants().filter(|(g, _)| g.object == Object::Table(Some(table.id))) {
-        let privileges = granted.entry((grant.grantee, by.grantor)).or_default();
-        match grant.privilege {
-            Privilege::Read => privileges.0 = true,
-            Privilege::Write => privileges.1 = true,
-            _ => {}
-        }
+/// Returns the stored ACL of `object` as an array, or NULL if its default ACL applies.
+pub(super) fn stored_acl(catalog: &Catalog, object: AclObject) -> Datum {
+    catalog.acls.stored(object).map_or(Datum::Null, |acl| format_acl(&catalog.users, acl))
+}
+
+pub(super) fn format_acl(users: &Users, acl: &Acl) -> Datum {
+    let shown = acl.items.iter().filter(|item| !Privileges::EXTENSIONS.contains(item.privileges));
+    array(shown.map(|item| format_item(users, item)))
+}
+
+fn format_item(users: &Users, item: &AclItem) -> Datum {
+    let mut letters = String::new();
+    for privilege in (item.privileges - Privileges::EXTENSIONS).iter() {
+        letters.extend(privilege.letter());
+        letters.extend(item.grantable.contains(privilege).then_some('*'));
     }
-    granted.retain(|_, (reads, writes)| *reads || *writes);
-    granted
-}
-
-/// The kind of object that an ACL belongs to, which determines its privilege letters.
-#[derive(Clone, Copy)]
-enum AclObjectKind {
-    Table,
-    Sequence,
-    Schema,
-}
-
-impl AclObjectKind {
-    fn owner_letters(self) -> &'static str {
-        match self {
-            AclObjectKind::Table => "arwdDxt",
-            AclObjectKind::Sequence => "rwU",
-            AclObjectKind::Schema => "UC",
-        }
-    }
-
-    fn letters(self, privileges: &BTreeSet<Privilege>) -> String {
-        use Privilege::{Create, Read, Usage, Write};
-        let letters: &[(char, Privilege)] = match self {
-            AclObjectKind::Table => {
-                &[('a', Write), ('r', Read), ('w', Write), ('d', Write), ('D', Write)]
-            }
-            AclObjectKind::Sequence => &[('r', Read), ('w', Write), ('U', Usage)],
-            AclObjectKind::Schema => &[('U', Usage), ('C', Create)],
-        };
-        letters
-            .iter()
-            .filter(|(_, privilege)| privileges.contains(privilege))
-            .map(|(letter, _)| letter)
-            .collect()
-    }
-}
-
-/// Returns the privileges granted on `object` as ACL items of the form `grantee=letters/grantor`.
-/// `kind` determines the letters that represent each privilege.
-fn granted_items(users: &Users, object: Object, kind: AclObjectKind) -> Vec<Datum> {
-    let mut granted: BTreeMap<(UserId, UserId), BTreeSet<Privilege>> = BTreeMap::new();
-    for (grant, by) in users.grants().filter(|(grant, _)| grant.object == object) {
-        granted.entry((grant.grantee, by.grantor)).or_default().insert(grant.privilege);
-    }
-    let items =
-        granted.into_iter().map(|((to, by), privileges)| (to, by, kind.letters(&privileges)));
-    let items = items.filter(|(_, _, letters)| !letters.is_empty());
-    items
-        .map(|(to, by, letters)| text(format!("{}={letters}/{}", role(users, to), role(users, by))))
-        .collect()
-}
-
-/// Returns the ACL of `object` as an array: the privileges of `owner`, followed by all grants.
-/// `kind` determines the privilege letters. Returns NULL if there are no grants.
-fn acl(users: &Users, owner: UserId, object: Object, kind: AclObjectKind) -> Datum {
-    let others = granted_items(users, object, kind);
-    if others.is_empty() {
-        return Datum::Null;
-    }
-    array(std::iter::once(of_owner(users, owner, kind)).chain(others))
-}
-
-fn of_owner(users: &Users, owner: UserId, kind: AclObjectKind) -> Datum {
-    let owner = role(users, owner);
-    text(format!("{owner}={}/{owner}", kind.owner_letters()))
-}
-
-/// Returns `relacl` for a relation, or NULL if no privileges were granted on it.
-pub(super) fn table_acl(users: &Users, table: &TableDef) -> Datum {
-    let kind =
-        if table.sequence().is_some() { AclObjectKind::Sequence } else { AclObjectKind::Table };
-    acl(users, table.owner, Object::Table(Some(table.id)), kind)
-}
-
-/// Returns `nspacl` for a schema, or NULL if no privileges were granted on it.
-pub(super) fn schema_acl(users: &Users, schema: &SchemaInfo<'_>) -> Datum {
-    acl(users, schema.owner, Object::Schema(Some(NamespaceId(schema.oid))), AclObjectKind::Schema)
-}
-
-/// Returns `defaclacl`, the default privileges for new objects. An entry that applies to all
-/// schemas starts with the owner's privileges.
-pub(super) fn format_default_acl(users: &Users, default_acl: DefaultAcl) -> Datum {
-    let kind = match default_acl.kind {
-        DefaultAclKind::Tables => AclObjectKind::Table,
-        DefaultAclKind::Sequences => AclObjectKind::Sequence,
-        DefaultAclKind::Schemas => AclObjectKind::Schema,
-    };
-    let own = default_acl.schema.is_none().then(|| of_owner(users, default_acl.creator, kind));
-    array(own.into_iter().chain(granted_items(users, Object::DefaultAcl(default_acl), kind)))
-}
-
-/// Implements `acldefault`: returns the ACL of an object with no explicit grants. `kind` is
-/// PostgreSQL's one-letter object type code.
-pub(super) fn default_acl(users: &Users, kind: &str, owner: UserId) -> Datum {
-    let (others, own) = match kind {
-        "r" => ("", "arwdDxt"),
-        "s" => ("", "rwU"),
-        "d" => ("Tc", "CTc"),
-        "f" => ("X", "X"),
-        "l" | "T" => ("U", "U"),
-        "L" => ("", "rw"),
-        "n" => ("", "UC"),
-        "t" => ("", "C"),
-        "F" | "S" => ("", "U"),
-        _ => return array(std::iter::empty()),
-    };
-    let owner = role(users, owner);
-    let others = (!others.is_empty()).then(|| text(format!("={others}/{owner}")));
-    array(others.into_iter().chain([text(format!("{owner}={own}/{owner}"))]))
+    text(format!("{}={letters}/{}", role(users, item.grantee), role(users, item.grantor)))
 }
 
 fn role(users: &Users, id: UserId) -> String {
     if id == PUBLIC {
         return String::new();
     }
-    if id == DATABASE_OWNER {
-        return DATABASE_OWNER_NAME.to_owned();
-    }
     let name = users.get(id).map_or_else(|| id.0.to_string(), |user| user.name.clone());
-    let is_plain = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     if is_plain { name } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+}
+
+/// Evaluates `acldefault`, `makeaclitem` or one output column of `aclexplode`. Returns `None` for
+/// any other function.
+pub(super) fn evaluate(users: &Users, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+    use Datum::{Array, Bool, Oid, Text};
+    Some(match (function, args) {
+        ("acldefault", [Text(kind), Oid(owner)]) => default_acl(users, kind, UserId(*owner)),
+        ("makeaclitem", [Oid(grantee), Oid(grantor), Text(word), Bool(is_grantable)]) => {
+            parse_keyword(word, Privileges::EVERY).ok_or_else(|| unrecognized(word)).map(
+                |privileges| {
+                    let grantable = if *is_grantable { privileges } else { Privileges::NONE };
+                    let (grantee, grantor) = (UserId(*grantee), UserId(*grantor));
+                    format_item(users, &AclItem { grantee, grantor, privileges, grantable })
+                },
+            )
+        }
+        (_, [Array(items)]) => explode(users, items, function.strip_prefix("aclexplode_")?),
+        _ => return None,
+    })
+}
+
+/// Looks up one of the `allowed` privileges by its PostgreSQL keyword, ignoring case.
+pub(super) fn parse_keyword(word: &str, allowed: Privileges) -> Option<Privileges> {
+    let word = if word.eq_ignore_ascii_case("TEMP") { "TEMPORARY" } else { word };
+    (allowed - Privileges::EXTENSIONS).iter().find(|p| p.keyword().eq_ignore_ascii_case(word))
+}
+
+/// Returns the 22023 error for an unknown privilege keyword.
+pub(super) fn unrecognized(word: &str) -> SqlError {
+    let message = format!("unrecognized privilege type: \"{word}\"");
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}
+
+/// Returns the ACL of an object without explicit grants. `code` is PostgreSQL's letter for the kind
+/// of object.
+fn default_acl(users: &Users, code: &str, owner: UserId) -> SqlResult<Datum> {
+    let only_owner = |privileges| {
+        let grantable = Privileges::NONE;
+        Acl { items: vec![AclItem { grantee: owner, grantor: owner, privileges, grantable }] }
+    };
+    let acl = match code {
+        "c" => Acl::initial(AclKind::Column, owner),
+        "r" => Acl::initial(AclKind::Table, owner),
+        "s" => Acl::initial(AclKind::Sequence, owner),
+        "d" => Acl::initial(AclKind::Database, owner),
+        "f" => Acl::initial(AclKind::Function, owner),
+        "l" | "T" => Acl::initial(AclKind::Type, owner),
+        "n" => Acl::initial(AclKind::Schema, owner),
+        "L" => only_owner(Privileges::SELECT | Privileges::UPDATE),
+        "t" => only_owner(Privileges::CREATE),
+        "F" | "S" => only_owner(Privileges::USAGE),
+        "p" => return Ok(array([text(format!("{0}=sA/{0}", role(users, owner)))])),
+        _ => return Err(SqlError::internal(format!("unrecognized objtype abbreviation: {code}"))),
+    };
+    Ok(format_acl(users, &acl))
+}
+
+/// Returns the output `column` of `aclexplode`, with one element per privilege in `items`.
+fn explode(users: &Users, items: &[Datum], column: &str) -> SqlResult<Datum> {
+    let mut values = Vec::new();
+    for item in items {
+        let Datum::Text(item) = item else {
+            let message = "ACL arrays must not contain null values";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        };
+        let item = parse_item(users, item)?;
+        values.extend(item.privileges.iter().map(|privilege| match column {
+            "grantor" => Datum::Oid(item.grantor.0),
+            "grantee" => Datum::Oid(item.grantee.0),
+            "privilege_type" => text(privilege.keyword()),
+            _ => Datum::Bool(item.grantable.contains(privilege)),
+        }));
+    }
+    Ok(array(values))
+}
+
+/// Parses the text of an `aclitem`. Fails with 22P02 if it is malformed, and with 42704 if it names
+/// an unknown role.
+fn parse_item(users: &Users, item: &str) -> SqlResult<AclItem> {
+    let invalid = || {
+        let message = format!("invalid input syntax for type aclitem: \"{item}\"");
+        SqlError::new(SqlState::InvalidTextRepresentation, message)
+    };
+    let mut is_quoted = false;
+    let mut is_separator = |c: char| {
+        is_quoted ^= c == '"';
+        c == '=' && !is_quoted
+    };
+    let (at, _) = item.char_indices().find(|(_, c)| is_separator(*c)).ok_or_else(invalid)?;
+    let (letters, grantor) = item[at + 1..].split_once('/').ok_or_else(invalid)?;
+    let [mut privileges, mut grantable, mut last] = [Privileges::NONE; 3];
+    for letter in letters.chars() {
+        if letter == '*' {
+            grantable |= last;
+        } else {
+            last = Privileges::from_letter(letter).ok_or_else(invalid)?;
+            privileges |= last;
+        }
+    }
+    let id = |name: &str| match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
+        Some(quoted) => users.require(&quoted.replace("\"\"", "\"")).map(|role| role.id),
+        None if name.is_empty() => Ok(PUBLIC),
+        None => users.require(name).map(|role| role.id),
+    };
+    Ok(AclItem { grantee: id(&item[..at])?, grantor: id(grantor)?, privileges, grantable })
 }

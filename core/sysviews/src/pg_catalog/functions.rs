@@ -21,9 +21,8 @@ use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, quote_identifier};
 
-use super::acl::default_acl;
 use super::deparse::{constraint_definition, index_definition, view_definition};
-use super::{DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, with_relation_names};
+use super::{acl, schema_oid, with_relation_names};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
 
@@ -147,9 +146,6 @@ impl RingFunctions<'_> {
                     SqlError::new(SqlState::UndefinedObject, message)
                 })
             }
-            ("acldefault", [Datum::Text(kind), Datum::Oid(owner)]) => {
-                Ok(default_acl(&self.ring.catalog.users, kind, UserId(*owner)))
-            }
             ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
             // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
             ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
@@ -181,7 +177,8 @@ impl RingFunctions<'_> {
             _ => {
                 let named = self
                     .evaluate_oid_alias(name, args)
-                    .or_else(|| self.evaluate_privilege_inquiry(name, args));
+                    .or_else(|| self.evaluate_privilege_inquiry(name, args))
+                    .or_else(|| acl::evaluate(&self.ring.catalog.users, name, args));
                 let functions = &self.ring.catalog.functions;
                 let described =
                     || function_deparse::describe(functions, name, args).map(text_or_null).map(Ok);
@@ -255,9 +252,6 @@ impl RingFunctions<'_> {
     }
 
     fn user_name(&self, oid: u32) -> Datum {
-        if oid == DATABASE_OWNER.0 {
-            return Datum::text(DATABASE_OWNER_NAME);
-        }
         match self.ring.catalog.users.get(UserId(oid)) {
             Some(user) => Datum::text(user.name.as_str()),
             None => Datum::text(format!("unknown (OID={oid})")),
@@ -337,12 +331,19 @@ impl RingFunctions<'_> {
 
     /// Returns the schemas in the search path that exist and that the user has `USAGE` on.
     fn effective_search_path(&self) -> impl Iterator<Item = &str> {
-        let catalog = &self.ring.catalog;
-        let path = self.search_path.iter().map(String::as_str);
-        path.filter(move |name| match catalog.namespaces.get(name) {
-            Some(namespace) => catalog.check(self.user, Access::UseSchema(namespace)).is_ok(),
-            None => namespaces::is_built_in(name),
+        self.search_path.iter().map(String::as_str).filter(|name| {
+            let exists = schema_oid(&self.ring.catalog, name) != 0;
+            exists && self.check_schema_usage(name).is_ok()
         })
+    }
+
+    /// Fails with 42501 if the schema `name` exists and the user lacks `USAGE` on it. A session may
+    /// always use its own temporary schema.
+    fn check_schema_usage(&self, name: &str) -> SqlResult<()> {
+        let catalog = &self.ring.catalog;
+        let is_own = is_temporary(name) && self.search_path.iter().any(|own| own == name);
+        let schema = catalog.namespaces.get(name).filter(|_| !is_own);
+        schema.map_or(Ok(()), |schema| catalog.check(self.user, Access::UseSchema(schema)))
     }
 
     /// Resolves an unqualified relation name through the search path and returns its OID.

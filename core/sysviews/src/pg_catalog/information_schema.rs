@@ -1,23 +1,27 @@
 //! The `information_schema` views of the SQL standard, with the columns of PostgreSQL 15.
+//!
+//! Each view shows only the objects that the current user owns or has a privilege on.
 
-use basalt_base::{TableId, UserId};
+use basalt_base::{NamespaceId, TableId};
+use basalt_catalog::access::{Rights, Securable, restricted_catalog};
 use basalt_catalog::ddl::namespaces::{DATABASE, INFORMATION_SCHEMA};
 use basalt_catalog::index_deparse;
-use basalt_catalog::roles::PUBLIC;
+use basalt_catalog::roles::READ_ALL_DATA;
 use basalt_expr::deparse::DeparseStyle;
 use basalt_types::SqlType::{Int4, Name, Text, TimestampTz};
+use basalt_types::privilege::{AclKind, Privileges};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, ForeignKeyDef, Identity, TableDef};
 use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, SqlType};
 
-use super::acl::table_grants;
 use super::constraints::check_columns;
 use super::deparse::{condition, view_definition};
+use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes, with_relation_names};
 use crate::virtual_table::{
     VirtualColumn, VirtualTable, VirtualTableContext, all, int, no_rows, text, text_or_null,
-    user_relations, user_sequences, user_tables, user_views,
+    user_sequences, user_tables, user_views,
 };
 
 const fn table(
@@ -250,8 +254,12 @@ pub(super) static TABLES: [VirtualTable; 13] = [
         ],
         no_rows,
     ),
-    table(14, "table_privileges", PRIVILEGE_COLUMNS, |view| privileges(view, true)),
-    table(15, "role_table_grants", PRIVILEGE_COLUMNS, |view| privileges(view, false)),
+    table(14, "table_privileges", PRIVILEGE_COLUMNS, |view| {
+        PrivilegeView::privileges(view).tables()
+    }),
+    table(15, "role_table_grants", PRIVILEGE_COLUMNS, |view| {
+        PrivilegeView::role_grants(view).tables()
+    }),
 ];
 
 const PRIVILEGE_COLUMNS: &[VirtualColumn] = &[
@@ -265,48 +273,35 @@ const PRIVILEGE_COLUMNS: &[VirtualColumn] = &[
     ("with_hierarchy", Text),
 ];
 
-/// Returns the table and view privileges that were granted to or by the current user's roles.
-/// Grants to `PUBLIC` are included only if `include_public` is set.
-pub(super) fn privileges(view: &VirtualTableContext<'_>, include_public: bool) -> Vec<Vec<Datum>> {
-    const OWN: &[&str] =
-        &["INSERT", "SELECT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
-    const WRITES: &[&str] = &["INSERT", "UPDATE", "DELETE", "TRUNCATE"];
-    let catalog = &view.ring.catalog;
-    let is_own = |role| catalog.is_superuser(view.user) || catalog.users.is_member(view.user, role);
-    let name = |role| match catalog.users.get(role) {
-        _ if role == PUBLIC => text("PUBLIC"),
-        user => text(user.map_or("", |user| user.name.as_str())),
-    };
-    let mut rows = Vec::new();
-    let mut add = |table: &TableDef,
-                   (grantee, grantor): (UserId, UserId),
-                   privilege_types: &[&str]| {
-        let is_visible = is_own(grantor) || grantee == PUBLIC || is_own(grantee);
-        if !is_visible || grantee == PUBLIC && !include_public {
-            return;
-        }
-        for privilege_type in privilege_types {
-            let mut row = vec![name(grantor), name(grantee)];
-            row.extend(full_name(table, &table.name));
-            let is_owner = yes_or_no(grantee == table.owner);
-            row.extend([text(*privilege_type), is_owner, yes_or_no(*privilege_type == "SELECT")]);
-            rows.push(row);
-        }
-    };
-    for table in user_relations(view).filter(|table| table.sequence().is_none()) {
-        add(table, (table.owner, table.owner), OWN);
-        for (by, (reads, writes)) in table_grants(&catalog.users, table) {
-            add(table, by, if reads { &["SELECT"] } else { &[] });
-            add(table, by, if writes { WRITES } else { &[] });
-        }
-    }
-    rows
+/// Returns the privileges of the current user.
+pub(super) fn rights<'a>(view: &VirtualTableContext<'a>) -> Rights<'a> {
+    view.ring.catalog.rights(view.user)
+}
+
+/// Returns whether the user owns a table or has any privilege on one of its columns.
+pub(super) fn can_see_column(rights: &Rights<'_>, table: &TableDef, position: usize) -> bool {
+    rights.includes(table.owner)
+        || rights.on_column(table, position as ColumnIndex).intersects(AclKind::Column.all())
+}
+
+/// Returns whether the user owns a table or has a privilege other than `SELECT` on it.
+fn can_see_constraints(rights: &Rights<'_>, table: &TableDef) -> bool {
+    rights.includes(table.owner)
+        || rights.on_any_column(table).intersects(AclKind::Table.all() - Privileges::SELECT)
+}
+
+/// Returns the system tables that the current user may read.
+fn system_tables(view: &VirtualTableContext<'_>) -> impl Iterator<Item = &'static VirtualTable> {
+    let reads_all = rights(view).includes(READ_ALL_DATA);
+    all().filter(move |table| reads_all || restricted_catalog(TableId(table.oid)).is_none())
 }
 
 /// Returns the rows of `information_schema.sequences`. As in PostgreSQL, the sequences of identity
 /// columns are omitted.
 fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let own = user_sequences(view).filter(|(_, s)| s.owner.is_none_or(|owner| !owner.identity));
+    let rights = rights(view);
+    let own = own.filter(|(relation, _)| rights.can_see(&Securable::relation(relation)));
     own.map(|(relation, s)| {
         let [precision, radix, scale] = numeric_sizes(s.ty, -1);
         let mut row = full_name(relation, &relation.name).to_vec();
@@ -318,7 +313,7 @@ fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     .collect()
 }
 
-fn yes_or_no(yes: bool) -> Datum {
+pub(super) fn yes_or_no(yes: bool) -> Datum {
     text(if yes { "YES" } else { "NO" })
 }
 
@@ -330,7 +325,12 @@ fn schemata(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.resize(7, Datum::Null);
         row
     };
-    schemas(catalog).map(row).collect()
+    let rights = rights(view);
+    let is_shown = |info: &SchemaInfo<'_>| {
+        let schema = catalog.namespaces.by_id(NamespaceId(info.oid));
+        schema.is_none_or(|schema| rights.can_see(&Securable::schema(schema)))
+    };
+    schemas(catalog).filter(is_shown).map(row).collect()
 }
 
 fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -345,18 +345,22 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend([yes_or_no(writable), text("NO"), Datum::Null]);
         row
     };
-    let own = user_tables(view).map(|t| row(&t.schema, &t.name, false, true));
-    let tables = &view.ring.catalog.tables;
-    let views =
-        user_views(view).map(|(t, _)| row(&t.schema, &t.name, true, tables.is_updatable(t)));
-    own.chain(views).chain(all().map(|t| row(t.schema, t.name, is_view(t), false))).collect()
+    let (tables, rights) = (&view.ring.catalog.tables, rights(view));
+    let own = user_tables(view).chain(user_views(view).map(|(relation, _)| relation));
+    let own = own.filter(|t| rights.can_see(&Securable::relation(t))).map(|t| {
+        let is_view = t.view().is_some();
+        row(&t.schema, &t.name, is_view, !is_view || tables.is_updatable(t))
+    });
+    own.chain(system_tables(view).map(|t| row(t.schema, t.name, is_view(t), false))).collect()
 }
 
 fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     let views = user_views(view).map(|(relation, _)| relation);
+    let rights = rights(view);
     for table in user_tables(view).chain(views) {
         let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden);
+        let visible = visible.filter(|(k, _)| can_see_column(&rights, table, *k));
         rows.extend(visible.map(|(k, c)| {
             column(&ColumnRow {
                 schema: &table.schema,
@@ -378,7 +382,7 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             })
         }));
     }
-    for table in all() {
+    for table in system_tables(view) {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
             column(&ColumnRow {
                 schema: table.schema,
@@ -558,7 +562,10 @@ fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend([text(kind), text("NO"), text("NO"), text("YES"), nulls_distinct]);
         row
     };
-    let keys = key_constraints(view).into_iter().map(|(table, index)| {
+    let rights = rights(view);
+    let is_shown = |table: &TableDef| can_see_constraints(&rights, table);
+    let keys = key_constraints(view).into_iter().filter(|(table, _)| is_shown(table));
+    let keys = keys.map(|(table, index)| {
         let mut row = match index.primary {
             true => row(table, index.name, "PRIMARY KEY", Datum::Null),
             false => row(table, index.name, "UNIQUE", text("YES")),
@@ -567,8 +574,9 @@ fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row
     });
     let conditions = check_constraint_rows(view);
-    let conditions = conditions.iter().map(|c| row(c.table, &c.name, "CHECK", Datum::Null));
-    let foreign = foreign_keys(view).into_iter();
+    let conditions = conditions.iter().filter(|c| is_shown(c.table));
+    let conditions = conditions.map(|c| row(c.table, &c.name, "CHECK", Datum::Null));
+    let foreign = foreign_keys(view).into_iter().filter(|(table, _)| is_shown(table));
     let foreign = foreign.map(|(table, key)| {
         let mut row = row(table, &key.name, "FOREIGN KEY", Datum::Null);
         row[7] = yes_or_no(key.deferral != Deferral::NotDeferrable);
@@ -606,7 +614,9 @@ fn referential_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.extend([text(matching), text(key.on_update.as_sql()), text(key.on_delete.as_sql())]);
         Some(row)
     };
-    foreign_keys(view).into_iter().filter_map(row).collect()
+    let rights = rights(view);
+    let keys = foreign_keys(view).into_iter();
+    keys.filter(|(table, _)| can_see_constraints(&rights, table)).filter_map(row).collect()
 }
 
 /// A `CHECK` or `NOT NULL` constraint. The SQL standard treats both as check constraints.
@@ -644,13 +654,17 @@ fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.push(text(c.clause.as_str()));
         row
     };
-    check_constraint_rows(view).iter().map(row).collect()
+    let rights = rights(view);
+    check_constraint_rows(view).iter().filter(|c| rights.includes(c.table.owner)).map(row).collect()
 }
 
 fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let mut rows = Vec::new();
+    let (mut rows, rights) = (Vec::new(), rights(view));
     for (table, index) in key_constraints(view) {
         for (k, key) in index.columns.iter().enumerate() {
+            if !can_see_column(&rights, table, usize::from(key.column)) {
+                continue;
+            }
             let mut row = full_name(table, index.name).to_vec();
             row.extend(full_name(table, &table.name));
             let column = &table.columns[usize::from(key.column)];
@@ -661,6 +675,9 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     for (table, key) in foreign_keys(view) {
         let index = referenced(view, key).map(|(_, index)| index.columns).unwrap_or_default();
         for (k, (column, parent)) in key.columns.iter().zip(&key.referenced).enumerate() {
+            if !can_see_column(&rights, table, usize::from(*column)) {
+                continue;
+            }
             let mut row = full_name(table, &key.name).to_vec();
             row.extend(full_name(table, &table.name));
             let column = &table.columns[usize::from(*column)];
@@ -674,24 +691,25 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn constraint_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let rights = rights(view);
     let row = |table: &TableDef, column: usize, name: &str| {
         let mut row = full_name(table, &table.name).to_vec();
         row.push(text(table.columns[column].name.as_str()));
         row.extend(full_name(table, name));
-        row
+        rights.includes(table.owner).then_some(row)
     };
     let mut rows = Vec::new();
     for (table, index) in key_constraints(view) {
         let columns = index.columns.iter().map(|key| usize::from(key.column));
-        rows.extend(columns.map(|column| row(table, column, index.name)));
+        rows.extend(columns.filter_map(|column| row(table, column, index.name)));
     }
     for c in check_constraint_rows(view) {
-        rows.extend(c.columns.iter().map(|column| row(c.table, *column, &c.name)));
+        rows.extend(c.columns.iter().filter_map(|column| row(c.table, *column, &c.name)));
     }
     for (_, key) in foreign_keys(view) {
         let Some((parent, _)) = referenced(view, key) else { continue };
         let columns = key.referenced.iter().map(|column| usize::from(*column));
-        rows.extend(columns.map(|column| row(parent, column, &key.name)));
+        rows.extend(columns.filter_map(|column| row(parent, column, &key.name)));
     }
     rows
 }
@@ -703,10 +721,17 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         row.resize(10, yes_or_no(false));
         row
     };
-    let own = user_views(view).map(|(t, v)| {
+    let rights = rights(view);
+    let own = user_views(view).filter(|(t, _)| rights.can_see(&Securable::relation(t)));
+    let own = own.map(|(t, v)| {
+        let definition = rights.includes(t.owner).then(|| view_definition(v));
         let is_updatable = view.ring.catalog.tables.is_updatable(t);
-        row(&t.schema, &t.name, text(view_definition(v)), is_updatable)
+        row(&t.schema, &t.name, text_or_null(definition), is_updatable)
     });
-    own.chain(all().filter(|t| is_view(t)).map(|t| row(t.schema, t.name, Datum::Null, false)))
-        .collect()
+    own.chain(
+        system_tables(view)
+            .filter(|t| is_view(t))
+            .map(|t| row(t.schema, t.name, Datum::Null, false)),
+    )
+    .collect()
 }

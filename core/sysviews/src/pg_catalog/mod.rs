@@ -14,7 +14,8 @@
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
-//! - [`acl`]: privileges on tables, sequences and schemas, and default privileges
+//! - [`acl`]: the text form of access control lists
+//! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
 //! - [`information_schema`]: the views of the SQL standard
 //! - [`deparse`]: the output of `pg_get_indexdef` and `pg_get_constraintdef`
@@ -27,6 +28,7 @@ pub mod deparse;
 pub mod functions;
 mod information_schema;
 mod operator_classes;
+mod privilege_views;
 mod relations;
 mod sequences;
 mod server_objects;
@@ -90,19 +92,9 @@ pub(super) fn schemas(catalog: &Catalog) -> impl Iterator<Item = SchemaInfo<'_>>
     let built_in = [(PG_CATALOG, PG_CATALOG_OID), (INFORMATION_SCHEMA, INFORMATION_SCHEMA_OID)];
     let built_in = built_in.map(|(name, oid)| SchemaInfo { oid, name, owner: ADMIN });
     let own = catalog.namespaces.iter();
-    let own = own.map(|n| {
-        // PostgreSQL reports this owner for `public`, and matching it keeps `pg_dump` from emitting
-        // an ownership change.
-        let has_default_owner = n.name == PUBLIC_SCHEMA && n.owner == ADMIN;
-        let owner = if has_default_owner { DATABASE_OWNER } else { n.owner };
-        SchemaInfo { oid: n.id.0, name: &n.name, owner }
-    });
+    let own = own.map(|n| SchemaInfo { oid: n.id.0, name: &n.name, owner: n.owner });
     built_in.into_iter().chain(own)
 }
-
-/// The OID of `pg_database_owner`, the predefined role that owns the `public` schema.
-pub(super) const DATABASE_OWNER: UserId = UserId(6_171);
-pub(super) const DATABASE_OWNER_NAME: &str = "pg_database_owner";
 
 /// A schema as it appears in `pg_namespace`.
 pub(super) struct SchemaInfo<'a> {

@@ -2,6 +2,7 @@
 //! tables and views.
 
 use basalt_base::TableId;
+use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PREFIX};
 use basalt_catalog::ddl::{PG_AUTHID, PG_CLASS, PG_DATABASE, PG_NAMESPACE};
 use basalt_catalog::index_deparse;
@@ -16,7 +17,7 @@ use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
-use super::acl::table_acl;
+use super::acl::stored_acl;
 use super::deparse::{create_index, view_definition};
 use super::operator_classes::operator_class;
 use super::{
@@ -273,7 +274,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             has_index: !indexes.is_empty(),
             is_populated: table.is_populated(),
             persistence,
-            acl: table_acl(&view.ring.catalog.users, table),
+            acl: stored_acl(&view.ring.catalog, AclObject::Relation(table.id)),
         }));
         rows.extend(indexes.iter().map(|index| {
             class(&ClassRow {
@@ -407,15 +408,18 @@ struct AttributeRow<'a> {
     is_generated: bool,
 }
 
+/// The position of `attacl` in a row of `pg_attribute`.
+const ATTACL_POSITION: usize = 22;
+
 fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for table in user_relations(view) {
         let columns = table.columns.iter().take(attribute_count(table));
-        rows.extend(columns.enumerate().map(|(k, c)| {
+        rows.extend(columns.zip(table.column_ids()).enumerate().map(|(k, (c, id))| {
             if c.hidden {
                 return dropped_attribute(table.id.0, k + 1);
             }
-            attribute(&AttributeRow {
+            let mut row = attribute(&AttributeRow {
                 relation: table.id.0,
                 name: &c.name,
                 ty: c.ty,
@@ -426,7 +430,9 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 has_default: c.generated.is_some() || c.default.is_some() && c.identity.is_none(),
                 identity: c.identity,
                 is_generated: c.generated.is_some(),
-            })
+            });
+            row[ATTACL_POSITION] = stored_acl(&view.ring.catalog, AclObject::Column(table.id, id));
+            row
         }));
         for index in visible_indexes(table) {
             let keys = index.columns.iter().map(|key| key.column);

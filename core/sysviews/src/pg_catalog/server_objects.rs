@@ -1,27 +1,29 @@
 //! The system catalogs for server-level objects: databases, schemas, roles, settings and access
 //! methods.
 
-use std::collections::BTreeMap;
-
+use basalt_base::NamespaceId;
+use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::DATABASE;
-use basalt_catalog::roles::{ADMIN, Object, Privilege, User, UserKind};
+use basalt_catalog::roles::{ADMIN, Membership, User};
 use basalt_types::SqlType::{
     Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
 };
 use basalt_types::datetime::zone::{self, TimeZone};
+use basalt_types::privilege::RoleAttribute::{
+    self, BypassRls, CreateDb, CreateRole, Inherit, Login, Replication, Superuser,
+};
 use basalt_types::{Datum, datetime};
 
-use super::acl::schema_acl;
-use super::{
-    BTREE, DATABASE_OID, DATABASE_OWNER, DATABASE_OWNER_NAME, GIN, HEAP, PG_CATALOG_OID,
-    SchemaInfo, schemas, table,
-};
+use super::acl::stored_acl;
+use super::{BTREE, DATABASE_OID, GIN, HEAP, PG_CATALOG_OID, SchemaInfo, schemas, table};
 use crate::virtual_table::{
-    EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text,
+    EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text, text_or_null,
 };
 
 /// PostgreSQL's encoding ID for UTF8.
 const UTF8: i32 = 6;
+/// The value that stands for every password in the views that all roles may read.
+const HIDDEN_PASSWORD: &str = "********";
 
 pub(super) static TABLES: [VirtualTable; 15] = [
     table(
@@ -215,13 +217,13 @@ pub(super) static TABLES: [VirtualTable; 15] = [
 
 fn namespaces(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |schema: SchemaInfo<'_>| {
-        let acl = schema_acl(&view.ring.catalog.users, &schema);
+        let acl = stored_acl(&view.ring.catalog, AclObject::Schema(NamespaceId(schema.oid)));
         vec![Datum::Oid(schema.oid), text(schema.name), Datum::Oid(schema.owner.0), acl]
     };
     schemas(&view.ring.catalog).map(row).collect()
 }
 
-fn databases(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+fn databases(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![vec![
         Datum::Oid(DATABASE_OID),
         text(DATABASE),
@@ -238,7 +240,7 @@ fn databases(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         text("C"),
         Datum::Null,
         Datum::Null,
-        Datum::Null,
+        stored_acl(&view.ring.catalog, AclObject::Database),
     ]]
 }
 
@@ -288,29 +290,17 @@ fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![row(12, "internal"), row(14, "sql")]
 }
 
-/// Returns `pg_database_owner`, the predefined role that owns `public`. It is not stored in the
-/// catalog and cannot be assumed.
-fn database_owner() -> User {
-    User {
-        id: DATABASE_OWNER,
-        name: DATABASE_OWNER_NAME.to_owned(),
-        kind: UserKind::Role,
-        superuser: false,
-        login: false,
-        verifier: None,
-        owner: ADMIN,
-        settings: BTreeMap::new(),
-        schema_version: 0,
-    }
+/// Returns one Boolean column for each of these attributes of `role`.
+fn flags(role: &User, attributes: &[RoleAttribute]) -> Vec<Datum> {
+    attributes.iter().map(|attribute| Datum::Bool(role.has(*attribute))).collect()
 }
 
-/// Returns `rolcreaterole`: whether a role may create other roles. Superusers always may.
-fn can_create_roles(view: &VirtualTableContext<'_>, user: &User) -> bool {
-    view.ring.catalog.users.holds(user.id, Privilege::Create, Object::User(None))
+fn password(role: &User) -> Datum {
+    text_or_null(role.verifier.as_ref().map(|verifier| verifier.0.as_str()))
 }
 
-pub(super) fn can_login(user: &User) -> bool {
-    user.kind == UserKind::User && user.login
+fn valid_until(role: &User) -> Datum {
+    role.valid_until.map_or(Datum::Null, Datum::Timestamp)
 }
 
 /// Returns a role's settings as an array of items such as `search_path=app`, or NULL if it has
@@ -328,92 +318,64 @@ fn role_settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn roles(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |u: &User| {
-        vec![
-            text(u.name.as_str()),
-            Datum::Bool(u.superuser),
-            Datum::Bool(true),
-            Datum::Bool(can_create_roles(view, u)),
-            Datum::Bool(false),
-            Datum::Bool(can_login(u)),
-            Datum::Bool(false),
-            Datum::Int4(-1),
-            text("********"),
-            Datum::Null,
-            Datum::Bool(u.superuser),
-            config(u),
-            Datum::Oid(u.id.0),
-        ]
+    let row = |role: &User| {
+        let mut row = vec![text(role.name.as_str())];
+        row.extend(flags(role, &[Superuser, Inherit, CreateRole, CreateDb, Login, Replication]));
+        row.extend([Datum::Int4(role.connection_limit), text(HIDDEN_PASSWORD), valid_until(role)]);
+        row.extend([Datum::Bool(role.has(BypassRls)), config(role), Datum::Oid(role.id.0)]);
+        row
     };
-    [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
+    view.ring.catalog.users.iter().map(row).collect()
 }
 
-/// Returns the rows of `pg_authid`. The password column is always NULL, even for superusers.
+/// Returns the rows of `pg_authid`, which include the password verifiers.
 fn authids(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |u: &User| {
-        vec![
-            Datum::Oid(u.id.0),
-            text(u.name.as_str()),
-            Datum::Bool(u.superuser),
-            Datum::Bool(true),
-            Datum::Bool(can_create_roles(view, u)),
-            Datum::Bool(false),
-            Datum::Bool(can_login(u)),
-            Datum::Bool(false),
-            Datum::Bool(u.superuser),
-            Datum::Int4(-1),
-            Datum::Null,
-            Datum::Null,
-        ]
+    let attributes = [Superuser, Inherit, CreateRole, CreateDb, Login, Replication, BypassRls];
+    let row = |role: &User| {
+        let mut row = vec![Datum::Oid(role.id.0), text(role.name.as_str())];
+        row.extend(flags(role, &attributes));
+        row.extend([Datum::Int4(role.connection_limit), password(role), valid_until(role)]);
+        row
     };
-    [&database_owner()].into_iter().chain(view.ring.catalog.users.iter()).map(row).collect()
+    view.ring.catalog.users.iter().map(row).collect()
 }
 
 fn users(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |u: &User| {
-        vec![
-            text(u.name.as_str()),
-            Datum::Oid(u.id.0),
-            Datum::Bool(false),
-            Datum::Bool(u.superuser),
-            Datum::Bool(false),
-            Datum::Bool(u.superuser),
-            text("********"),
-            Datum::Null,
-            Datum::Null,
-        ]
+    login_roles(view, |_| text(HIDDEN_PASSWORD))
+}
+
+/// Returns the rows of `pg_shadow`, which include the password verifiers.
+pub(super) fn shadow(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    login_roles(view, password)
+}
+
+fn login_roles(view: &VirtualTableContext<'_>, password: fn(&User) -> Datum) -> Vec<Vec<Datum>> {
+    let row = |role: &User| {
+        let mut row = vec![text(role.name.as_str()), Datum::Oid(role.id.0)];
+        row.extend(flags(role, &[CreateDb, Superuser, Replication, BypassRls]));
+        row.extend([password(role), valid_until(role), config(role)]);
+        row
     };
-    view.ring.catalog.users.iter().filter(|u| can_login(u)).map(row).collect()
+    view.ring.catalog.users.iter().filter(|role| role.has(Login)).map(row).collect()
 }
 
 fn groups(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
-    let members = |role| {
-        let direct = role_memberships(view).filter(move |(of, _, _)| *of == role);
-        array(direct.map(|(_, member, _)| Datum::Int4(member.cast_signed())))
+    let row = |role: &User| {
+        let direct = users.memberships().filter(|membership| membership.role == role.id);
+        let members = direct.map(|membership| Datum::Int4(membership.member.0.cast_signed()));
+        vec![text(role.name.as_str()), Datum::Oid(role.id.0), array(members)]
     };
-    let roles = users.iter().filter(|u| u.kind == UserKind::Role);
-    roles.map(|u| vec![text(u.name.as_str()), Datum::Oid(u.id.0), members(u.id.0)]).collect()
-}
-
-/// Returns all direct role memberships as (role OID, member OID, grantor OID).
-pub(super) fn role_memberships<'a>(
-    view: &VirtualTableContext<'a>,
-) -> impl Iterator<Item = (u32, u32, u32)> + use<'a> {
-    view.ring.catalog.users.grants().filter_map(|(grant, by)| match grant.object {
-        Object::Role(Some(role)) if grant.privilege == Privilege::Execute => {
-            Some((role.0, grant.grantee.0, by.grantor.0))
-        }
-        _ => None,
-    })
+    users.iter().filter(|role| !role.has(Login)).map(row).collect()
 }
 
 fn memberships(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    role_memberships(view)
-        .map(|(role, member, grantor)| {
-            vec![Datum::Oid(role), Datum::Oid(member), Datum::Oid(grantor), Datum::Bool(false)]
-        })
-        .collect()
+    let row = |&Membership { role, member, grantor, admin_option }: &Membership| {
+        let mut row = [role, member, grantor].map(|id| Datum::Oid(id.0)).to_vec();
+        row.push(Datum::Bool(admin_option));
+        row
+    };
+    view.ring.catalog.users.memberships().map(row).collect()
 }
 
 fn settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {

@@ -1,7 +1,7 @@
 //! The system views for sessions and locks across all instances, and for the current session's
 //! prepared statements and cursors.
 //!
-//! The details of a session are visible only to superusers and members of the session's role. Row
+//! The details of a session are visible only to members of its role or of `pg_read_all_stats`. Row
 //! locks are reported as in PostgreSQL: a transaction that has locked rows holds a lock on its own
 //! transaction ID, and a transaction that needs one of those rows waits for that lock.
 
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{TableId, TransactionId};
 use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::activity::{Activity, Backend, StatementWait, xid};
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Int2, Int4, Int8, Name, Oid, Text, TextArray, TimestampTz};
@@ -172,8 +173,8 @@ fn sessions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 /// Returns whether the current user may see the details of a session.
 fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool {
-    let catalog = &view.ring.catalog;
-    catalog.is_superuser(view.user) || catalog.users.is_member(view.user, backend.user)
+    let rights = view.ring.catalog.rights(view.user);
+    rights.includes(backend.user) || rights.includes(READ_ALL_STATS)
 }
 
 fn copy_progress(view: &VirtualTableContext<'_>, backend: &Backend) -> Option<Vec<Datum>> {

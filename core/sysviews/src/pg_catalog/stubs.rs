@@ -1,30 +1,30 @@
 //! Stub system relations, which are empty or only partly populated. They exist with all their
 //! columns because tools join them.
 //!
-//! `listed.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] have
-//! rows, in which any column that is not set is NULL. Relations for features that Basalt lacks,
-//! such as policies, publications and foreign tables, are empty.
+//! `listed.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] and
+//! [`FULL_ROWS`] have rows, in which any column that is not set is NULL. Relations for features that
+//! Basalt lacks, such as policies, publications and foreign tables, are empty.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use basalt_base::UserId;
+use basalt_catalog::access::{Acl, AclObject, DefaultAcl, Securable};
 use basalt_catalog::ddl::PG_AUTHID;
 use basalt_catalog::ddl::namespaces::{DATABASE, PG_CATALOG};
-use basalt_catalog::roles::{DefaultAcl, Object, User};
 use basalt_types::function_def::FunctionDef;
-use basalt_types::object_kind::DefaultAclKind;
+use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
 use basalt_types::{Datum, SqlType};
 
-use super::acl::format_default_acl;
+use super::acl::format_acl;
 use super::information_schema::{
-    character_lengths, datetime_precision, foreign_keys, key_constraints, numeric_sizes,
-    privileges, type_schema,
+    can_see_column, character_lengths, datetime_precision, foreign_keys, key_constraints,
+    numeric_sizes, rights, type_schema, yes_or_no,
 };
+use super::privilege_views::{self, PrivilegeView};
 use super::relations::{all_indexes, is_shared};
-use super::server_objects::role_memberships;
+use super::server_objects;
 use crate::virtual_table::{
     EXTENSIONS, VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text,
     text_or_null, user_relations, user_sequences, user_tables, user_views,
@@ -57,7 +57,7 @@ fn relation(paragraph: &'static str) -> VirtualTable {
         (name, found.unwrap_or_else(|| panic!("listed.txt: unknown type {ty}")))
     };
     let columns: Vec<VirtualColumn> = columns.split(',').map(column).collect();
-    let rows = ROWS.iter().find(|(known, _)| *known == full_name);
+    let rows = ROWS.iter().chain(FULL_ROWS).find(|(known, _)| *known == full_name);
     VirtualTable {
         schema,
         name,
@@ -97,7 +97,6 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_available_extension_versions": available_versions,
     "pg_catalog.pg_default_acl": default_acls,
     "pg_catalog.pg_range": ranges,
-    "pg_catalog.pg_shadow": shadow,
     "pg_catalog.pg_shdescription": shared_descriptions,
     "pg_catalog.pg_stat_ssl": connections,
     "pg_catalog.pg_stat_all_indexes": indexes,
@@ -108,23 +107,52 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_statio_user_sequences": sequences,
     "pg_catalog.pg_stat_xact_all_tables": user_table_names,
     "pg_catalog.pg_stat_xact_user_tables": user_table_names,
-    "information_schema.applicable_roles": applicable_roles,
     "information_schema.character_sets": character_sets,
     "information_schema.collations": collations,
     "information_schema.column_domain_usage": column_domain_usage,
-    "information_schema.column_privileges": |view| column_privileges(view, true),
     "information_schema.constraint_table_usage": constraint_table_usage,
     "information_schema.domain_constraints": domain_constraints,
     "information_schema.domains": domains,
     "information_schema.element_types": element_types,
-    "information_schema.enabled_roles": enabled_roles,
     "information_schema.information_schema_catalog_name": |_| vec![vec![("catalog_name", text(DATABASE))]],
     "information_schema.parameters": parameters,
-    "information_schema.role_column_grants": |view| column_privileges(view, false),
     "information_schema.routines": routines,
     "information_schema.user_defined_types": composite_types,
     "information_schema.view_table_usage": view_table_usage,
 };
+
+/// The relations whose generators return all columns, in order.
+static FULL_ROWS: &[(&str, RowsFn)] = &[
+    ("pg_catalog.pg_shadow", server_objects::shadow),
+    ("information_schema.administrable_role_authorizations", privilege_views::administrable_roles),
+    ("information_schema.applicable_roles", privilege_views::applicable_roles),
+    ("information_schema.enabled_roles", privilege_views::enabled_roles),
+    ("information_schema.column_privileges", |v| PrivilegeView::privileges(v).columns()),
+    ("information_schema.routine_privileges", |v| PrivilegeView::privileges(v).routines()),
+    ("information_schema.udt_privileges", |v| PrivilegeView::privileges(v).composite_types()),
+    ("information_schema.usage_privileges", |v| PrivilegeView::privileges(v).usage()),
+    ("information_schema.role_column_grants", |v| PrivilegeView::role_grants(v).columns()),
+    ("information_schema.role_routine_grants", |v| PrivilegeView::role_grants(v).routines()),
+    ("information_schema.role_udt_grants", |v| PrivilegeView::role_grants(v).composite_types()),
+    ("information_schema.role_usage_grants", |v| PrivilegeView::role_grants(v).usage()),
+];
+
+/// Returns the user-defined types that the current user owns or may use.
+fn visible_types<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<TypeDef>> {
+    let rights = rights(view);
+    view.ring
+        .catalog
+        .types
+        .iter()
+        .filter(|def| rights.can_see(&Securable::user_type(def)))
+        .collect()
+}
+
+/// Returns the user-defined functions that the current user owns or may execute.
+fn visible_functions<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<FunctionDef>> {
+    let (functions, rights) = (view.ring.catalog.functions.iter(), rights(view));
+    functions.filter(|def| rights.can_see(&Securable::function(def))).collect()
+}
 
 fn name(name: &str) -> Datum {
     text(name)
@@ -168,42 +196,27 @@ fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
-    let default_acl = users.grants().filter_map(|(grant, _)| match grant.object {
-        Object::DefaultAcl(default_acl) => Some(default_acl),
+    let stored = view.ring.catalog.acls.iter().filter_map(|(object, acl)| match object {
+        AclObject::Default(scope) => Some((scope, acl)),
         _ => None,
     });
-    let row = |(oid, default_acl): (u32, DefaultAcl)| {
-        let kind = match default_acl.kind {
-            DefaultAclKind::Tables => 'r',
-            DefaultAclKind::Sequences => 'S',
-            DefaultAclKind::Schemas => 'n',
+    let row = |(oid, (scope, acl)): (u32, (DefaultAcl, &Acl))| {
+        let kind = match scope.kind {
+            AclKind::Sequence => 'S',
+            AclKind::Function => 'f',
+            AclKind::Type => 'T',
+            AclKind::Schema => 'n',
+            _ => 'r',
         };
         vec![
             ("oid", Datum::Oid(oid)),
-            ("defaclrole", Datum::Oid(default_acl.creator.0)),
-            ("defaclnamespace", Datum::Oid(default_acl.schema.map_or(0, |schema| schema.0))),
+            ("defaclrole", Datum::Oid(scope.creator.0)),
+            ("defaclnamespace", Datum::Oid(scope.schema.map_or(0, |schema| schema.0))),
             ("defaclobjtype", letter(kind)),
-            ("defaclacl", format_default_acl(users, default_acl)),
+            ("defaclacl", format_acl(users, acl)),
         ]
     };
-    (1..).zip(default_acl.collect::<BTreeSet<_>>()).map(row).collect()
-}
-
-/// Returns the rows of `pg_shadow`. The password column is always NULL.
-fn shadow(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let users =
-        view.ring.catalog.users.iter().filter(|user| super::server_objects::can_login(user));
-    let row = |user: &User| {
-        vec![
-            ("usename", name(&user.name)),
-            ("usesysid", Datum::Oid(user.id.0)),
-            ("usecreatedb", Datum::Bool(false)),
-            ("usesuper", Datum::Bool(user.superuser)),
-            ("userepl", Datum::Bool(false)),
-            ("usebypassrls", Datum::Bool(user.superuser)),
-        ]
-    };
-    users.map(row).collect()
+    (1..).zip(stored).map(row).collect()
 }
 
 fn shared_descriptions(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
@@ -254,27 +267,6 @@ fn user_table_names(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     user_tables(view).map(relation_names).collect()
 }
 
-fn is_enabled_role(view: &VirtualTableContext<'_>, role: UserId) -> bool {
-    let catalog = &view.ring.catalog;
-    role == view.user || catalog.is_superuser(view.user) || catalog.users.is_member(view.user, role)
-}
-
-fn enabled_roles(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let roles = view.ring.catalog.users.iter().filter(|role| is_enabled_role(view, role.id));
-    roles.map(|role| vec![("role_name", name(&role.name))]).collect()
-}
-
-fn applicable_roles(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let users = &view.ring.catalog.users;
-    let role = |oid| users.get(UserId(oid)).map_or(Datum::Null, |user| name(&user.name));
-    let of_user =
-        role_memberships(view).filter(|(_, member, _)| is_enabled_role(view, UserId(*member)));
-    let row = |(of, member, _)| {
-        vec![("grantee", role(member)), ("role_name", role(of)), ("is_grantable", text("NO"))]
-    };
-    of_user.map(row).collect()
-}
-
 fn character_sets(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     vec![vec![
         ("character_set_name", text("UTF8")),
@@ -296,39 +288,6 @@ fn collations(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         ]
     };
     ["default", "C", "POSIX"].into_iter().map(row).collect()
-}
-
-/// Returns one `information_schema` row per column for each table privilege that also applies to
-/// columns (`SELECT`, `INSERT`, `UPDATE` and `REFERENCES`). Grants to `PUBLIC` are included only if
-/// `include_public` is set.
-fn column_privileges(view: &VirtualTableContext<'_>, include_public: bool) -> Vec<SparseRow> {
-    let mut rows = Vec::new();
-    for given in privileges(view, include_public) {
-        let [grantor, grantee, catalog, schema, table, privilege_type, is_grantable, _] =
-            &given[..]
-        else {
-            continue;
-        };
-        let applies_to_columns =
-            ["SELECT", "INSERT", "UPDATE", "REFERENCES"].map(text).contains(privilege_type);
-        let matches = |relation: &&TableDef| {
-            name(&relation.schema) == *schema && name(&relation.name) == *table
-        };
-        let relation = user_relations(view).find(matches).filter(|_| applies_to_columns);
-        for column in relation.iter().flat_map(|r| &r.columns).filter(|column| !column.hidden) {
-            rows.push(vec![
-                ("grantor", grantor.clone()),
-                ("grantee", grantee.clone()),
-                ("table_catalog", catalog.clone()),
-                ("table_schema", schema.clone()),
-                ("table_name", table.clone()),
-                ("column_name", name(&column.name)),
-                ("privilege_type", privilege_type.clone()),
-                ("is_grantable", is_grantable.clone()),
-            ]);
-        }
-    }
-    rows
 }
 
 /// Returns the `data_type` and `udt_*` columns that describe a type.
@@ -371,12 +330,12 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         ]);
         Some(row)
     };
-    view.ring.catalog.types.iter().filter_map(row).collect()
+    visible_types(view).into_iter().filter_map(row).collect()
 }
 
 fn domain_constraints(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
-    for def in view.ring.catalog.types.iter() {
+    for def in visible_types(view) {
         for check in def.domain().iter().flat_map(|domain| &domain.checks) {
             rows.push(vec![
                 ("constraint_catalog", text(DATABASE)),
@@ -394,11 +353,12 @@ fn domain_constraints(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let mut rows = Vec::new();
+    let (mut rows, rights) = (Vec::new(), rights(view));
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         for column in table.columns.iter().filter(|column| !column.hidden) {
             let Some(domain) = &column.domain else { continue };
-            let Some(def) = view.ring.catalog.types.by_oid(domain.oid) else { continue };
+            let def = view.ring.catalog.types.by_oid(domain.oid);
+            let Some(def) = def.filter(|def| rights.includes(def.owner)) else { continue };
             rows.push(vec![
                 ("domain_catalog", text(DATABASE)),
                 ("domain_schema", name(&def.schema)),
@@ -414,7 +374,7 @@ fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn composite_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let composites = view.ring.catalog.types.iter().filter(|def| def.relation_oid().is_some());
+    let composites = visible_types(view).into_iter().filter(|def| def.relation_oid().is_some());
     let row = |def: &Arc<TypeDef>| {
         vec![
             ("user_defined_type_catalog", text(DATABASE)),
@@ -436,8 +396,9 @@ fn specific_name(function: &FunctionDef) -> Datum {
 /// Built-in functions appear in `pg_proc`.
 fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
-    let yes_or_no = |yes| text(if yes { "YES" } else { "NO" });
+    let rights = rights(view);
     let row = |function: &Arc<FunctionDef>| {
+        let definition = rights.includes(function.owner).then_some(function.query.as_str());
         let returned = match (function.returns.ty, &function.returns.relation) {
             (Some(ty), _) => type_names(view, ty),
             (None, None) => type_names(view, SqlType::Record),
@@ -455,7 +416,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("routine_type", text("FUNCTION")),
             ("dtd_identifier", text("0")),
             ("routine_body", text("SQL")),
-            ("routine_definition", name(&function.query)),
+            ("routine_definition", text_or_null(definition)),
             ("external_language", text("SQL")),
             ("parameter_style", text("GENERAL")),
             ("is_deterministic", yes_or_no(function.volatility == Immutable)),
@@ -475,12 +436,13 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         }));
         row
     };
-    view.ring.catalog.functions.iter().map(row).collect()
+    visible_functions(view).into_iter().map(row).collect()
 }
 
 fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mut rows = Vec::new();
-    for function in view.ring.catalog.functions.iter() {
+    for function in visible_functions(view) {
+        let is_owner = rights(view).includes(function.owner);
         let given = function.parameters.iter();
         let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), "IN"));
         let columns = function.returns.columns.iter();
@@ -497,7 +459,7 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
                 ("as_locator", text("NO")),
                 ("parameter_name", text_or_null(Some(parameter).filter(|name| !name.is_empty()))),
                 ("dtd_identifier", text((index + 1).to_string())),
-                ("parameter_default", text_or_null(default)),
+                ("parameter_default", text_or_null(default.filter(|_| is_owner))),
             ]);
             rows.push(row);
         }
@@ -522,18 +484,20 @@ fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         ]);
         rows.push(row);
     };
+    let rights = rights(view);
     for table in user_relations(view).filter(|relation| relation.sequence().is_none()) {
         let shown = table.columns.iter().enumerate().filter(|(_, column)| !column.hidden);
+        let shown = shown.filter(|(index, _)| can_see_column(&rights, table, *index));
         for (index, column) in shown.filter(|(_, column)| column.domain.is_none()) {
             add(&table.schema, name(&table.name), "TABLE", index + 1, column.ty);
         }
     }
-    for def in view.ring.catalog.types.iter() {
+    for def in visible_types(view) {
         if let Some(domain) = def.domain() {
             add(&def.schema, name(&domain.name), "DOMAIN", 1, domain.ty);
         }
     }
-    for function in view.ring.catalog.functions.iter() {
+    for function in visible_functions(view) {
         let result = function.returns.ty.into_iter().map(|ty| (0, ty));
         for (index, ty) in (1..).zip(function.types()).chain(result) {
             add(&function.schema, specific_name(function), "ROUTINE", index, ty);
@@ -553,19 +517,21 @@ fn constraint_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("constraint_name", text(constraint)),
         ]
     };
-    let keys = key_constraints(view).into_iter();
+    let rights = rights(view);
+    let keys = key_constraints(view).into_iter().filter(|(table, _)| rights.includes(table.owner));
     let keys = keys.map(|(table, key)| row(table, &table.schema, key.name));
     let foreign = foreign_keys(view).into_iter().filter_map(|(table, key)| {
         let parent = view.ring.catalog.by_id(key.references)?;
-        Some(row(parent, &table.schema, &key.name))
+        rights.includes(parent.owner).then(|| row(parent, &table.schema, &key.name))
     });
     keys.chain(foreign).collect()
 }
 
 fn view_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let mut rows = Vec::new();
+    let (mut rows, rights) = (Vec::new(), rights(view));
     for (relation, definition) in user_views(view) {
-        for table in definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id)) {
+        let sources = definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id));
+        for table in sources.filter(|table| rights.includes(table.owner)) {
             rows.push(vec![
                 ("view_catalog", text(DATABASE)),
                 ("view_schema", name(&relation.schema)),

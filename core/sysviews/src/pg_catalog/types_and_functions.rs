@@ -4,6 +4,7 @@
 //! references, because drivers check whether `typinput` is `array_in` or join `typreceive` with
 //! `pg_proc`.
 
+use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::function::{self, Function, Volatility};
@@ -15,6 +16,7 @@ use basalt_types::function_def::{FunctionDef, FunctionVolatility};
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
+use super::acl::stored_acl;
 use super::{
     C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
     storage, table,
@@ -279,6 +281,11 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let schema = schema_oid(catalog, &def.schema);
         Some(domain_row(def.domain()?, schema, def.owner.0))
     }));
+    for row in &mut rows {
+        if let [Datum::Oid(oid), .., typacl] = &mut row[..] {
+            *typacl = stored_acl(catalog, AclObject::Type(*oid));
+        }
+    }
     rows
 }
 
@@ -503,6 +510,7 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     }
     row[25] = text(if def.sql_body().is_none() { &def.query } else { "" });
     row[27] = def.sql_body().map_or(Datum::Null, Datum::text);
+    row[29] = stored_acl(catalog, AclObject::Function(def.oid));
     row
 }
 

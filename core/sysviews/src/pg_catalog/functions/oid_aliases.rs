@@ -16,9 +16,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::RingFunctions;
 use super::function_deparse::{argument_name, function_name};
-use crate::pg_catalog::{
-    DATABASE_OWNER, DATABASE_OWNER_NAME, schema_oid, schemas, types_and_functions,
-};
+use crate::pg_catalog::{schema_oid, schemas, types_and_functions};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that converts between an object name and an OID alias type, such as
@@ -51,7 +49,8 @@ impl RingFunctions<'_> {
         }
     }
 
-    fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
+    /// Resolves a name as the input function of the type `reg<kind>` does.
+    pub(super) fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
         match kind {
             "class" => self.find_relation(text),
             "type" => find_type(text).or_else(|error| self.find_user_type(text).ok_or(error)),
@@ -90,7 +89,6 @@ impl RingFunctions<'_> {
                 let schema = schemas(&self.ring.catalog).find(|schema| schema.oid == oid);
                 schema.map(|schema| quote_identifier(schema.name))
             }
-            _ if oid == DATABASE_OWNER.0 => Some(DATABASE_OWNER_NAME.to_owned()),
             _ => self.ring.catalog.users.get(UserId(oid)).map(|u| quote_identifier(&u.name)),
         };
         let name = name.unwrap_or_else(|| {
@@ -105,7 +103,10 @@ impl RingFunctions<'_> {
         let parts = split_qualified_name(text)?;
         let found = match parts.as_slice() {
             [name] => self.resolve_unqualified(name),
-            [schema, name] | [_, schema, name] => self.in_schema(schema, name),
+            [schema, name] | [_, schema, name] => {
+                self.check_schema_usage(schema)?;
+                self.in_schema(schema, name)
+            }
             _ => return Err(invalid_name(text)),
         };
         found.ok_or_else(|| {
@@ -131,7 +132,10 @@ impl RingFunctions<'_> {
         let (name, types) = match text.trim().strip_suffix(')').and_then(|t| t.split_once('(')) {
             Some((name, types)) => {
                 let types = types.split(',').filter(|ty| !ty.trim().is_empty());
-                (name, Some(types.map(|ty| find_type(ty).ok()).collect::<Option<Vec<u32>>>()?))
+                (
+                    name,
+                    Some(types.map(|ty| self.find("type", ty).ok()).collect::<Option<Vec<u32>>>()?),
+                )
             }
             None => (text, None),
         };
@@ -206,7 +210,6 @@ impl RingFunctions<'_> {
 
     fn find_role(&self, text: &str) -> SqlResult<u32> {
         match split_qualified_name(text)?.as_slice() {
-            [name] if name == DATABASE_OWNER_NAME => Ok(DATABASE_OWNER.0),
             [name] => Ok(self.ring.catalog.users.require(name)?.id.0),
             _ => Err(invalid_name(text)),
         }
@@ -227,6 +230,7 @@ fn or_null(found: SqlResult<u32>) -> SqlResult<Option<u32>> {
     match found {
         Ok(oid) => Ok(Some(oid)),
         Err(error) if error.state == SqlState::InvalidName => Err(error),
+        Err(error) if error.state == SqlState::InsufficientPrivilege => Err(error),
         Err(_) => Ok(None),
     }
 }

@@ -1,240 +1,241 @@
-//! The privilege inquiry functions, such as `has_table_privilege`.
+//! The privilege inquiry functions, such as `has_table_privilege` (PostgreSQL manual, "System
+//! Information Functions and Operators").
 //!
-//! Each takes a comma-separated list of privileges and returns true if the user holds any of them.
-//! PostgreSQL's `SELECT` maps to the read privilege, and `INSERT`, `UPDATE`, `DELETE` and
-//! `TRUNCATE` map to the write privilege. Privileges that Basalt cannot grant (`REFERENCES`,
-//! `TRIGGER` and `WITH GRANT OPTION`) require ownership.
+//! Each takes an optional role, an object, and a comma-separated list of privileges, and returns
+//! true if the role holds any of them. An unknown name is an error, and an unknown OID gives NULL.
 
 use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
-use basalt_catalog::catalog::Access;
-use basalt_catalog::ddl::namespaces;
-use basalt_catalog::ddl::namespaces::DATABASE;
-use basalt_types::Datum;
+use basalt_catalog::access::{Rights, Securable, restricted_catalog};
+use basalt_catalog::ddl::namespaces::{self, DATABASE};
+use basalt_catalog::roles::READ_ALL_DATA;
+use basalt_types::privilege::{AclKind, Privileges};
+use basalt_types::{Datum, SqlType};
 
 use super::RingFunctions;
-use crate::pg_catalog::{schema_oid, schemas};
+use crate::pg_catalog::acl::{parse_keyword, unrecognized};
+use crate::pg_catalog::{DATABASE_OID, schema_oid, schemas};
+use crate::virtual_table;
 
-const TABLE_PRIVILEGES: [&str; 7] =
-    ["SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE", "REFERENCES", "TRIGGER"];
-const COLUMN_PRIVILEGES: [&str; 4] = ["SELECT", "INSERT", "UPDATE", "REFERENCES"];
-const SEQUENCE_PRIVILEGES: [&str; 3] = ["USAGE", "SELECT", "UPDATE"];
-const SCHEMA_PRIVILEGES: [&str; 2] = ["CREATE", "USAGE"];
-const DATABASE_PRIVILEGES: [&str; 4] = ["CREATE", "CONNECT", "TEMPORARY", "TEMP"];
-const ROLE_PRIVILEGES: [&str; 3] = ["USAGE", "MEMBER", "SET"];
+/// The privileges of one role on one object.
+#[derive(Clone, Copy)]
+struct Held {
+    privileges: Privileges,
+    grantable: Privileges,
+}
 
-/// One privilege in the comma-separated list that is passed to a function such as
-/// `has_table_privilege`.
-struct RequestedPrivilege {
-    name: &'static str,
-    with_grant_option: bool,
+impl Held {
+    fn on(rights: &Rights<'_>, object: &Securable) -> Held {
+        Held { privileges: rights.privileges(object), grantable: rights.grantable(object) }
+    }
+
+    /// Returns the privileges on a built-in object, on which all roles have `public`.
+    fn on_built_in(rights: &Rights<'_>, public: Privileges) -> Held {
+        let grantable = if rights.is_superuser() { Privileges::EVERY } else { Privileges::NONE };
+        Held { privileges: public | grantable, grantable }
+    }
+
+    fn union(self, other: Held) -> Held {
+        let privileges = self.privileges | other.privileges;
+        Held { privileges, grantable: self.grantable | other.grantable }
+    }
 }
 
 impl RingFunctions<'_> {
-    /// Evaluates the SQL function named `function` if it is a privilege inquiry function, such as
-    /// `has_table_privilege`. Returns `None` if the name and `args` match no such function.
+    /// Evaluates the SQL function named `function` if it is a privilege inquiry function. Returns
+    /// `None` for any other function.
     pub(super) fn evaluate_privilege_inquiry(
         &self,
         function: &str,
         args: &[Datum],
     ) -> Option<SqlResult<Datum>> {
-        if function == "has_column_privilege" {
-            let (others, [column, list]) = args.split_last_chunk()?;
-            let without: Vec<Datum> = others.iter().chain([list]).cloned().collect();
-            return Some(self.has_column(others.last()?, column).and_then(|exists| {
-                let has = || self.evaluate_privilege_inquiry("has_any_column_privilege", &without);
-                if exists { has().unwrap_or(Ok(Datum::Null)) } else { Ok(Datum::Null) }
-            }));
-        }
-        let (user, object, list) = match args {
-            [object, Datum::Text(list)] => (Ok(self.user), object, list),
-            [Datum::Text(user), object, Datum::Text(list)] => {
-                (self.ring.catalog.users.require(user).map(|u| u.id), object, list)
-            }
+        let kind = match function {
+            "has_table_privilege" => AclKind::Table,
+            "has_column_privilege" | "has_any_column_privilege" => AclKind::Column,
+            "has_sequence_privilege" => AclKind::Sequence,
+            "has_function_privilege" => AclKind::Function,
+            "has_type_privilege" => AclKind::Type,
+            "has_schema_privilege" => AclKind::Schema,
+            "has_database_privilege" => AclKind::Database,
+            "pg_has_role" => AclKind::Role,
             _ => return None,
         };
-        let has = |user| match function {
-            "has_table_privilege" => {
-                self.has_table_privilege(user, object, parse(list, &TABLE_PRIVILEGES)?)
+        let (Datum::Text(list), mut args) = args.split_last()? else { return None };
+        let mut column = None;
+        if function == "has_column_privilege" {
+            (column, args) = (args.last(), args.split_last()?.1);
+        }
+        let (object, user) = args.split_last()?;
+        Some(self.inquired_user(user.first(), kind).and_then(|user| {
+            if kind == AclKind::Role {
+                return self.has_role(user, object, list);
             }
-            // Privileges are granted only on whole tables, not on columns.
-            "has_any_column_privilege" => {
-                self.has_table_privilege(user, object, parse(list, &COLUMN_PRIVILEGES)?)
-            }
-            "has_sequence_privilege" => {
-                self.has_sequence_privilege(user, object, parse(list, &SEQUENCE_PRIVILEGES)?)
-            }
-            "has_schema_privilege" => self.has_schema_privilege(user, object, list),
-            "has_database_privilege" => self.has_database_privilege(user, object, list),
-            _ => self.has_role(user, object, list),
-        };
-        let known = [
-            "has_table_privilege",
-            "has_any_column_privilege",
-            "has_sequence_privilege",
-            "has_schema_privilege",
-            "has_database_privilege",
-        ];
-        (known.contains(&function) || function == "pg_has_role").then(|| user.and_then(has))
+            let held = self.held(&self.ring.catalog.rights(user), kind, object, column)?;
+            let wanted = parse_list(list, kind)?;
+            Ok(held.map_or(Datum::Null, |held| {
+                let has = held.privileges.intersects(wanted.privileges);
+                Datum::Bool(has || held.grantable.intersects(wanted.grantable))
+            }))
+        }))
     }
 
-    /// Returns whether a column exists. An unknown table name fails with 42P01 and an unknown
-    /// column name with 42703, but an unknown OID or column number is not an error.
-    fn has_column(&self, table: &Datum, column: &Datum) -> SqlResult<bool> {
-        let oid = match table {
-            Datum::Text(name) => self.find_relation(name)?,
-            Datum::Oid(oid) => *oid,
-            _ => return Ok(false),
-        };
-        let Some(table) = self.ring.catalog.by_id(TableId(oid)) else { return Ok(true) };
-        match column {
-            Datum::Text(name) if table.column(name).is_none() => {
-                let message =
-                    format!("column \"{name}\" of relation \"{}\" does not exist", table.name);
-                Err(SqlError::new(SqlState::UndefinedColumn, message))
-            }
-            Datum::Int2(number) => {
-                let position = usize::try_from(*number).unwrap_or(0);
-                Ok(position > 0
-                    && table.columns.get(position - 1).is_some_and(|column| !column.hidden))
-            }
-            _ => Ok(true),
+    /// Resolves the optional role argument of an inquiry about an object of this kind.
+    fn inquired_user(&self, user: Option<&Datum>, kind: AclKind) -> SqlResult<UserId> {
+        let users = &self.ring.catalog.users;
+        match user {
+            Some(Datum::Text(name)) if kind == AclKind::Role => Ok(users.require(name)?.id),
+            Some(Datum::Text(name)) => users.grantee(name),
+            Some(Datum::Oid(oid)) => Ok(UserId(*oid)),
+            _ => Ok(self.user),
         }
     }
 
-    fn has_table_privilege(
-        &self,
-        user: UserId,
-        object: &Datum,
-        privileges: Vec<RequestedPrivilege>,
-    ) -> SqlResult<Datum> {
-        let oid = match object {
-            Datum::Text(name) => self.find_relation(name)?,
-            Datum::Oid(oid) => *oid,
-            _ => return Ok(Datum::Null),
+    /// Returns the OID of an object that is given by name or OID.
+    fn inquired_oid(&self, kind: AclKind, object: &Datum) -> SqlResult<u32> {
+        let name = match object {
+            Datum::Text(name) => &**name,
+            Datum::Oid(oid) => return Ok(*oid),
+            _ => return Ok(0),
         };
-        let catalog = &self.ring.catalog;
-        let Some(table) = catalog.by_id(TableId(oid)) else {
-            // System tables are read-only and readable by all roles.
-            let reads = privileges.iter().any(|r| r.name == "SELECT" && !r.with_grant_option);
-            return Ok(self.relation_name(oid).map_or(Datum::Null, |_| Datum::Bool(reads)));
-        };
-        let access = |privilege: &RequestedPrivilege| match privilege.name {
-            _ if privilege.with_grant_option => Access::GrantOn(table),
-            "SELECT" => Access::Read(table),
-            "REFERENCES" | "TRIGGER" => Access::GrantOn(table),
-            _ => Access::Write(table),
-        };
-        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
-    }
-
-    fn has_sequence_privilege(
-        &self,
-        user: UserId,
-        object: &Datum,
-        privileges: Vec<RequestedPrivilege>,
-    ) -> SqlResult<Datum> {
-        let oid = match object {
-            Datum::Text(name) => self.find_relation(name)?,
-            Datum::Oid(oid) => *oid,
-            _ => return Ok(Datum::Null),
-        };
-        let catalog = &self.ring.catalog;
-        let sequence = catalog.by_id(TableId(oid)).filter(|table| table.sequence().is_some());
-        let Some(sequence) = sequence else {
-            let Some((_, name)) = self.relation_name(oid) else { return Ok(Datum::Null) };
-            let message = format!("\"{name}\" is not a sequence");
-            return Err(SqlError::new(SqlState::WrongObjectType, message));
-        };
-        let access = |privilege: &RequestedPrivilege| match privilege.name {
-            _ if privilege.with_grant_option => Access::GrantOn(sequence),
-            "USAGE" => Access::UseSequence(sequence),
-            "SELECT" => Access::Read(sequence),
-            _ => Access::Write(sequence),
-        };
-        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
-    }
-
-    fn has_schema_privilege(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let privileges = parse(list, &SCHEMA_PRIVILEGES)?;
-        let catalog = &self.ring.catalog;
-        let oid = match object {
-            Datum::Text(name) => match schema_oid(catalog, name) {
-                0 => return Err(namespaces::undefined(name)),
-                oid => oid,
+        match kind {
+            AclKind::Table | AclKind::Column | AclKind::Sequence => self.find_relation(name),
+            AclKind::Function => self.find("procedure", name),
+            AclKind::Type => self.find("type", name),
+            AclKind::Role => Ok(self.ring.catalog.users.require(name)?.id.0),
+            AclKind::Schema => match schema_oid(&self.ring.catalog, name) {
+                0 => Err(namespaces::undefined(name)),
+                oid => Ok(oid),
             },
-            Datum::Oid(oid) if schemas(catalog).any(|schema| schema.oid == *oid) => *oid,
-            _ => return Ok(Datum::Null),
-        };
-        let Some(schema) = catalog.namespaces.by_id(NamespaceId(oid)) else {
-            // All roles may use the system schemas, but cannot create objects in them.
-            let holds = |privilege: &RequestedPrivilege| {
-                privilege.name == "USAGE" && !privilege.with_grant_option
-            };
-            return Ok(Datum::Bool(catalog.is_superuser(user) || privileges.iter().any(holds)));
-        };
-        let access = |privilege: &RequestedPrivilege| match privilege.name {
-            _ if privilege.with_grant_option => Access::OwnSchema(schema),
-            "USAGE" => Access::UseSchema(schema),
-            _ => Access::CreateIn(schema),
-        };
-        Ok(Datum::Bool(privileges.iter().any(|r| catalog.check(user, access(r)).is_ok())))
-    }
-
-    /// Implements `has_database_privilege`: returns whether `user` has any of the comma-separated
-    /// privileges in `list` on the database `object`, given by name or OID. Returns NULL for an
-    /// unknown OID. All roles may connect and create temporary tables.
-    fn has_database_privilege(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let privileges = parse(list, &DATABASE_PRIVILEGES)?;
-        match object {
-            Datum::Text(name) if &**name != DATABASE => {
+            AclKind::Database if name == DATABASE => Ok(DATABASE_OID),
+            AclKind::Database => {
                 let message = format!("database \"{name}\" does not exist");
                 Err(SqlError::new(SqlState::InvalidCatalogName, message))
             }
-            Datum::Oid(oid) if *oid != super::super::DATABASE_OID => Ok(Datum::Null),
-            _ => {
-                let catalog = &self.ring.catalog;
-                let holds = |r: &RequestedPrivilege| match r.name {
-                    _ if catalog.is_superuser(user) => true,
-                    "CONNECT" | "TEMPORARY" | "TEMP" => !r.with_grant_option,
-                    "CREATE" => {
-                        !r.with_grant_option && catalog.check(user, Access::CreateNamespace).is_ok()
-                    }
-                    _ => false,
-                };
-                Ok(Datum::Bool(privileges.iter().any(holds)))
-            }
         }
     }
 
-    fn has_role(&self, user: UserId, object: &Datum, list: &str) -> SqlResult<Datum> {
-        let privileges = parse(list, &ROLE_PRIVILEGES)?;
-        let users = &self.ring.catalog.users;
-        let role = match object {
-            Datum::Text(name) => users.require(name)?.id,
-            Datum::Oid(oid) => UserId(*oid),
-            _ => return Ok(Datum::Null),
+    /// Returns the privileges on `object` or on its `column`, or `None` if it does not exist.
+    fn held(
+        &self,
+        rights: &Rights<'_>,
+        kind: AclKind,
+        object: &Datum,
+        column: Option<&Datum>,
+    ) -> SqlResult<Option<Held>> {
+        let (catalog, oid) = (&self.ring.catalog, self.inquired_oid(kind, object)?);
+        let (securable, is_built_in) = match kind {
+            AclKind::Function => (
+                catalog.functions.by_oid(oid).map(|def| Securable::function(def)),
+                super::function_deparse::function_name(oid).is_some(),
+            ),
+            AclKind::Type => (
+                catalog.types.by_oid(oid).map(|def| Securable::user_type(def)),
+                SqlType::from_oid(oid).is_some(),
+            ),
+            AclKind::Schema => (
+                catalog.namespaces.by_id(NamespaceId(oid)).map(Securable::schema),
+                schemas(catalog).any(|schema| schema.oid == oid),
+            ),
+            AclKind::Database => ((oid == DATABASE_OID).then_some(Securable::DATABASE), false),
+            _ => return self.held_on_relation(rights, kind, oid, column),
         };
-        let superuser = self.ring.catalog.is_superuser(user);
-        let member = superuser || users.is_member(user, role);
-        let holds = |r: &RequestedPrivilege| if r.with_grant_option { superuser } else { member };
-        Ok(Datum::Bool(privileges.iter().any(holds)))
+        let public = Privileges::USAGE | Privileges::EXECUTE;
+        let built_in = is_built_in.then(|| Held::on_built_in(rights, public));
+        Ok(securable.map(|securable| Held::on(rights, &securable)).or(built_in))
+    }
+
+    /// Returns the privileges on a relation. For `AclKind::Column`, adds those on `column`, or on
+    /// any column if it is `None`.
+    fn held_on_relation(
+        &self,
+        rights: &Rights<'_>,
+        kind: AclKind,
+        oid: u32,
+        column: Option<&Datum>,
+    ) -> SqlResult<Option<Held>> {
+        let Some((_, name)) = self.relation_name(oid) else { return Ok(None) };
+        let table = self.ring.catalog.by_id(TableId(oid));
+        if kind == AclKind::Sequence && table.is_none_or(|table| table.sequence().is_none()) {
+            let message = format!("\"{name}\" is not a sequence");
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let names: Vec<Option<&str>> = match (table, virtual_table::by_oid(oid)) {
+            (Some(table), _) => {
+                table.columns.iter().map(|c| (!c.hidden).then_some(c.name.as_str())).collect()
+            }
+            (_, Some(system)) => system.columns.iter().map(|(name, _)| Some(*name)).collect(),
+            _ => Vec::new(),
+        };
+        let positions = match column {
+            Some(column) => match column_position(&names, column, name)? {
+                Some(position) => position..position + 1,
+                None => return Ok(None),
+            },
+            None => 0..if kind == AclKind::Column { names.len() } else { 0 },
+        };
+        let Some(table) = table else {
+            let reads =
+                restricted_catalog(TableId(oid)).is_none() || rights.includes(READ_ALL_DATA);
+            let public = if reads { Privileges::SELECT } else { Privileges::NONE };
+            return Ok(Some(Held::on_built_in(rights, public)));
+        };
+        let columns = positions.map(|at| Held::on(rights, &Securable::column(table, at as u16)));
+        Ok(Some(columns.fold(Held::on(rights, &Securable::relation(table)), Held::union)))
+    }
+
+    fn has_role(&self, user: UserId, role: &Datum, list: &str) -> SqlResult<Datum> {
+        let catalog = &self.ring.catalog;
+        let role = UserId(self.inquired_oid(AclKind::Role, role)?);
+        let mut has_any = false;
+        for word in list.split(',').map(str::trim) {
+            let upper = word.to_ascii_uppercase();
+            has_any |= match upper.split_once(' ').unwrap_or((&upper, "")) {
+                ("USAGE", "") => catalog.rights(user).includes(role),
+                ("MEMBER", "") => catalog.users.is_member(user, role),
+                ("USAGE" | "MEMBER", "WITH ADMIN OPTION" | "WITH GRANT OPTION") => {
+                    catalog.users.is_admin(user, role)
+                }
+                _ => return Err(unrecognized(word)),
+            };
+        }
+        Ok(Datum::Bool(has_any))
     }
 }
 
-/// Parses a comma-separated privilege list. Fails with 22023 if a privilege is not in `known`.
-fn parse(list: &str, known: &[&'static str]) -> SqlResult<Vec<RequestedPrivilege>> {
-    let one = |word: &str| {
-        let upper = word.trim().to_uppercase();
-        let plain = upper.strip_suffix(" WITH GRANT OPTION");
-        let plain = plain.or_else(|| upper.strip_suffix(" WITH ADMIN OPTION"));
-        let name = known.iter().find(|k| **k == plain.unwrap_or(&upper));
-        match name {
-            Some(name) => Ok(RequestedPrivilege { name, with_grant_option: plain.is_some() }),
+/// Returns the position of a `column` given by name or number among the `names` of the columns of
+/// `relation`, in which hidden columns are `None`. Fails with 42703 for an unknown name.
+fn column_position(
+    names: &[Option<&str>],
+    column: &Datum,
+    relation: &str,
+) -> SqlResult<Option<usize>> {
+    match column {
+        Datum::Text(name) => match names.iter().position(|known| *known == Some(&**name)) {
+            Some(position) => Ok(Some(position)),
             None => {
-                let message = format!("unrecognized privilege type: \"{}\"", word.trim());
-                Err(SqlError::new(SqlState::InvalidParameterValue, message))
+                let message =
+                    format!("column \"{name}\" of relation \"{relation}\" does not exist");
+                Err(SqlError::new(SqlState::UndefinedColumn, message))
             }
+        },
+        Datum::Int2(number) => {
+            let position = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
+            Ok(position.filter(|at| names.get(*at).is_some_and(Option::is_some)))
         }
-    };
-    list.split(',').map(one).collect()
+        _ => Ok(None),
+    }
+}
+
+/// Parses a comma-separated list of privileges and grant options. Fails with 22023 if one does not
+/// apply to objects of this kind.
+fn parse_list(list: &str, kind: AclKind) -> SqlResult<Held> {
+    let mut wanted = Held { privileges: Privileges::NONE, grantable: Privileges::NONE };
+    for word in list.split(',').map(str::trim) {
+        let upper = word.to_ascii_uppercase();
+        let (keyword, set) = match upper.strip_suffix(" WITH GRANT OPTION") {
+            Some(keyword) => (keyword, &mut wanted.grantable),
+            None => (upper.as_str(), &mut wanted.privileges),
+        };
+        *set |= parse_keyword(keyword, kind.all()).ok_or_else(|| unrecognized(word))?;
+    }
+    Ok(wanted)
 }

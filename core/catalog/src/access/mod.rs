@@ -1,0 +1,102 @@
+//! Access control, with the semantics of PostgreSQL 15 (PostgreSQL manual, "Privileges").
+//!
+//! ```text
+//!   GRANT, CREATE ROLE, … ──► AccessRequest ──► Catalog::apply_access ──► roles and ACLs
+//!                                                                              │
+//!   SELECT, UPDATE, …     ──► Required      ──► Catalog::check_statement ◄─────┤ Rights
+//!   CREATE TABLE, DROP, … ──► Access        ──► Catalog::check           ◄─────┘
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | `acl` | access control lists and their storage |
+//! | `rights` | the effective privileges of one role, and the checks of schema changes |
+//! | `requirements` | the checks of queries and DML, and the redaction of their errors |
+//! | `request` | role and privilege statements as stored in the ring's log |
+//! | `role_changes`, `grants` | the effects of those statements |
+//! | `lifecycle` | the effects of schema changes on ACLs, and the dependencies on a role |
+
+mod acl;
+mod grants;
+mod lifecycle;
+mod request;
+mod requirements;
+mod rights;
+mod role_changes;
+
+pub use acl::{Acl, AclItem, AclObject, Acls, DefaultAcl, Securable};
+pub use request::{
+    AccessChange, AccessRequest, AlterRole, CreateRole, DefaultPrivilegeChange, DropRoles,
+    GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
+};
+pub use requirements::{Required, Requirement, restricted_catalog};
+pub use rights::{Access, Rights};
+
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+
+use crate::catalog::Catalog;
+
+impl Catalog {
+    /// Returns the catalog after a role or privilege statement, with the same version, and the
+    /// messages for the client. A message is a notice if its SQLSTATE is 00000, and otherwise a
+    /// warning.
+    ///
+    /// # Errors
+    /// 42501 if the requester may not make the change, and PostgreSQL's errors for invalid changes.
+    pub fn apply_access(&self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
+        let AccessRequest { requester, session_user, change } = request;
+        let mut editor = Editor {
+            catalog: self.clone(),
+            requester: *requester,
+            session_user: *session_user,
+            messages: Vec::new(),
+        };
+        match change {
+            AccessChange::CreateRole(create) => editor.create_role(create),
+            AccessChange::AlterRole(alter) => editor.alter_role(alter),
+            AccessChange::DropRoles(drop) => editor.drop_roles(drop),
+            AccessChange::Membership(change) => editor.change_memberships(change),
+            AccessChange::Privileges(change) => editor.change_privileges(change),
+            AccessChange::DefaultPrivileges(change) => editor.change_default_privileges(change),
+            AccessChange::DropOwnedPrivileges(roles) => editor.drop_owned_privileges(roles),
+        }?;
+        Ok((editor.catalog, editor.messages))
+    }
+}
+
+/// A copy of the catalog that one request modifies. It is discarded if the request fails.
+struct Editor {
+    catalog: Catalog,
+    requester: UserId,
+    session_user: UserId,
+    messages: Vec<SqlError>,
+}
+
+impl Editor {
+    fn report(&mut self, state: SqlState, message: String) {
+        self.messages.push(SqlError::new(state, message));
+    }
+}
+
+/// Returns a 42501 error.
+pub(crate) fn denied(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InsufficientPrivilege, message)
+}
+
+/// Returns a 0LP01 error.
+fn invalid_grant(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InvalidGrantOperation, message)
+}
+
+/// Fails with 54000 if `changes` exceeds the number of changes allowed per statement.
+fn check_change_count(changes: usize) -> SqlResult<()> {
+    use basalt_base::limits::CATALOG_CHANGES_MAX;
+    if changes <= CATALOG_CHANGES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("a statement can make at most {CATALOG_CHANGES_MAX} role or privilege changes");
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
+        .with_detail(format!("The statement would make {changes}."))
+        .with_hint("Split it into several statements."))
+}

@@ -1,0 +1,83 @@
+//! Binding of the statements that manage privileges and ownership.
+
+use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::ddl::DdlRequest;
+use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::{AccessStmt, GrantObjects, RoleName};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_types::privilege::AclKind;
+use basalt_types::{SqlType, quote_identifier};
+
+use super::Binder;
+
+impl Binder<'_> {
+    /// Returns `stmt` with the names that depend on the search path replaced by OIDs.
+    pub fn access_statement(&mut self, stmt: &AccessStmt) -> SqlResult<AccessStmt> {
+        let AccessStmt::Privileges { grant, on } = stmt else { return Ok(stmt.clone()) };
+        let on = match on {
+            GrantObjects::Qualified(kind, names) => {
+                let oids = names.iter().map(|name| self.granted_object(*kind, name));
+                GrantObjects::Resolved(*kind, oids.collect::<SqlResult<_>>()?)
+            }
+            GrantObjects::Functions(names) => {
+                let is_built_in = |name: &QualifiedName| {
+                    self.sql_functions(name).is_empty() && super::function::is_built_in(&name.name)
+                };
+                if names.iter().any(|(name, _)| is_built_in(name)) {
+                    return Err(built_in_object());
+                }
+                GrantObjects::Resolved(AclKind::Function, self.functions_named(names, false)?.0)
+            }
+            other => other.clone(),
+        };
+        Ok(AccessStmt::Privileges { grant: grant.clone(), on })
+    }
+
+    /// Returns the OID of the type or relation `name`.
+    fn granted_object(&mut self, kind: AclKind, name: &QualifiedName) -> SqlResult<u32> {
+        if kind == AclKind::Type {
+            let is_named =
+                |ty: &SqlType| [ty.info().name, ty.info().sql_name].contains(&&*name.name);
+            return match self.find_type(name) {
+                Some(def) => Ok(def.oid()),
+                None if SqlType::ALL.iter().any(is_named) => Err(built_in_object()),
+                None => {
+                    let message = format!("type \"{}\" does not exist", name.display());
+                    Err(SqlError::new(SqlState::UndefinedObject, message))
+                }
+            };
+        }
+        match self.relation(name).map_err(super::copy::without_position)? {
+            Relation::Table(table) => Ok(table.id.0),
+            Relation::Virtual(_) => Err(built_in_object()),
+        }
+    }
+
+    pub(super) fn reassign_owned(&self, from: &[RoleName], to: &RoleName) -> SqlResult<Ddl> {
+        let request = DdlRequest::ReassignOwned { from: self.roles(from)?, to: self.role(to)? };
+        Ok(Ddl::new("REASSIGN OWNED", request))
+    }
+
+    /// Binds `DROP OWNED` as a schema change that drops the roles' objects, followed by a statement
+    /// that revokes their privileges on all others.
+    pub(super) fn drop_owned(&self, names: &[RoleName], cascade: bool) -> SqlResult<Ddl> {
+        let request = DdlRequest::DropOwned { roles: self.roles(names)?, cascade };
+        let text = |role: &RoleName| match role {
+            RoleName::Named(name) => quote_identifier(name),
+            RoleName::Current => "CURRENT_USER".to_owned(),
+            RoleName::Session => "SESSION_USER".to_owned(),
+        };
+        let names: Vec<String> = names.iter().map(text).collect();
+        let revoke = Some(format!("DROP OWNED PRIVILEGES BY {}", names.join(", ")));
+        Ok(Ddl { revoke, ..Ddl::new("DROP OWNED", request) })
+    }
+
+    fn roles(&self, names: &[RoleName]) -> SqlResult<Vec<UserId>> {
+        names.iter().map(|name| self.role(name)).collect()
+    }
+}
+
+fn built_in_object() -> SqlError {
+    SqlError::unsupported("changing the privileges on a built-in object")
+}

@@ -1,0 +1,396 @@
+//! The privileges that a statement needs, as PostgreSQL defines them (PostgreSQL manual,
+//! "Privileges").
+//!
+//! The binder only records requirements. The caller checks them against the catalog before the plan
+//! is used. The exception is `USAGE` on schemas, which affects name resolution.
+//!
+//! Relations in a view's query are accessed as the view's owner. Functions always run as the
+//! current user, even if a view calls them.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::access::{Required, Requirement};
+use basalt_catalog::ddl::sequences::referenced_sequences;
+use basalt_catalog::ddl::{DdlRequest, generation_expr};
+use basalt_expr::Expr;
+use basalt_expr::function::Body;
+use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::{SessionStmt, Stmt, object_name};
+use basalt_plan::foreign_key::FkTable;
+use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
+use basalt_types::privilege::Privileges;
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
+use sqlparser::ast::LockClause;
+
+use super::copy::without_position;
+use super::scope::Scope;
+use super::updatable_view::DmlTarget;
+use super::{BindContext, Binder, is_temporary};
+
+/// The function that advances the sequence of an identity column without checking privileges.
+const IDENTITY_FUNCTION: &str = "nextval_internal";
+
+/// The binder's state for recording requirements.
+#[derive(Default)]
+pub(super) struct PrivilegeState {
+    /// The relations that a locking clause of the queries being bound would apply to.
+    lockable: Vec<LockableRelation>,
+    /// Whether the text being bound is a default or the query of a materialized view. Its names
+    /// were checked for `USAGE` when it was stored.
+    is_stored_text: bool,
+    /// The error for the first name in a schema that the user may not use.
+    schema_denial: RefCell<Option<SqlError>>,
+}
+
+struct LockableRelation {
+    /// The name of the `FROM` item that contains the relation.
+    item: String,
+    required: Required,
+}
+
+/// A view or table that a DML statement modifies.
+pub(super) struct TargetRelation<'a> {
+    pub relation: &'a TableRef,
+    /// The owner of the view above this relation, or `None` if the statement names the relation.
+    pub role: Option<UserId>,
+    /// The base table's column indexes in the view's column order, or `None` for the base table.
+    pub order: Option<&'a [ColumnIndex]>,
+}
+
+impl TargetRelation<'_> {
+    /// Returns the requirement of `privilege` on the column that maps to the base table's column
+    /// `base`, or `None` if the relation has no such column.
+    fn column(&self, base: ColumnIndex, privilege: Privileges) -> Option<Required> {
+        let position = match self.order {
+            Some(order) => order.iter().position(|column| *column == base)? as ColumnIndex,
+            None => base,
+        };
+        let requirement = Requirement::Column(self.relation.id, position, privilege);
+        Some(Required { role: self.role, requirement })
+    }
+}
+
+impl DmlTarget {
+    /// Returns `scope`, which has the base table's layout, with `SELECT` required on each column.
+    pub(super) fn protect(&self, mut scope: Scope) -> Scope {
+        let relations = self.relations();
+        for (base, column) in (0..).zip(&mut scope.columns) {
+            // A column that the view omits is only readable with a privilege on the base table.
+            let requirement = Requirement::Column(self.table.id, base, Privileges::SELECT);
+            let named = relations[0].column(base, Privileges::SELECT);
+            column.required = named.or(Some(Required { role: None, requirement }));
+        }
+        scope
+    }
+}
+
+impl Binder<'_> {
+    /// Records a requirement for the current user.
+    pub(super) fn require(&mut self, requirement: Requirement) {
+        self.access.required.push(Required { role: None, requirement });
+    }
+
+    /// Runs `bind` and discards the requirements that it records.
+    pub(super) fn without_requirements<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.access.required.len();
+        let bound = bind(self);
+        self.access.required.truncate(before);
+        bound
+    }
+
+    /// Records the requirement for a relation in `FROM`, which applies even if no column is read.
+    pub(super) fn require_from_relation(&mut self, id: TableId) {
+        let role = self.view_owner;
+        let any = |privilege| Required { role, requirement: Requirement::AnyColumn(id, privilege) };
+        self.access.required.push(any(Privileges::SELECT));
+        let (item, required) = (String::new(), any(Privileges::UPDATE));
+        self.privileges.lockable.push(LockableRelation { item, required });
+    }
+
+    /// Makes references to the columns of `scope`, which are those of the relation `id`, require
+    /// `SELECT`.
+    pub(super) fn protect_columns(&self, scope: &mut Scope, id: TableId) {
+        for (position, column) in (0..).zip(&mut scope.columns) {
+            let requirement = Requirement::Column(id, position, Privileges::SELECT);
+            column.required = Some(Required { role: self.view_owner, requirement });
+        }
+    }
+
+    /// Records that the statement reads these `columns` of `scope`.
+    pub(super) fn require_reads(
+        &mut self,
+        scope: &Scope,
+        columns: impl IntoIterator<Item = usize>,
+    ) {
+        let required = columns.into_iter().filter_map(|at| scope.columns[at].required);
+        self.access.required.extend(required);
+    }
+
+    /// Runs `bind` on a table or subquery in `FROM`, and makes its relations lockable by its name.
+    pub(super) fn as_from_item(
+        &mut self,
+        bind: impl FnOnce(&mut Self) -> SqlResult<(Logical, Scope)>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let first = self.privileges.lockable.len();
+        let (plan, scope) = bind(self)?;
+        if let Some(table) = scope.tables.first() {
+            let relations = self.privileges.lockable[first..].iter_mut();
+            relations.for_each(|relation| relation.item.clone_from(&table.name));
+        }
+        Ok((plan, scope))
+    }
+
+    /// Runs `bind` on a part of a query to which its locking clauses do not apply.
+    pub(super) fn outside_from<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let first = self.privileges.lockable.len();
+        let bound = bind(self);
+        self.privileges.lockable.truncate(first);
+        bound
+    }
+
+    /// Runs `bind` on the body of a query, and requires `UPDATE` on the relations that its `locks`
+    /// apply to.
+    pub(super) fn with_row_locks<T>(
+        &mut self,
+        locks: &[LockClause],
+        bind: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let first = self.privileges.lockable.len();
+        let bound = bind(self)?;
+        for lock in locks {
+            let of = lock.of.as_ref().map(object_name).transpose()?;
+            let relations = &self.privileges.lockable[first..];
+            let is_named = |r: &&LockableRelation| of.as_ref().is_some_and(|of| of.name == r.item);
+            let locks_all = !relations.iter().any(|relation| is_named(&relation));
+            let locked = relations.iter().filter(|relation| locks_all || is_named(relation));
+            self.access.required.extend(locked.map(|relation| relation.required));
+        }
+        Ok(bound)
+    }
+
+    /// Records the requirements of `LOCK TABLE`. Does nothing for other statements.
+    pub fn require_table_locks(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
+        let SessionStmt::Lock { tables, mode, .. } = stmt else { return Ok(()) };
+        let any = match mode.as_str() {
+            "ACCESS SHARE" => Privileges::SELECT,
+            "ROW EXCLUSIVE" => Privileges::WRITE,
+            _ => Privileges::WRITE - Privileges::INSERT,
+        };
+        for name in tables {
+            let id = self.relation(name).map_err(without_position)?.id();
+            self.require(Requirement::Relation(id, any));
+        }
+        Ok(())
+    }
+
+    /// Requires `privilege` on at least one column of `target`, or on the relation for `DELETE`.
+    pub(super) fn require_change(&mut self, target: &DmlTarget, privilege: Privileges) {
+        for TargetRelation { relation, role, .. } in target.relations() {
+            let requirement = Requirement::AnyColumn(relation.id, privilege);
+            self.access.required.push(Required { role, requirement });
+        }
+    }
+
+    /// Records that the statement supplies values for these columns of the base table.
+    pub(super) fn require_inserts(
+        &mut self,
+        target: &DmlTarget,
+        columns: impl Iterator<Item = ColumnIndex>,
+    ) {
+        self.require_writes(target, Privileges::INSERT, &columns.collect::<Vec<_>>());
+    }
+
+    pub(super) fn require_updates(&mut self, target: &DmlTarget, set: &[(ColumnIndex, Expr)]) {
+        let columns: Vec<ColumnIndex> = set.iter().map(|(column, _)| *column).collect();
+        self.require_writes(target, Privileges::UPDATE, &columns);
+    }
+
+    fn require_writes(
+        &mut self,
+        target: &DmlTarget,
+        privilege: Privileges,
+        columns: &[ColumnIndex],
+    ) {
+        for relation in target.relations() {
+            let required = columns.iter().filter_map(|base| relation.column(*base, privilege));
+            self.access.required.extend(required);
+        }
+        for oid in stored_calls(&target.table) {
+            self.require(Requirement::Execute(oid));
+        }
+    }
+
+    /// If the statement reads a column of the view that it modifies, requires everything that a
+    /// query on the view would.
+    pub(super) fn require_view_definition(&mut self, target: &DmlTarget) -> SqlResult<()> {
+        let view = target.relations()[0].relation;
+        let Some(def) = view.view() else { return Ok(()) };
+        let is_read = |required: &Required| matches!(required.requirement, Requirement::Column(id, _, Privileges::SELECT) if id == view.id);
+        if self.access.required.iter().any(is_read) {
+            let subqueries = self.subqueries.len();
+            self.view_query(view, def)?;
+            self.subqueries.truncate(subqueries);
+        }
+        Ok(())
+    }
+
+    /// Requires ownership of the sequences that `TRUNCATE … RESTART IDENTITY` restarts.
+    pub(super) fn require_sequence_ownership(&mut self, table: &TableDef) {
+        let defaults = table.columns.iter().filter_map(|column| column.default.as_deref());
+        for id in defaults.flat_map(referenced_sequences) {
+            let linked = self.context.catalog.table(id).and_then(|found| found.sequence()?.owner);
+            if linked.is_some_and(|linked| linked.table == table.id) {
+                self.require(Requirement::Own(id));
+            }
+        }
+    }
+
+    /// Records the requirements of a referential action that updates `child` and sets the columns
+    /// `defaults` to their defaults. The action needs no privilege on the table, but must not run
+    /// code of the table's owner that can observe or use the current user's rights.
+    pub(super) fn require_referential_update(
+        &mut self,
+        child: &FkTable,
+        defaults: &[ColumnIndex],
+    ) -> SqlResult<()> {
+        let (calls, subqueries) = (self.access.calls.len(), self.subqueries.len());
+        let mut depends_on_user = child.checks.iter().any(|check| calls_catalog(&check.condition));
+        for at in defaults {
+            let value = self.column_default(&child.table.columns[usize::from(*at)])?;
+            depends_on_user |= calls_catalog(&value);
+        }
+        self.subqueries.truncate(subqueries);
+        if depends_on_user || self.access.calls.len() > calls {
+            self.require(Requirement::TrustOwner(child.table.id));
+        }
+        Ok(())
+    }
+
+    /// Records the requirement for calling the built-in function `name`, if there is one.
+    pub(super) fn require_built_in(&mut self, name: &str) {
+        if name == IDENTITY_FUNCTION {
+            self.require(Requirement::InternalFunction(IDENTITY_FUNCTION));
+        }
+    }
+
+    /// Runs `bind` on the stored default of `column`. An identity column needs no privilege on its
+    /// sequence.
+    pub(super) fn in_default_of<T>(
+        &mut self,
+        column: &ColumnDef,
+        bind: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let saved = std::mem::replace(&mut self.privileges.is_stored_text, true);
+        let bound =
+            if column.identity.is_some() { self.without_requirements(bind) } else { bind(self) };
+        self.privileges.is_stored_text = saved;
+        bound
+    }
+
+    /// Runs `bind` on the body of a function, whose names are resolved anew for every caller.
+    pub(super) fn in_function_body<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let saved = std::mem::take(&mut self.privileges.is_stored_text);
+        let bound = self.outside_from(bind);
+        self.privileges.is_stored_text = saved;
+        bound
+    }
+
+    /// Marks the statement as one that `REFRESH MATERIALIZED VIEW` generates from stored text. A
+    /// client cannot run such a statement.
+    pub(super) fn begin_refresh_text(&mut self) {
+        self.privileges.schema_denial.take();
+        self.privileges.is_stored_text = true;
+    }
+
+    /// Notes a denial if `name` is qualified with a schema that the user may not use. Lookups also
+    /// serve as tests for existence, so [`Binder::check_schema_usage`] reports the error later.
+    pub(super) fn require_schema_usage(&self, name: &QualifiedName) {
+        let is_checked = self.view_owner.is_none() && !self.privileges.is_stored_text;
+        let Some(schema) = name.schema.as_deref().filter(|_| is_checked) else { return };
+        if !may_use_schema(&self.context, schema) {
+            let message = format!("permission denied for schema {schema}");
+            let error = self.error_at(SqlState::InsufficientPrivilege, message, name.span);
+            self.privileges.schema_denial.borrow_mut().get_or_insert(error);
+        }
+    }
+
+    /// Fails with 42501 if binding `stmt` has looked up a name in a schema without `USAGE` on it.
+    /// This takes precedence over the result of binding.
+    pub fn check_schema_usage(&self, stmt: &Stmt) -> SqlResult<()> {
+        match self.privileges.schema_denial.take() {
+            Some(error) if matches!(stmt, Stmt::Sql(_)) => Err(error),
+            Some(error) => Err(without_position(error)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns whether the user may look up names in `schema`. A session may always use its own
+/// temporary schema.
+pub(super) fn may_use_schema(context: &BindContext<'_>, schema: &str) -> bool {
+    let is_own = is_temporary(schema) && context.search_path.first().is_some_and(|s| s == schema);
+    is_own || context.catalog.may_use_schema(context.user, schema)
+}
+
+/// Removes duplicates from the requirements of a plan, and the requirements of the queries and
+/// expressions that a DDL statement stores without evaluating them.
+pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
+    let only_stores = match &prepared.plan {
+        Plan::Ddl(Ddl { request, populate: None, .. }, _) => {
+            !matches!(request, Some(DdlRequest::AlterTable(_) | DdlRequest::CreateIndex(_)))
+        }
+        _ => false,
+    };
+    let mut seen = BTreeSet::new();
+    prepared.access.required.retain(|required| {
+        let is_for_evaluation = matches!(
+            required.requirement,
+            Requirement::AnyColumn(..) | Requirement::Column(..) | Requirement::Execute(_)
+        );
+        !(only_stores && is_for_evaluation) && seen.insert(*required)
+    });
+    prepared.access.required.shrink_to_fit();
+    prepared
+}
+
+/// Returns the positions of the declared columns that the keys and the predicate of `arbiter` read.
+pub(super) fn arbiter_columns(table: &TableDef, arbiter: Arbiter) -> SqlResult<Vec<usize>> {
+    let keys: Vec<ColumnIndex> = match arbiter {
+        Arbiter::PrimaryKey => table.primary_key.clone(),
+        Arbiter::Index(at) => {
+            let index = &table.indexes[at];
+            index.declared_columns().iter().map(|key| key.column).chain(index.predicate()).collect()
+        }
+    };
+    let mut columns = Vec::new();
+    for key in keys {
+        match generation_expr(&table.columns[usize::from(key)])? {
+            Some(value) if table.columns[usize::from(key)].hidden => {
+                columns.extend(value.columns())
+            }
+            _ => columns.push(usize::from(key)),
+        }
+    }
+    Ok(columns)
+}
+
+/// Returns the OIDs of the functions that writing a row of `table` calls for its constraints,
+/// generated columns and indexes.
+fn stored_calls(table: &TableDef) -> impl Iterator<Item = u32> {
+    let domains = table.columns.iter().filter_map(|column| column.domain.as_deref());
+    let checks = table.constraints.checks.iter().chain(domains.flat_map(|domain| &domain.checks));
+    let generated = table.columns.iter().filter(|column| column.generated.is_some());
+    checks.flat_map(|check| &check.calls).chain(generated.flat_map(|column| &column.calls)).copied()
+}
+
+/// Returns whether `expr` calls a built-in function that accesses the catalog or the session.
+fn calls_catalog(expr: &Expr) -> bool {
+    let mut found = false;
+    expr.walk(&mut |part| {
+        found |=
+            matches!(part, Expr::Call { function, .. } if matches!(function.body, Body::Catalog));
+    });
+    found
+}

@@ -1,0 +1,104 @@
+//! The users of a session (PostgreSQL manual, "SET SESSION AUTHORIZATION" and "SET ROLE").
+//!
+//! ```text
+//!   login user ── SET SESSION AUTHORIZATION ──► session user ── SET ROLE ──► current user
+//! ```
+//!
+//! Privileges are checked for the current user. Both commands change settings, so a rollback
+//! reverts them, and the session derives its users from the settings before each statement.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_catalog::roles::ADMIN;
+use basalt_planner::bind::TEMPORARY_PREFIX;
+
+use super::engine::{Engine, Role, Tag};
+use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
+use crate::message_loop::Session;
+
+impl<E: Engine> Session<E> {
+    /// Checks the new `value` of the setting `name` against the catalog if it names the session
+    /// user or the role, and marks a role as allowed in the settings.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 22023 if the role does not exist, or 42501 if the session user may not
+    /// `SET ROLE` to it.
+    pub(super) fn check_identity_setting(&self, name: &str, value: &str) -> SqlResult<()> {
+        if name.eq_ignore_ascii_case("role") && value != NO_ROLE {
+            if value != &*self.context.values.session_user {
+                self.engine.role(self.session_role.id, value)?;
+            }
+            self.settings.borrow_mut().allow_role(value);
+        }
+        if name.eq_ignore_ascii_case(SESSION_AUTHORIZATION)
+            && value != self.settings.borrow().login_user()
+        {
+            self.engine.role(ADMIN, value)?;
+        }
+        Ok(())
+    }
+
+    /// Derives the session user and the current user from the settings.
+    pub(super) fn apply_role(&mut self) {
+        let mut settings = self.settings.borrow_mut();
+        let session_user: Arc<str> = settings.session_user().into();
+        let current_user = settings.role().map_or_else(|| session_user.clone(), |r| Arc::from(&*r));
+        let values = &mut self.context.values;
+        if (&session_user, &current_user) == (&values.session_user, &values.current_user) {
+            return;
+        }
+        self.has_changed_role = true;
+        let assume =
+            |from: Role, name| self.engine.role(from.id, name).unwrap_or(Role::UNPRIVILEGED);
+        if session_user != values.session_user {
+            let is_login = &*session_user == settings.login_user();
+            self.session_role =
+                if is_login { self.login } else { assume(self.login, &session_user) };
+        }
+        let role = match current_user == session_user {
+            true => self.session_role,
+            false => assume(self.session_role, &current_user),
+        };
+        (values.session_user, values.current_user) = (session_user, current_user);
+        (self.context.user, self.context.superuser) = (role.id, role.superuser);
+        self.client.current_user = role.id;
+        settings.set_superuser(role.superuser);
+    }
+
+    /// Returns the schemas to search when `user` is the current user. The only temporary schema
+    /// among them is the session's own, which comes first.
+    pub(super) fn search_path_for(&self, user: &str) -> Arc<[String]> {
+        let listed = self.settings.borrow().search_path().into_iter();
+        let listed = listed.map(|name| if name == "$user" { user.to_owned() } else { name });
+        let listed = listed.filter(|name| !name.starts_with(TEMPORARY_PREFIX));
+        self.temporary.schema().map(str::to_owned).into_iter().chain(listed).collect()
+    }
+
+    /// Executes generated SQL in the client's transaction as `owner`, or as the current user for
+    /// `None`. Code that `owner` controls can then neither use the client's privileges nor change
+    /// the client's settings.
+    pub(super) async fn run_generated_sql_as(
+        &mut self,
+        owner: Option<UserId>,
+        sql: &str,
+    ) -> SqlResult<Tag> {
+        let Some(owner) = owner else { return self.run_generated_sql(sql).await };
+        let name = self.engine.role_name(owner);
+        let name =
+            name.ok_or_else(|| SqlError::internal(format!("role {owner} does not exist")))?;
+        // Pending changes of the settings would otherwise restore the user during planning.
+        self.apply_settings();
+        let saved = self.context.clone();
+        self.context.search_path = self.search_path_for(&name);
+        self.context.settings = Rc::new(RefCell::new(self.settings.borrow().restricted()));
+        self.context.values.current_user = name.into();
+        (self.context.user, self.context.superuser) = (owner, false);
+        let result = self.run_generated_sql(sql).await;
+        let transaction = std::mem::replace(&mut self.context, saved).transaction;
+        self.context.transaction = transaction;
+        result
+    }
+}
