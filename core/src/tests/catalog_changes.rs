@@ -33,7 +33,10 @@ fn user_list(users: usize) -> String {
 }
 
 fn grant_count(world: &World, at: usize) -> usize {
-    world.state(at, |s| s.ring.as_ref().unwrap().state.catalog.users.grants().count())
+    world.state(at, |s| {
+        let acls = s.ring.as_ref().unwrap().state.catalog.acls.iter();
+        acls.flat_map(|(_, acl)| &acl.items).filter(|item| item.grantee != item.grantor).count()
+    })
 }
 
 #[test]
@@ -43,7 +46,7 @@ fn statement_that_would_fail_midway_changes_nothing() {
         world.state(at, |s| s.ring.as_ref().unwrap().state.catalog.users.iter().count())
     };
     let before = users(&world);
-    assert!(world.returns(at, FIRST, "drop user u0, admin, u1", "2BP01"));
+    assert!(world.returns(at, FIRST, "drop user u0, pg_monitor, u1", "2BP01"));
     assert!(!world.received(at, FIRST, "applied before"), "{:?}", world.response(at, FIRST));
     assert_eq!(users(&world), before);
     assert!(world.returns(at, FIRST, "drop user u0, u1", "DROP ROLE"));
@@ -57,45 +60,30 @@ fn repeated_names_are_one_change() {
     let grant = "grant read, read on table t, t to u0, u1, u0";
     assert!(world.returns(at, FIRST, grant, "GRANT"));
     assert_eq!(grant_count(&world, at), before + 2);
-    assert!(world.returns(at, FIRST, "drop user u0, u1, u0", "DROP ROLE"));
     assert!(world.returns(at, FIRST, "truncate t, t", "TRUNCATE TABLE"));
 }
 
 #[test]
 fn a_statement_makes_a_bounded_number_of_changes() {
-    let (mut world, at) = with_users(101);
-    let repeated = user_list(100).repeat(3).replace("u99u0", "u99, u0");
-    // Two privileges on five tables for 100 users are 1,000 changes, because duplicates do not
-    // count.
-    let tables = "create table a (id int primary key); create table b (id int primary key); \
-                  create table c (id int primary key); create table d (id int primary key)";
-    assert!(world.returns(at, FIRST, tables, "CREATE TABLE"));
-    let grant = format!("grant read, write on table t, a, b, c, d, t to {repeated}");
-    world.query(at, FIRST, &grant);
-    world.run(Duration::from_secs(9));
-    assert!(world.received(at, FIRST, "GRANT"), "{:?}", world.response(at, FIRST));
+    let (mut world, at) = with_users(1);
     let before = grant_count(&world, at);
-    let grant = format!("grant read, alter on table t, a, b, c, d to {}", user_list(101));
+    let grant = format!("grant read on table t{} to u0{}", ", t".repeat(400), ", u0".repeat(249));
     assert!(world.returns(at, FIRST, &grant, "54000"), "{:?}", world.response(at, FIRST));
-    assert!(world.received(at, FIRST, "The statement would make 1010."));
+    assert!(world.received(at, FIRST, "The statement would make 100250."));
     assert_eq!(grant_count(&world, at), before);
 }
 
-/// Checks that a `GRANT` reports how many changes it had already applied if a grantee is dropped
-/// after its dry run but before it finishes.
+/// Checks that a `GRANT` has no effect if a grantee is dropped after the statement was validated.
 #[test]
-fn concurrent_change_reports_partial_application() {
-    let (mut world, at) = with_users(60);
-    world.query(at, FIRST, &format!("grant read on table t to {}", user_list(60)));
-    world.run(Duration::from_millis(30));
-    assert!(world.returns(at, SECOND, "drop user u59", "DROP ROLE"));
+fn concurrent_change_fails_the_whole_grant() {
+    let (mut world, at) = with_users(3);
+    let before = grant_count(&world, at);
+    world.query(at, SECOND, "drop user u2");
+    world.query(at, FIRST, &format!("grant read on table t to {}", user_list(3)));
     world.run(Duration::from_secs(1));
+    assert!(world.received(at, SECOND, "DROP ROLE"), "{:?}", world.response(at, SECOND));
     assert!(world.received(at, FIRST, "42704"), "{:?}", world.response(at, FIRST));
-    assert!(
-        world.received(at, FIRST, "before the failure: 59."),
-        "{:?}",
-        world.response(at, FIRST)
-    );
+    assert_eq!(grant_count(&world, at), before);
 }
 
 #[test]

@@ -12,20 +12,20 @@ const STEP: Duration = Duration::from_millis(5);
 /// The maximum number of [`STEP`]s to wait for a response.
 const TIMEOUT_STEPS: u32 = 10_000;
 
-struct Session {
+pub(super) struct Session {
     world: World,
     client: Client,
 }
 
 impl Session {
-    fn new() -> Session {
+    pub(super) fn new() -> Session {
         let mut world = World::new();
         world.add(1);
         world.run(Duration::from_secs(2));
         Session::in_world(world)
     }
 
-    fn in_world(world: World) -> Session {
+    pub(super) fn in_world(world: World) -> Session {
         let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
         let mut session = Session { world, client: Client::new(login) };
         let accepted = Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "x".into() };
@@ -55,7 +55,7 @@ impl Session {
 
     /// Runs a statement and returns its result in the script format. A statement with `$1` or a
     /// trailing `\bind a, b` uses the extended protocol; any other uses a simple query.
-    fn run(&mut self, statement: &str) -> String {
+    pub(super) fn run(&mut self, statement: &str) -> String {
         let mut message = BytesMut::new();
         match statement.split_once("\\bind") {
             None if statement.contains("$1") => {

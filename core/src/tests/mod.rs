@@ -25,6 +25,7 @@ mod membership;
 mod memory_limit;
 mod notifications;
 mod own_ddl;
+mod privilege_scripts;
 mod privileges;
 mod rebalance;
 mod rejected_ddl;

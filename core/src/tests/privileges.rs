@@ -17,23 +17,170 @@ fn with_ann(statements: &[(&str, &str)]) -> World {
     world.connect(0, ADMIN);
     world.expect(0, ADMIN, &[("create user ann with password 'Secret-word1'", "CREATE")]);
     world.expect(0, ADMIN, statements);
-    let password = Some("Secret-word1");
-    log_in(&mut world, Login { user: "ann", database: "basalt", password, nonce: "n" });
+    assert_eq!(log_in(&mut world, 0, ANN), Ok(()));
     world
 }
 
-fn log_in(world: &mut World, login: Login<'_>) {
-    let accepted = Event::Accepted { conn: ANN, kind: ConnKind::Postgres, remote: "x".into() };
-    world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+/// Logs in as `ann` with her password on the instance `at`. Returns the SQLSTATE of a failure.
+fn log_in(world: &mut World, at: usize, conn: ConnId) -> Result<(), String> {
+    let login =
+        Login { user: "ann", database: "basalt", password: Some("Secret-word1"), nonce: "n" };
+    let accepted = Event::Accepted { conn, kind: ConnKind::Postgres, remote: "x".into() };
+    world.push(at, 0, NodeInput::Event(Box::new(accepted)));
     let (mut client, mut out) = (Client::new(login), BytesMut::new());
     client.startup(&mut out);
     while !out.is_empty() {
-        world.send(0, ANN, out.split().to_vec());
+        world.send(at, conn, out.split().to_vec());
         world.run(Duration::from_secs(1));
-        let (output, _) = world.nodes[0].output.remove(&ANN).unwrap();
+        let (output, _) = world.nodes[at].output.remove(&conn).unwrap();
+        let text = String::from_utf8_lossy(&output).into_owned();
+        if let Some((_, code)) = text.split_once("FATAL\0C") {
+            return Err(code[..5].to_owned());
+        }
         client.receive(output.into(), &mut out).unwrap();
     }
     assert_eq!(client.event(), Some(ClientEvent::Ready));
+    Ok(())
+}
+
+#[test]
+fn login_needs_the_attribute_a_valid_password_and_connect() {
+    let mut world = with_ann(&[]);
+    for (conn, (change, expected)) in (3..).zip([
+        ("alter role ann nologin", Err("28000")),
+        ("alter role ann login valid until '1999-01-01'", Err("28P01")),
+        ("alter role ann valid until 'infinity'", Ok(())),
+        ("revoke connect on database basalt from public", Err("42501")),
+        ("grant connect on database basalt to ann", Ok(())),
+        ("alter role ann password null", Err("28P01")),
+    ]) {
+        assert!(!world.returns(0, ADMIN, change, "ERROR"), "{:?}", world.response(0, ADMIN));
+        assert_eq!(
+            log_in(&mut world, 0, ConnId(conn)),
+            expected.map_err(str::to_owned),
+            "{change}"
+        );
+    }
+}
+
+#[test]
+fn connection_limit_counts_sessions_on_all_instances() {
+    let mut world = three_instances();
+    world.connect(0, ADMIN);
+    let create = "create user ann password 'Secret-word1' connection limit 2";
+    world.expect(0, ADMIN, &[(create, "CREATE ROLE")]);
+    assert_eq!(log_in(&mut world, 0, ANN), Ok(()));
+    assert_eq!(log_in(&mut world, 1, ANN), Ok(()));
+    assert_eq!(log_in(&mut world, 2, ANN), Err("53300".to_owned()));
+    world.expect(0, ADMIN, &[("alter role ann superuser", "ALTER ROLE")]);
+    assert_eq!(log_in(&mut world, 2, ConnId(3)), Ok(()));
+}
+
+#[test]
+fn only_a_superuser_login_may_change_the_session_user() {
+    let mut world = with_ann(&[("grant admin to ann", "GRANT ROLE")]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("set session authorization ann", "SET"),
+            ("set session authorization admin", "42501"),
+            ("select set_config('session_authorization', 'admin', false)", "42501"),
+            ("set role admin; set session authorization admin", "42501"),
+        ],
+    );
+}
+
+#[test]
+fn predefined_roles_monitor_and_signal_other_sessions() {
+    let mut world =
+        with_ann(&[("create role watcher", "CREATE ROLE"), ("set role watcher", "SET")]);
+    let query = "select query from pg_stat_activity where usename = 'ann'";
+    let cancel = "select pg_cancel_backend(pid) from pg_stat_activity where usename = 'ann'";
+    world.expect(0, ANN, &[("select 'private'", "SELECT 1")]);
+    world.expect(
+        0,
+        ADMIN,
+        &[
+            (query, "insufficient privilege"),
+            (cancel, "42501"),
+            ("reset role", "RESET"),
+            ("grant pg_monitor, pg_signal_backend to watcher", "GRANT ROLE"),
+            ("set role watcher", "SET"),
+            (query, "private"),
+            (cancel, "SELECT 1"),
+        ],
+    );
+}
+
+/// Checks the statements that are refused because they would run a user's code with the rights of
+/// another, or would bypass a privilege.
+#[test]
+fn code_does_not_run_with_the_rights_of_another_user() {
+    let mut world = with_ann(&[
+        ("create table parent (id int generated always as identity primary key)", "CREATE TABLE"),
+        ("grant references on parent to ann", "GRANT"),
+        ("grant create table to ann", "GRANT"),
+    ]);
+    let child = "create table child (id int default pg_backend_pid() + setval('q', 1) \
+                 references parent on delete set default)";
+    let advance = "select nextval_internal('parent_id_seq'::regclass)";
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("create sequence q", "CREATE SEQUENCE"),
+            (child, "CREATE TABLE"),
+            (advance, "42501"),
+            ("create view v with (security_barrier) as select 1", "0A000"),
+            ("create view v with (security_invoker) as select 1", "0A000"),
+            ("create function f() returns int security definer language sql return 1", "0A000"),
+        ],
+    );
+    world.expect(0, ADMIN, &[("delete from parent", "0A000"), ("truncate child", "TRUNCATE")]);
+}
+
+#[test]
+fn lock_table_needs_the_privilege_of_its_mode() {
+    let mut world = with_ann(&[
+        ("create table t (id int primary key)", "CREATE TABLE"),
+        ("grant select on t to ann", "GRANT"),
+    ]);
+    let lock = |mode: &str| format!("rollback; begin; lock t in {mode} mode");
+    world.expect(
+        0,
+        ANN,
+        &[(&lock("access share"), "LOCK TABLE"), (&lock("row exclusive"), "42501")],
+    );
+    world.expect(0, ADMIN, &[("grant insert on t to ann", "GRANT")]);
+    world.expect(0, ANN, &[(&lock("row exclusive"), "LOCK TABLE"), (&lock("share"), "42501")]);
+    world.expect(0, ADMIN, &[("grant delete on t to ann", "GRANT")]);
+    world.expect(0, ANN, &[(&lock("access exclusive"), "LOCK TABLE")]);
+}
+
+#[test]
+fn picodata_privileges_are_sets_of_postgresql_privileges() {
+    let mut world = with_ann(&[
+        ("create table t (id int primary key)", "CREATE TABLE"),
+        ("create table u (id int primary key)", "CREATE TABLE"),
+        ("grant read, write, drop on table t to ann", "GRANT"),
+        ("select relacl from pg_class where relname = 't'", "ann=arwdD/admin"),
+        ("grant read table to ann", "GRANT"),
+        ("select 'is ' || pg_has_role('ann', 'pg_read_all_data', 'usage')", "is true"),
+        ("grant read table to public", "0A000"),
+    ]);
+    world.expect(
+        0,
+        ANN,
+        &[
+            ("truncate t", "TRUNCATE TABLE"),
+            ("select * from u", "SELECT 0"),
+            ("delete from u", "42501"),
+            ("alter table t add n int", "42501"),
+            ("drop table u", "42501"),
+            ("drop table t", "DROP TABLE"),
+        ],
+    );
 }
 
 /// Checks that a user with only `INSERT` cannot read rows through `RETURNING`, and that a user with
@@ -135,8 +282,8 @@ fn alter_user_privilege_does_not_cover_superusers() {
             ("alter user bob password 'Secret-word2'", "ALTER ROLE"),
             ("alter user admin password 'Secret-word2'", "must be superuser to alter superuser"),
             ("alter user admin set search_path = ann", "42501"),
-            ("drop user admin", "must be superuser to drop superusers"),
-            // Dan is a member of `admin`, so he has all superuser privileges.
+            ("drop user admin", "42501"),
+            // Dan is a member of `admin`, so he can become a superuser.
             ("alter user dan password 'Secret-word2'", "42501"),
             ("drop user dan", "42501"),
             ("drop user bob", "DROP ROLE"),
@@ -162,7 +309,7 @@ fn creator_of_a_user_may_alter_and_drop_it() {
             ("alter user ann password 'Secret-word2'", "ALTER ROLE"),
             ("alter user ann set search_path = ann", "ALTER ROLE"),
             ("alter user ann login", "42501"),
-            ("alter user ann rename to anna", "42501"),
+            ("alter user ann rename to anna", "session user cannot be renamed"),
         ],
     );
 }
@@ -181,6 +328,7 @@ fn changing_owner_requires_ownership_and_role_membership() {
         ("grant create on database basalt to ann", "GRANT"),
         ("create role staff", "CREATE ROLE"),
         ("grant staff to ann", "GRANT"),
+        ("grant create on schema public to staff", "GRANT"),
     ]);
     let not_a_member = "must be member of role \"admin\"";
     world.expect(0, ANN, &[("create view peek as select id from secret", "CREATE VIEW")]);

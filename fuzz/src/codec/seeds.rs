@@ -5,10 +5,10 @@ use basalt_core::base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
     Timestamp, TransactionId, UserId,
 };
+use basalt_core::catalog::access::{AccessChange, AccessRequest, CreateRole};
 use basalt_core::catalog::ddl::{DdlRequest, DropRequest, ObjectName, SchemaChange, SchemaOp};
-use basalt_core::catalog::roles::UserKind;
 use basalt_core::catalog::tier::Tier;
-use basalt_core::cluster::ring_entry::{Bootstrap, CreateUser};
+use basalt_core::cluster::ring_entry::Bootstrap;
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};
@@ -275,14 +275,8 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         if_exists: true,
         cascade: false,
     };
-    let user = CreateUser {
-        name: "u".into(),
-        kind: UserKind::User,
-        if_not_exists: false,
-        login: true,
-        verifier: None,
-        owner: UserId(1),
-    };
+    let change = AccessChange::CreateRole(CreateRole { name: "u".into(), ..CreateRole::default() });
+    let user = AccessRequest { requester: UserId(1), session_user: UserId(1), change };
     vec![
         ("bootstrap", RingEntry::Bootstrap(Box::new(bootstrap()), None)),
         (
@@ -294,7 +288,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         ),
         ("ddl-commit", RingEntry::DdlCommit { version: CatalogVersion(129) }),
         ("ddl-abort", RingEntry::DdlAbort { version: CatalogVersion(129), error }),
-        ("create-user", RingEntry::CreateUser(user)),
+        ("create-user", RingEntry::Access(Box::new(user))),
         ("expel", RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }),
         (
             "set-config",

@@ -3,12 +3,12 @@
 use basalt_base::codec::CodecError;
 use basalt_base::{CatalogVersion, SqlError, SqlState};
 use basalt_catalog::ddl::{DdlRequest, SchemaChange};
-use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, Secret, UserChange};
+use basalt_catalog::roles::{ADMIN, Secret};
 use basalt_types::object_kind::ObjectKind;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::ring::entries;
+use super::ring::{drop_user, entries};
 use super::*;
 
 fn hex(bytes: &[u8]) -> String {
@@ -63,18 +63,7 @@ fn entry_encodings_match_golden_bytes() {
             },
             "010b01053233353035026e6f0000000000000000",
         ),
-        (RingEntry::AlterUser { id: ADMIN, change: UserChange::Login(false) }, "010d0a0200"),
-        (
-            RingEntry::Grant {
-                grantor: ADMIN,
-                grant: Grant {
-                    grantee: ADMIN,
-                    object: Object::Table(None),
-                    privilege: Privilege::Create,
-                },
-            },
-            "010f0a0a000002",
-        ),
+        (drop_user("u"), "010c0a0a0201017500"),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },
             "0111016b00010176",

@@ -1,35 +1,50 @@
 //! Tests of the ring's state machine: bootstrap, joins, instance states, roles, parameters,
 //! determinism and snapshots.
 
-use basalt_base::{SqlState, TableId, UserId};
-use basalt_catalog::catalog::Access;
+use basalt_base::{SqlState, UserId};
+use basalt_catalog::access::{
+    Access, AccessChange, AccessRequest, CreateRole, DropRoles, GrantSpec, MembershipChange,
+    PrivilegeChange,
+};
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, UserChange, UserKind, Verifier};
+use basalt_catalog::roles::ADMIN;
 use basalt_types::object_kind::ObjectKind;
+use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
 use proptest::prelude::*;
 
 use super::*;
 use crate::ring::Applied;
-use crate::ring_entry::CreateUser;
 use crate::testing::run as run_ddl;
 use crate::topology::IncarnationState;
 
+fn access(change: AccessChange) -> RingEntry {
+    RingEntry::Access(Box::new(AccessRequest { requester: ADMIN, session_user: ADMIN, change }))
+}
+
 fn user(name: &str) -> RingEntry {
-    RingEntry::CreateUser(CreateUser {
-        name: name.into(),
-        kind: UserKind::User,
-        if_not_exists: false,
-        login: true,
-        verifier: Some(Verifier("SCRAM-SHA-256$4096:c2FsdA==$a:b".into())),
-        owner: ADMIN,
-    })
+    access(AccessChange::CreateRole(CreateRole { name: name.into(), ..CreateRole::default() }))
 }
 
 fn create_user(state: &mut RingState, name: &str) -> UserId {
-    match apply(state, user(name)) {
-        Ok(Applied::User(id)) => id,
-        other => panic!("{other:?}"),
-    }
+    apply(state, user(name)).unwrap();
+    state.catalog.users.by_name(name).unwrap().id
+}
+
+pub(super) fn drop_user(name: &str) -> RingEntry {
+    access(AccessChange::DropRoles(DropRoles { names: vec![name.into()], if_exists: false }))
+}
+
+fn grant_role(role: &str, member: &str) -> RingEntry {
+    let (action, roles, members) = (GrantAction::default(), vec![role.into()], vec![member.into()]);
+    access(AccessChange::Membership(MembershipChange { action, roles, members, granted_by: None }))
+}
+
+fn grant_on_table(whole: Privileges, table: u32, grantee: &str) -> RingEntry {
+    let privileges = PrivilegeList { whole, ..PrivilegeList::default() };
+    let grant =
+        GrantSpec { action: GrantAction::default(), privileges, grantees: vec![grantee.into()] };
+    let (kind, objects) = (AclKind::Table, vec![table]);
+    access(AccessChange::Privileges(PrivilegeChange { grant, kind, objects }))
 }
 
 fn state_of(state: &RingState, id: u64) -> String {
@@ -224,7 +239,7 @@ fn access_checks_follow_grants_and_ownership() {
         state.catalog.check(ann, access).err().map(|e| format!("{} {}", e.state.code(), e.message))
     };
     assert_eq!(
-        denial(&state, Access::Read(&t)).as_deref(),
+        denial(&state, Access::Relation(&t, Privileges::SELECT)).as_deref(),
         Some("42501 permission denied for table t")
     );
     let public = state.catalog.namespaces.get("public").unwrap().clone();
@@ -237,54 +252,20 @@ fn access_checks_follow_grants_and_ownership() {
         denial(&state, Access::DropTable(&t)).as_deref(),
         Some("42501 must be owner of table t")
     );
-    let grant = |privilege, object| RingEntry::Grant {
-        grantor: ADMIN,
-        grant: Grant { grantee: ann, object, privilege },
-    };
-    apply(&mut state, grant(Privilege::Create, Object::Table(None))).unwrap();
-    apply(&mut state, grant(Privilege::Read, Object::Table(Some(t.id)))).unwrap();
+    apply(&mut state, grant_role("pg_create_tables", "ann")).unwrap();
+    apply(&mut state, grant_on_table(Privileges::SELECT, t.id.0, "ann")).unwrap();
     assert_eq!(denial(&state, Access::CreateIn(&public)), None);
-    assert_eq!(denial(&state, Access::Read(&t)), None);
-    assert!(denial(&state, Access::Write(&t)).is_some());
-    assert!(apply(&mut state, grant(Privilege::Execute, Object::Table(Some(t.id)))).is_err());
-    let nowhere = Object::Table(Some(TableId(1)));
-    assert!(apply(&mut state, grant(Privilege::Read, nowhere)).is_err());
+    assert_eq!(denial(&state, Access::Relation(&t, Privileges::SELECT)), None);
+    assert!(denial(&state, Access::Relation(&t, Privileges::WRITE)).is_some());
+    assert!(apply(&mut state, grant_on_table(Privileges::EXECUTE, t.id.0, "ann")).is_err());
+    assert!(apply(&mut state, grant_on_table(Privileges::SELECT, 1, "ann")).is_err());
 
     let own = basalt_catalog::ddl::CreateTableRequest { owner: ann, ..table("own") };
     run_ddl(&mut state, DdlRequest::CreateTable(own)).unwrap();
     let own = state.catalog.table(None, "own").unwrap().clone();
     assert_eq!(denial(&state, Access::DropTable(&own)), None);
-    let error = apply(&mut state, RingEntry::DropUser { id: ann }).unwrap_err();
+    let error = apply(&mut state, drop_user("ann")).unwrap_err();
     assert_eq!(error.state, SqlState::DependentObjectsStillExist);
-}
-
-#[test]
-fn login_requires_login_attribute() {
-    let mut state = cluster(1, "");
-    let ann = create_user(&mut state, "ann");
-    assert_eq!(state.catalog.login("ann").unwrap().id, ann);
-    assert!(state.catalog.verifier("ann").is_some());
-    assert!(state.catalog.verifier("admin").is_none());
-    assert!(state.catalog.login("public").is_err());
-    let change = UserChange::Login(false);
-    apply(&mut state, RingEntry::AlterUser { id: ann, change }).unwrap();
-    assert_eq!(
-        state.catalog.login("ann").unwrap_err().state,
-        SqlState::InvalidAuthorizationSpecification
-    );
-}
-
-#[test]
-fn alter_user_privilege_does_not_cover_superuser() {
-    let mut state = cluster(1, "");
-    let ann = create_user(&mut state, "ann");
-    let all = Grant { grantee: ann, object: Object::User(None), privilege: Privilege::Alter };
-    apply(&mut state, RingEntry::Grant { grantor: ADMIN, grant: all }).unwrap();
-    let bob = create_user(&mut state, "bob");
-    let users = &state.catalog.users;
-    let check = |id| state.catalog.check(ann, Access::AlterUser(users.get(id).unwrap()));
-    assert!(check(bob).is_ok());
-    assert!(check(ADMIN).is_err());
 }
 
 #[test]
@@ -336,7 +317,7 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
         Just(InstanceState::Online),
         Just(InstanceState::Expelled)
     ];
-    let privilege = prop_oneof![Just(Privilege::Read), Just(Privilege::Execute)];
+    let privilege = prop::sample::select(vec![Privileges::SELECT, Privileges::EXECUTE]);
     prop_oneof![
         name.clone().prop_map(|n| RingEntry::DdlPrepare {
             requester: ADMIN,
@@ -358,16 +339,11 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
             version: basalt_base::CatalogVersion(v),
             error: basalt_base::SqlError::unsupported("this"),
         }),
-        name.prop_map(user),
-        (16_384..16_394u32).prop_map(|id| RingEntry::DropUser { id: UserId(id) }),
-        (16_384..16_394u32, 16_384..16_394u32, privilege).prop_map(|(grantee, on, privilege)| {
-            let object = match privilege {
-                Privilege::Execute => Object::Role(Some(UserId(on))),
-                _ => Object::Table(Some(TableId(on))),
-            };
-            let grant = Grant { grantee: UserId(grantee), object, privilege };
-            RingEntry::Grant { grantor: ADMIN, grant }
-        }),
+        name.clone().prop_map(user),
+        name.clone().prop_map(drop_user),
+        (name.clone(), name.clone()).prop_map(|(role, member)| grant_role(role, member)),
+        (privilege, 16_384..16_394u32, name)
+            .prop_map(|(privilege, table, grantee)| grant_on_table(privilege, table, grantee)),
         (
             id.clone(),
             proptest::option::of(instance_state.clone()),
@@ -417,7 +393,7 @@ proptest! {
             let index = LogIndex(one.applied.0 + 1);
             let outcome = one.apply(index, entry);
             prop_assert_eq!(&two.apply(index, &RingEntry::decode(entry.encode()).unwrap()), &outcome);
-            if !matches!(outcome, Ok(Applied::Done | Applied::Ddl(_) | Applied::User(_))) {
+            if !matches!(outcome, Ok(Applied::Done | Applied::Ddl(_))) {
                 let unchanged = RingState { applied: index, ..before };
                 prop_assert_eq!(&unchanged, &one, "a rejection changed something");
             }
