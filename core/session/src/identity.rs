@@ -15,7 +15,7 @@ use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_catalog::roles::ADMIN;
 use basalt_planner::bind::TEMPORARY_PREFIX;
 
-use super::engine::{Engine, Role, Tag};
+use super::engine::{Engine, Role, SessionContext, Tag};
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
 use crate::message_loop::Session;
 
@@ -85,7 +85,17 @@ impl<E: Engine> Session<E> {
         owner: Option<UserId>,
         sql: &str,
     ) -> SqlResult<Tag> {
-        let Some(owner) = owner else { return self.run_generated_sql(sql).await };
+        let saved = owner.map(|owner| self.become_owner(owner)).transpose()?;
+        let result = Box::pin(self.run_generated_sql(sql)).await;
+        if let Some(saved) = saved {
+            let transaction = self.context.transaction.take();
+            self.context = SessionContext { transaction, ..saved };
+        }
+        result
+    }
+
+    /// Makes `owner` the current user, with restricted settings. Returns the previous context.
+    fn become_owner(&mut self, owner: UserId) -> SqlResult<SessionContext> {
         let name = self.engine.role_name(owner);
         let name =
             name.ok_or_else(|| SqlError::internal(format!("role {owner} does not exist")))?;
@@ -96,9 +106,6 @@ impl<E: Engine> Session<E> {
         self.context.settings = Rc::new(RefCell::new(self.settings.borrow().restricted()));
         self.context.values.current_user = name.into();
         (self.context.user, self.context.superuser) = (owner, false);
-        let result = self.run_generated_sql(sql).await;
-        let transaction = std::mem::replace(&mut self.context, saved).transaction;
-        self.context.transaction = transaction;
-        result
+        Ok(saved)
     }
 }

@@ -160,7 +160,7 @@ impl<E: Engine> Session<E> {
         self.register_temp_table(prepared);
         self.log_change(prepared, before).await;
         if let Plan::Ddl(Ddl { revoke: Some(revoke), .. }, _) = &prepared.plan {
-            self.run_generated_sql(revoke).await?;
+            self.run_generated_sql_as(None, revoke).await?;
         }
         let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
             return Ok(tag);

@@ -40,15 +40,16 @@ fn run_as_each_role(session: &mut Session, line: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Runs `statement`, and `undo` as the superuser if it succeeds. Returns the error, or `allowed`
-/// followed by any notices.
+/// Runs `statement`, and `undo` as the superuser if it succeeds. Returns the error without its
+/// position, or `allowed` followed by any notices.
 fn outcome(session: &mut Session, statement: &str, undo: &str) -> String {
     let output = session.run(statement);
     if statement.starts_with("begin") {
         session.run("rollback");
     }
     if output.starts_with("ERROR") {
-        return output.replace("\n ", "");
+        let error = output.replace("\n ", "");
+        return error.split_once(" @").map_or(error.as_str(), |(message, _)| message).to_owned();
     }
     if !undo.is_empty() {
         session.run("reset role");

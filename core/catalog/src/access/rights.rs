@@ -9,8 +9,8 @@ use basalt_types::user_type::TypeDef;
 use super::acl::{Acl, AclItem, AclObject, Securable};
 use super::denied;
 use crate::catalog::{Catalog, relation_kind_name};
-use crate::ddl::Namespace;
 use crate::ddl::namespaces::{DATABASE, TEMPORARY_PREFIX};
+use crate::ddl::{Namespace, qualified_name};
 use crate::roles::{
     ALTER_ROLES, ALTER_TABLES, CREATE_TABLES, DROP_ROLES, DROP_TABLES, PUBLIC, READ_ALL_DATA,
     WRITE_ALL_DATA,
@@ -205,10 +205,16 @@ pub(super) fn denial_message(access: Access<'_>) -> String {
             format!("permission denied to create temporary tables in database \"{DATABASE}\"")
         }
         Access::OwnSchema(schema) => format!("must be owner of schema {}", schema.name),
-        Access::UseType(def) => format!("permission denied for type {}", def.name()),
-        Access::OwnType(def) => format!("must be owner of type {}", def.name()),
+        Access::UseType(def) => {
+            format!("permission denied for type {}", qualified_name(&def.schema, def.name()))
+        }
+        Access::OwnType(def) => {
+            format!("must be owner of type {}", qualified_name(&def.schema, def.name()))
+        }
         Access::Execute(def) => format!("permission denied for function {}", def.name),
-        Access::OwnFunction(def) => format!("must be owner of function {}", def.name),
+        Access::OwnFunction(def) => {
+            format!("must be owner of function {}", qualified_name(&def.schema, &def.name))
+        }
         Access::Administer => "permission denied: this operation requires a superuser".into(),
     }
 }

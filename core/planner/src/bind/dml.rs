@@ -120,11 +120,7 @@ impl Binder<'_> {
                 // each to the result of the previous one.
                 let current = match earlier {
                     Some(earlier) => bound.remove(earlier).1,
-                    None => {
-                        let old = old_column_value(table, index, at, part.span)?;
-                        self.require_reads(at.scope, old.columns());
-                        old
-                    }
+                    None => old_column_value(table, index, at, part.span)?,
                 };
                 partially_assigned.push(index);
                 bound.push((index, self.assign_part(current, ident, part, value, column, at)?));
