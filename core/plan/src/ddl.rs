@@ -1,6 +1,7 @@
 //! Plans for schema changes. They use names and positions, because ids are assigned when the
 //! statement runs.
 
+use basalt_base::UserId;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_types::schema::Engine;
 
@@ -18,6 +19,8 @@ pub struct Ddl {
     pub populate: Option<Populate>,
     /// The `ON COMMIT` action if the statement creates a temporary table.
     pub temporary: Option<OnCommit>,
+    /// The statement that revokes privileges afterward, for `DROP OWNED`.
+    pub revoke: Option<String>,
 }
 
 /// The `ON COMMIT` action of a temporary table.
@@ -35,9 +38,16 @@ pub struct Populate {
     pub clear: Option<String>,
     /// The `INSERT`, written so that it does not depend on session settings.
     pub insert: String,
+    /// The owner of a materialized view, as whom the statements run. `None` for a table.
+    pub owner: Option<UserId>,
 }
 
 impl Ddl {
+    /// Returns whether generated statements follow the schema change.
+    pub fn is_compound(&self) -> bool {
+        self.populate.is_some() || self.revoke.is_some()
+    }
+
     pub fn new(tag: &'static str, request: DdlRequest) -> Ddl {
         Ddl { request: Some(request), ..Ddl::no_op(tag, Vec::new()) }
     }
@@ -50,7 +60,7 @@ impl Ddl {
 
     /// Creates a no-op plan that sends `notices` to the client.
     pub fn no_op(tag: &'static str, notices: Vec<String>) -> Ddl {
-        Ddl { tag, request: None, notices, populate: None, temporary: None }
+        Ddl { tag, request: None, notices, populate: None, temporary: None, revoke: None }
     }
 
     /// Returns a warning for each option that is accepted but has no effect.

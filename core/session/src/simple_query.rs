@@ -147,13 +147,16 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<Tag> {
         self.queue_channel_actions(None).await?;
         self.register_temp_table(prepared);
+        if let Plan::Ddl(Ddl { revoke: Some(revoke), .. }, _) = &prepared.plan {
+            self.run_generated_sql_as(None, revoke).await?;
+        }
         let Plan::Ddl(Ddl { populate: Some(filling), .. }, _) = &prepared.plan else {
             return Ok(tag);
         };
         if let Some(clear) = &filling.clear {
-            self.run_generated_sql(clear).await?;
+            self.run_generated_sql_as(filling.owner, clear).await?;
         }
-        let Tag { rows, .. } = self.run_generated_sql(&filling.insert).await?;
+        let Tag { rows, .. } = self.run_generated_sql_as(filling.owner, &filling.insert).await?;
         Ok(if filling.clear.is_some() { tag } else { Tag { command: "SELECT", rows } })
     }
 

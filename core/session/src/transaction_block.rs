@@ -280,8 +280,8 @@ impl<E: Engine> Session<E> {
         if standalone_command(&prepared.plan).is_some() {
             return self.commit_implicit_keeping_portals().await;
         }
-        let populates = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.populate.is_some());
-        if populates || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+        let is_compound = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound());
+        if is_compound || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
             self.begin_implicit();
         }
         Ok(())

@@ -148,9 +148,17 @@ impl Owners<'_> {
             (ring.catalog.schema_version, state.leader_wait_deadline())
         };
         let request = || DraftRequest::WaitForSchema { version };
-        let groups = self.groups(placement).into_iter();
-        let reached = wait::join(groups.map(|group| self.complete(group, request, deadline))).await;
-        reached.into_iter().collect()
+        let reach = async |group: GroupId| loop {
+            match self.complete(group, request, deadline).await {
+                // The request has no effect, so it can be repeated after a lost response.
+                Err(error) if error == transaction_lost() => wait::pause(self.instance).await,
+                reached => return reached,
+            }
+            if self.instance.borrow().now.mono >= deadline {
+                return Err(no_leader(group));
+            }
+        };
+        wait::join(self.groups(placement).into_iter().map(reach)).await.into_iter().collect()
     }
 
     /// Returns whether the replica sets that responded with `statuses` own all buckets of

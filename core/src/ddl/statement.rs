@@ -28,6 +28,7 @@ use super::owners::Owners;
 use super::participant::pending_checks_error;
 use super::propose::propose;
 use super::ring_view::RingView;
+use super::roles_and_parameters::{AccessInputs, access_entries};
 use super::{backfill, commit, roles_and_parameters};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
@@ -85,7 +86,12 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     };
     let Plan::Ddl(ddl, options) = &call.prepared.plan else {
         let command = write_command(&call.prepared.plan).unwrap_or_default();
-        return Ok(CommandCompletion { tag: Tag { command, rows: None }, notices: Vec::new() });
+        let notices = messages.into_iter().map(|message| match message.state {
+            SqlState::SuccessfulCompletion => Notice { severity: "NOTICE", message },
+            _ => Notice::warning(message),
+        });
+        let tag = Tag { command, rows: None };
+        return Ok(CommandCompletion { tag, notices: notices.collect() });
     };
     let skipped =
         ddl.notices.iter().map(|text| SqlError::new(SqlState::SuccessfulCompletion, text));
@@ -344,6 +350,7 @@ impl State {
         call: &Call<'_>,
         transaction: &Transaction,
     ) -> SqlResult<Resolution> {
+        let mut messages = Vec::new();
         let change = match &call.prepared.plan {
             Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
                 let mut request = Box::new(request.clone());
@@ -351,16 +358,20 @@ impl State {
                 Change::Schema { requester: call.context.user, request }
             }
             Plan::Access(stmt) => {
-                let entries = roles_and_parameters::access_entries(self, call.context, stmt)?;
+                let inputs = AccessInputs::new(self);
+                let ring = RingView::new(self.ring.as_ref(), Some(transaction))?;
+                let entries = access_entries(&ring, call.context, stmt, inputs, &mut messages)?;
                 Change::Access(entries.iter().map(RingEntry::encode).collect())
             }
             _ => return Err(SqlError::internal("statement does not change the catalog")),
         };
         let ring = RingView::new(self.ring.as_ref(), Some(transaction))?;
-        match &*transaction.draft.borrow() {
+        let mut resolution = match &*transaction.draft.borrow() {
             Some(draft) => draft.resolve(&change),
             None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),
-        }
+        }?;
+        resolution.notices.extend(messages);
+        Ok(resolution)
     }
 
     /// Replaces the non-volatile defaults, such as `now()`, of the columns that `request` adds with

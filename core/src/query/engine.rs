@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::access::Required;
 use basalt_catalog::catalog::Access;
 use basalt_exec::{CommandTag, RowSink};
-use basalt_pgwire::{CancelKey, scram};
+use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
@@ -20,6 +21,7 @@ use basalt_session::{
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
+use basalt_types::privilege::Privileges;
 
 use super::async_calls::{AsyncCallState, Statement};
 use super::attempt::StatementResult;
@@ -27,7 +29,7 @@ use super::distributed::coordinator;
 use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
-use super::{forward, local};
+use super::{forward, local, login};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
@@ -54,21 +56,35 @@ impl InstanceEngine {
 
 impl Engine for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
-        let state = self.instance.borrow();
-        let user = state.ring.as_ref()?.state.catalog.login(name).ok()?;
-        Some(Credentials {
-            id: user.id,
-            superuser: user.superuser,
-            verifier: user.verifier.as_ref().and_then(|v| scram::Verifier::parse(&v.0)),
-            settings: user.settings.clone().into_iter().collect(),
-        })
+        login::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
+    }
+
+    fn admit(&self, user: UserId) -> impl Future<Output = SqlResult<()>> {
+        login::admit(&self.instance, user)
+    }
+
+    fn role_name(&self, id: UserId) -> Option<String> {
+        Some(self.instance.borrow().ring.as_ref()?.state.catalog.users.get(id)?.name.clone())
+    }
+
+    fn redact(
+        &self,
+        user: UserId,
+        transaction: Option<&Transaction>,
+        required: &[Required],
+        error: SqlError,
+    ) -> SqlError {
+        match RingView::new(self.instance.borrow().ring.as_ref(), transaction) {
+            Ok(ring) => ring.catalog.redact(user, required, error),
+            Err(_) => error,
+        }
     }
 
     fn role(&self, context: &SessionContext, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.instance.borrow();
         let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref())?;
         let role = ring.catalog.assumable_role(member, name)?;
-        Ok(Role { id: role.id, superuser: role.superuser })
+        Ok(Role { id: role.id, superuser: role.is_superuser() })
     }
 
     fn salt_secret(&self) -> [u8; 32] {
@@ -237,7 +253,10 @@ impl Engine for InstanceEngine {
             if let Some(table) = ring.catalog.by_id(table)
                 && mode > TableLockMode::AccessShare
             {
-                ring.catalog.check(context.user, Access::Write(table))?;
+                let writes = Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE;
+                let insert = mode == TableLockMode::RowExclusive;
+                let any_of = if insert { writes | Privileges::INSERT } else { writes };
+                ring.catalog.check(context.user, Access::Relation(table, any_of))?;
             }
             // Other transactions cannot see a table that is not in the committed catalog.
             RingView::new(state.ring.as_ref(), None)?.catalog.by_id(table).cloned()

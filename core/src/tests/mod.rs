@@ -23,6 +23,7 @@ mod long_statements;
 mod membership;
 mod memory_limit;
 mod notifications;
+mod privilege_scripts;
 mod privileges;
 mod rebalance;
 mod rejected_ddl;

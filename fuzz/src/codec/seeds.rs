@@ -5,11 +5,11 @@ use basalt_core::base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
     Timestamp, TransactionId, UserId,
 };
+use basalt_core::catalog::access::{AccessChange, AccessRequest, CreateRole};
 use basalt_core::catalog::ddl::SchemaOp;
-use basalt_core::catalog::roles::UserKind;
 use basalt_core::catalog::tier::Tier;
 use basalt_core::cluster::draft_registry::{DraftCommit, DraftEntry, ResolvedChange};
-use basalt_core::cluster::ring_entry::{Bootstrap, CreateUser};
+use basalt_core::cluster::ring_entry::Bootstrap;
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};
@@ -271,14 +271,8 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         participants: vec![GroupId(1)],
         changes: vec![ResolvedChange::Schema(create)],
     };
-    let user = CreateUser {
-        name: "u".into(),
-        kind: UserKind::User,
-        if_not_exists: false,
-        login: true,
-        verifier: None,
-        owner: UserId(1),
-    };
+    let change = AccessChange::CreateRole(CreateRole { name: "u".into(), ..CreateRole::default() });
+    let user = AccessRequest { requester: UserId(1), session_user: UserId(1), change };
     vec![
         ("bootstrap", RingEntry::Bootstrap(Box::new(bootstrap()), None)),
         (
@@ -287,7 +281,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         ),
         ("ddl-commit", RingEntry::Draft(DraftEntry::Commit(Box::new(commit)))),
         ("ddl-abort", RingEntry::Draft(DraftEntry::Abort { transaction })),
-        ("create-user", RingEntry::CreateUser(user)),
+        ("create-user", RingEntry::Access(Box::new(user))),
         ("expel", RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }),
         (
             "set-config",

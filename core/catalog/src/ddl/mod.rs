@@ -13,6 +13,7 @@ mod drop;
 mod foreign_keys;
 mod functions;
 pub mod namespaces;
+mod ownership;
 mod relation_names;
 mod request;
 mod resolve;
@@ -42,6 +43,7 @@ pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr, remap_columns,
 };
 pub use drop::needed_by_constraint;
+pub(crate) use drop::{describe_relation, format_dependents, qualified_name};
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
 pub use namespaces::{Namespace, Namespaces};

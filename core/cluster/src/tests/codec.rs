@@ -3,11 +3,11 @@
 use basalt_base::TransactionId;
 use basalt_base::codec::CodecError;
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::{ADMIN, Grant, Object, Privilege, Secret, UserChange};
+use basalt_catalog::roles::{ADMIN, Secret};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::ring::entries;
+use super::ring::{drop_user, entries};
 use super::*;
 use crate::draft_registry::DraftEntry;
 
@@ -66,18 +66,7 @@ fn entry_encodings_match_golden_bytes() {
             RingEntry::Draft(DraftEntry::Forget { transactions: vec![TRANSACTION] }),
             "01090301010700000000000000",
         ),
-        (RingEntry::AlterUser { id: ADMIN, change: UserChange::Login(false) }, "010d0a0200"),
-        (
-            RingEntry::Grant {
-                grantor: ADMIN,
-                grant: Grant {
-                    grantee: ADMIN,
-                    object: Object::Table(None),
-                    privilege: Privilege::Create,
-                },
-            },
-            "010f0a0a000002",
-        ),
+        (drop_user("u"), "010c0a0a0201017500"),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },
             "0111016b00010176",

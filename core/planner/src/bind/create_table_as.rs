@@ -3,9 +3,10 @@
 //!
 //! The query text is normalized like a view definition, so that its names resolve the same way
 //! after the new table exists. A materialized view also stores the text in the catalog, and
-//! `REFRESH` deletes all rows and runs the `INSERT` again.
+//! `REFRESH` deletes all rows and runs the `INSERT` again, as the view's owner.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest, TableAlteration};
 use basalt_parser::CreateTableAsStmt;
 use basalt_parser::identifiers::QualifiedName;
@@ -51,9 +52,11 @@ impl Binder<'_> {
             unlogged: stmt.unlogged,
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
-        let populate = stmt
-            .with_data
-            .then(|| Populate { clear: None, insert: format!("INSERT INTO {table} {query}") });
+        let populate = stmt.with_data.then(|| Populate {
+            clear: None,
+            insert: format!("INSERT INTO {table} {query}"),
+            owner: stmt.is_view.then_some(self.context.user),
+        });
         let request = match stmt.is_view {
             true => {
                 let query = named_query(query, &bound.columns, &request.columns);
@@ -86,11 +89,13 @@ impl Binder<'_> {
             let message = format!("\"{}\" is not a materialized view", relation.name());
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         };
+        self.require(Requirement::Own(table.id));
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let query = if with_data { &*view.query } else { "SELECT WHERE false" };
         let populate = Populate {
             clear: Some(format!("DELETE FROM {name}")),
             insert: format!("INSERT INTO {name} {query}"),
+            owner: Some(table.owner),
         };
         let request = (with_data != table.is_populated()).then(|| {
             self.access.alters.push(table.id);

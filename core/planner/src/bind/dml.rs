@@ -31,6 +31,7 @@ impl Binder<'_> {
                 check_writable(&table)?;
                 if table.query().is_some() {
                     self.access.changes_view = Some(table.name.clone());
+                    self.begin_refresh_text();
                 }
                 self.access.write(table.id);
                 Ok(table)
@@ -195,7 +196,7 @@ impl Binder<'_> {
         };
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT");
-        let bound = self.expr(&parsed, &mut at)?;
+        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, &mut at))?;
         at.reject_marks()?;
         self.assign(bound, column)
     }
