@@ -3,7 +3,7 @@
 use basalt_base::TransactionId;
 use basalt_base::codec::CodecError;
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::{ADMIN, Secret};
+use basalt_catalog::roles::Secret;
 use bytes::Bytes;
 use proptest::prelude::*;
 
