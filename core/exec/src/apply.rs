@@ -10,6 +10,7 @@ use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, ExecNode, Operator, Row, open};
+use crate::prefetch::announce_subplan;
 
 /// The operator for a dependent join. It runs the right side once per left row, with that row's
 /// values as parameters.
@@ -77,6 +78,8 @@ impl<'p> ApplyExec<'p> {
                 Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(false)),
             }
+            let rows = self.pending.as_slice().iter();
+            announce_subplan(&self.plan.right, &self.plan.arguments, rows, context);
         }
         let Some(row) = self.pending.next() else { return Poll::Ready(Ok(false)) };
         self.current = Some(OuterRow {
@@ -91,9 +94,13 @@ impl<'p> ApplyExec<'p> {
 
     /// Joins rows until an output batch is ready or the left side is exhausted.
     fn join(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
-        while self.ready.len() < BATCH_ROWS {
+        // If the right side may see the statement's writes, return the rows of one left row at a
+        // time, and only when they are complete.
+        let row_at_a_time = context.own_writes.is_some();
+        while self.ready.len() < BATCH_ROWS || row_at_a_time && self.current.is_some() {
             // A LIMIT above may have enough: return these rows before fetching more left ones.
-            let left_batch_is_done = self.pending.len() == 0 && !self.ready.is_empty();
+            let left_batch_is_done =
+                (self.pending.len() == 0 || row_at_a_time) && !self.ready.is_empty();
             if self.current.is_none()
                 && (left_batch_is_done || !ready!(self.start_left_row(context))?)
             {

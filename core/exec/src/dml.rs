@@ -1,16 +1,19 @@
 //! Execution of INSERT, UPDATE, DELETE and MERGE.
 
+use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_plan::{ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Update};
+use basalt_plan::{Arbiter, ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Update};
 use basalt_types::schema::ColumnIndex;
 
 use super::operator::{ExecNode, Row, eval_exprs, open};
 use super::sink::RowSink;
 use super::{CommandTag, ExecContext, next_batch};
-use crate::merge_statement::merge_row;
+use crate::merge_statement::MergeStep;
+use crate::own_writes::OwnWrites;
+use crate::prefetch::{self, Lookahead, announce_nextval};
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not
@@ -20,6 +23,8 @@ pub struct DmlExec<'p> {
     source: ExecNode<'p>,
     /// The source rows of the current batch that have not been processed yet.
     pending: std::vec::IntoIter<Row>,
+    /// The source rows that were read ahead, to batch their remote reads.
+    lookahead: Option<Box<Lookahead>>,
     changes: WriteSet<'p>,
     /// The number of rows affected so far.
     count: u64,
@@ -39,7 +44,8 @@ enum DmlKind<'p> {
         sent: usize,
     },
     Delete(&'p Delete),
-    Merge(&'p Merge),
+    /// A MERGE, with the steps for the source rows that were read ahead.
+    Merge(&'p Merge, VecDeque<SqlResult<MergeStep<'p>>>),
 }
 
 impl DmlExec<'_> {
@@ -70,7 +76,7 @@ impl<'p> DmlExec<'p> {
             }
             Plan::Merge(plan) => {
                 let changes = WriteSet::new(&plan.table, &plan.layout, &plan.checks);
-                (DmlKind::Merge(plan), &plan.source, changes)
+                (DmlKind::Merge(plan, VecDeque::new()), &plan.source, changes)
             }
             _ => return None,
         };
@@ -80,7 +86,7 @@ impl<'p> DmlExec<'p> {
             None => changes,
         };
         let pending = Vec::new().into_iter();
-        Some(DmlExec { kind, source: open(source), pending, changes, count: 0 })
+        Some(DmlExec { kind, source: open(source), pending, lookahead: None, changes, count: 0 })
     }
 
     pub fn into_write_set(self) -> WriteSet<'p> {
@@ -99,7 +105,7 @@ impl<'p> DmlExec<'p> {
         Poll::Ready(Ok(match kind {
             DmlKind::Insert(_) => CommandTag::Insert(*count),
             DmlKind::Delete(_) => CommandTag::Delete(*count),
-            DmlKind::Merge(_) => CommandTag::Merge(*count),
+            DmlKind::Merge(..) => CommandTag::Merge(*count),
             DmlKind::Update { plan, updates, reinserted, sent, .. } => {
                 ready!(reinsert_all(plan, updates, reinserted, changes, context))?;
                 ready!(send_all_returning(plan, updates, sent, context, sink))?;
@@ -115,27 +121,34 @@ impl<'p> DmlExec<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<()>> {
-        let DmlExec { kind, source, pending, changes, count, .. } = self;
         loop {
-            if pending.len() == 0 {
-                match ready!(next_batch(source, context))? {
-                    Some(batch) => *pending = batch.into_iter(),
+            if self.pending.len() == 0 {
+                match ready!(self.next_source_batch(context))? {
+                    Some(batch) => self.pending = batch.into_iter(),
                     None => return Poll::Ready(Ok(())),
                 }
             } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
+            let DmlExec { kind, pending, changes, count, .. } = self;
             for row in pending.by_ref() {
                 *count += u64::from(match kind {
                     DmlKind::Insert(plan) => insert_row(plan, row, changes, context, sink)?,
                     DmlKind::Update { plan, keeps_keys: true, .. } => {
                         update_in_place(plan, row, changes, context, sink)?
                     }
+                    DmlKind::Update { plan, .. } if context.own_writes.is_some() => {
+                        update_immediately(plan, row, changes, context, sink)?
+                    }
                     DmlKind::Update { plan, updates, .. } => {
                         remove_for_update(plan, row, updates, changes, context)?
                     }
                     DmlKind::Delete(plan) => delete_row(plan, row, changes, context, sink)?,
-                    DmlKind::Merge(plan) => merge_row(plan, &row, changes, context)?,
+                    DmlKind::Merge(plan, steps) => {
+                        let choose = || MergeStep::choose(plan, &row, context);
+                        let step = steps.pop_front().unwrap_or_else(choose)?;
+                        step.apply(plan, &row, changes, context)?
+                    }
                 });
                 context.slice.charge_write();
                 if context.slice.check_steps() || context.slice.is_exhausted() {
@@ -143,6 +156,33 @@ impl<'p> DmlExec<'p> {
                 }
             }
         }
+    }
+
+    /// Returns the next batch of source rows, or `None` at the end. If the rows are remote, reads
+    /// ahead and announces the reads and sequence values that the source rows will need.
+    fn next_source_batch(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let DmlExec { kind, source, lookahead, changes, .. } = self;
+        if !Lookahead::applies(context) {
+            let current = Some(&*changes);
+            let own_writes = context.own_writes.map(|own| OwnWrites { current, ..own });
+            return next_batch(source, &ExecContext { own_writes, ..*context });
+        }
+        lookahead.get_or_insert_default().next(source, context, |batch| match kind {
+            DmlKind::Insert(plan) => {
+                batch.iter().for_each(|row| changes.announce_insert(row, arbiter(plan), context));
+            }
+            DmlKind::Update { plan, .. } => {
+                let values = plan.assignments.iter().map(|(_, value)| value);
+                announce_nextval(values, batch.len(), context);
+            }
+            DmlKind::Merge(plan, steps) => {
+                steps.extend(MergeStep::choose_ahead(plan, batch, changes, context));
+            }
+            DmlKind::Delete(_) => {}
+        })
     }
 }
 
@@ -203,17 +243,21 @@ fn conflict(
     changes: &WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Conflict>> {
-    let arbiter = match &plan.on_conflict {
-        OnConflict::Error | OnConflict::Nothing(None) => None,
-        OnConflict::Nothing(Some(arbiter)) => Some(*arbiter),
-        OnConflict::Update(update) => Some(update.arbiter),
-    };
-    if let Some(arbiter) = arbiter
+    if let Some(arbiter) = arbiter(plan)
         && let Some(found) = changes.conflict_in(arbiter, location, row, context)?
     {
         return Ok(Some(found));
     }
     changes.conflict(location, row, context)
+}
+
+/// Returns the unique key that the ON CONFLICT clause names, if any.
+fn arbiter(plan: &Insert) -> Option<Arbiter> {
+    match &plan.on_conflict {
+        OnConflict::Error => None,
+        OnConflict::Nothing(arbiter) => *arbiter,
+        OnConflict::Update(update) => Some(update.arbiter),
+    }
 }
 
 fn update_conflicting(
@@ -338,7 +382,27 @@ fn remove_for_update(
     context.memory.reserve_row(&row)?;
     context.memory.reserve_row(&new)?;
     let returned = returning_input(plan.returning.is_some(), &row, &new);
-    updates.push(PendingUpdate { old_location, location, old: row, new, returned });
+    let update = PendingUpdate { old_location, location, old: row, new, returned };
+    prefetch::announce(context, |context| update_conflict(&update, width, changes, context));
+    updates.push(update);
+    Ok(true)
+}
+
+/// Applies an UPDATE that may change a primary or unique key to one row, and sends its RETURNING
+/// row to `sink`. The new version is written at once, so that a volatile function sees it. Returns
+/// false if the statement has already changed the row.
+fn update_immediately(
+    plan: &Update,
+    row: Row,
+    changes: &mut WriteSet<'_>,
+    context: &ExecContext<'_>,
+    sink: &mut dyn RowSink,
+) -> SqlResult<bool> {
+    let mut updates = Vec::new();
+    remove_for_update(plan, row, &mut updates, changes, context)?;
+    let Some(update) = updates.pop() else { return Ok(false) };
+    reinsert(&update, plan.table.columns.len(), changes, context)?;
+    send_returning(plan.returning.as_deref(), &update.returned, context, sink)?;
     Ok(true)
 }
 
@@ -394,19 +458,30 @@ fn returning_input(needed: bool, row: &Row, new: &Row) -> Row {
     new.iter().chain(&row[new.len()..]).cloned().collect()
 }
 
+/// Returns the row, if any, that conflicts with the new version of an updated row. `width` is the
+/// number of columns in the table.
+fn update_conflict(
+    update: &PendingUpdate,
+    width: usize,
+    changes: &WriteSet<'_>,
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<Conflict>> {
+    let PendingUpdate { old_location, location, old, new, .. } = update;
+    if location == old_location && !changes.has_written(location) {
+        changes.unique_conflict(location, new, Some(&old[..width]), context)
+    } else {
+        changes.conflict(location, new, context)
+    }
+}
+
 fn reinsert(
     update: &PendingUpdate,
     width: usize,
     changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<()> {
-    let PendingUpdate { old_location, location, old, new, .. } = update;
-    let conflict = if location == old_location && !changes.has_written(location) {
-        changes.unique_conflict(location, new, Some(&old[..width]), context)?
-    } else {
-        changes.conflict(location, new, context)?
-    };
-    if let Some(conflict) = conflict {
+    let PendingUpdate { old_location, location, new, .. } = update;
+    if let Some(conflict) = update_conflict(update, width, changes, context)? {
         return Err(changes.unique_violation(&conflict, new, context));
     }
     if location != old_location {

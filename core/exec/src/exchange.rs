@@ -7,23 +7,36 @@ use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
 use basalt_plan::physical::Gather;
-use bytes::Bytes;
 
 use super::ExecContext;
-use super::operator::{Operator, Row};
+use super::operator::{ExecNode, Operator, Row, open};
 use crate::storage_reader::GatheredRows;
 
 /// The operator that returns the rows of a query fragment executed on all replica sets.
 pub struct GatherExec<'p> {
     plan: &'p Gather,
-    /// The serialized fragment with its parameters resolved, or `None` before the first call.
-    fragment: Option<Bytes>,
-    rows: Option<GatheredRows>,
+    /// The source of the rows, or `None` before the first call.
+    source: Option<GatherSource<'p>>,
+}
+
+enum GatherSource<'p> {
+    Results(GatheredRows),
+    /// The fragment, running over the tables' rows because its results were too large.
+    Fallback(ExecNode<'p>),
 }
 
 impl<'p> GatherExec<'p> {
     pub fn new(plan: &'p Gather) -> GatherExec<'p> {
-        GatherExec { plan, fragment: None, rows: None }
+        GatherExec { plan, source: None }
+    }
+
+    fn start(&self, context: &ExecContext<'_>) -> SqlResult<GatherSource<'p>> {
+        let mut fragment = self.plan.fragment.clone();
+        fragment.try_rewrite_exprs(|expr| inline_session_values(expr, context))?;
+        Ok(match context.reader.gather(&fragment.to_bytes(), &self.plan.types)? {
+            Some(rows) => GatherSource::Results(rows),
+            None => GatherSource::Fallback(open(&self.plan.fallback)),
+        })
     }
 }
 
@@ -32,22 +45,13 @@ impl Operator for GatherExec<'_> {
         if context.slice.is_exhausted() {
             return Poll::Pending;
         }
-        let rows = match &mut self.rows {
-            Some(rows) => rows,
-            None => {
-                let part = match &self.fragment {
-                    Some(part) => part,
-                    None => {
-                        let mut part = self.plan.fragment.clone();
-                        part.try_rewrite_exprs(|expr| inline_session_values(expr, context))?;
-                        self.fragment.insert(part.to_bytes())
-                    }
-                };
-                let Some(rows) = context.reader.gather(part, &self.plan.types)? else {
-                    return Poll::Pending;
-                };
-                self.rows.insert(rows)
-            }
+        let source = match self.source.take() {
+            Some(source) => source,
+            None => self.start(context)?,
+        };
+        let rows = match self.source.insert(source) {
+            GatherSource::Results(rows) => rows,
+            GatherSource::Fallback(operator) => return operator.next(context),
         };
         let rows = rows.by_ref().take(context.slice.batch_rows());
         let batch = rows.collect::<SqlResult<Vec<Row>>>()?;

@@ -12,6 +12,9 @@
 //! parent may have taken over the key.
 //!
 //! The child table is scanned once for all removed keys, unless an index can look up each key.
+//!
+//! If the rows are remote, each of these steps first announces its reads for all queued rows, so
+//! the number of round trips depends on the depth of a cascade and not on its width.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,16 +22,16 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
-use basalt_plan::Arbiter;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
+use basalt_plan::{Arbiter, Physical};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
 use basalt_types::{Datum, RowWrite};
 
 use super::operator::{ExecNode, Row, open};
 use super::{CommandTag, ExecContext, ExecOutcome};
-use crate::constraint_errors;
 use crate::key_encoding::{KeyCoercion, coerce_key, hash_key};
 use crate::write_set::{RowLocation, WriteSet};
+use crate::{constraint_errors, prefetch};
 
 /// The `SET CONSTRAINTS` state, which determines when each foreign key is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,6 +106,23 @@ pub struct DeferredFkCheck {
 }
 
 impl DeferredFkCheck {
+    /// Runs `checks` in order, with their remote reads batched.
+    ///
+    /// # Errors
+    /// 23503 for the first child row that still exists and has no parent.
+    pub fn check_all(checks: &[DeferredFkCheck], context: &ExecContext<'_>) -> SqlResult<()> {
+        checks.iter().for_each(|check| prefetch::announce(context, |context| check.check(context)));
+        for check in checks {
+            let now = ConstraintModes::all(ConstraintMode::Immediate);
+            let enforcer = FkEnforcer::new(&check.references, &mut Vec::new(), now);
+            let child = &enforcer.changes[check.references.keys[check.key].child];
+            if let Some(row) = child.stored_row(&check.location, context)? {
+                enforcer.announce_parent(check.key, &row, context);
+            }
+        }
+        checks.iter().try_for_each(|check| check.check(context))
+    }
+
     /// Fails with 23503 if the child row still exists and has no parent.
     pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<()> {
         let now = ConstraintModes::all(ConstraintMode::Immediate);
@@ -130,6 +150,13 @@ pub struct FkEnforcer<'p> {
     /// row location `after`.
     direct_tables: Vec<usize>,
     after: Option<RowLocation>,
+    /// The number of `direct_tables` whose stored rows have been announced, and the last location
+    /// announced in the next one.
+    announced_tables: usize,
+    announced_after: Option<RowLocation>,
+    /// The written child rows whose remote parents have been announced but not checked, as (foreign
+    /// key position in the plan, row location).
+    parent_checks: VecDeque<(usize, RowLocation)>,
     /// The rows that a referential action such as CASCADE has changed and that must be checked in
     /// turn, as (table position in the plan, row location).
     cascaded: VecDeque<(usize, RowLocation)>,
@@ -205,6 +232,9 @@ impl<'p> FkEnforcer<'p> {
             changes,
             direct_tables,
             after: None,
+            announced_tables: 0,
+            announced_after: None,
+            parent_checks: VecDeque::new(),
             cascaded: VecDeque::new(),
             keys: plan.keys.iter().map(|_| KeyState::default()).collect(),
             search: None,
@@ -222,8 +252,12 @@ impl<'p> FkEnforcer<'p> {
             }
             if let Some(search) = self.search.take() {
                 ready!(self.continue_search(search, context)?);
+            } else if let Some((table, location)) = self.next_unannounced(context) {
+                self.announce_stored(table, &location, context);
             } else if let Some((table, location)) = self.next_changed() {
                 self.check_change(table, &location, context)?;
+            } else if let Some((key, location)) = self.parent_checks.pop_front() {
+                self.check_child(key, &location, false, context)?;
             } else if let Some(key) = self.keys.iter().position(|key| !key.removed.is_empty()) {
                 self.begin_search(key, context)?;
             } else if let Some((key, location)) = self.no_action_checks.pop_front() {
@@ -243,20 +277,15 @@ impl<'p> FkEnforcer<'p> {
     }
 
     /// Handles the child row at `location` violating the foreign key at index `at` in the plan.
-    /// Fails with `error`, unless the check is deferred until commit or the statement will be
-    /// restarted after fetching remote rows. `lost_parent` is true if the parent was removed, and
-    /// false if the child was written without one.
+    /// Fails with `error`, unless the check is deferred until commit. `lost_parent` is true if the
+    /// parent was removed, and false if the child was written without one.
     fn fail_or_defer(
         &mut self,
         at: usize,
         location: &RowLocation,
         lost_parent: bool,
         error: SqlError,
-        context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        if context.reader.is_missing_rows() {
-            return Ok(());
-        }
         let FkConstraint { name, child, deferral, .. } = &self.plan.keys[at];
         let is_deferred = match self.modes.mode_for(&self.plan.tables[*child].table, name) {
             ConstraintMode::Immediate => false,
@@ -281,6 +310,52 @@ impl<'p> FkEnforcer<'p> {
             self.changes.pop();
         }
         Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
+    }
+
+    /// Returns the next row that the statement itself changed and whose stored version has not been
+    /// announced to a remote reader, as (table position in the plan, row location).
+    fn next_unannounced(&mut self, context: &ExecContext<'_>) -> Option<(usize, RowLocation)> {
+        while context.reader.is_remote() {
+            let table = *self.direct_tables.get(self.announced_tables)?;
+            self.announced_after = self.changes[table].next_location(self.announced_after.as_ref());
+            match &self.announced_after {
+                Some(location) => return Some((table, location.clone())),
+                None => self.announced_tables += 1,
+            }
+        }
+        None
+    }
+
+    /// Announces the read of the stored row at `location` in the table at index `table` in the plan.
+    fn announce_stored(&self, table: usize, location: &RowLocation, context: &ExecContext<'_>) {
+        prefetch::announce(context, |context| self.changes[table].stored_row(location, context));
+    }
+
+    /// Announces the lookup of the parent of the child `row` through the foreign key at index `at`.
+    fn announce_parent(&self, at: usize, row: &Row, context: &ExecContext<'_>) {
+        let key = &self.plan.keys[at];
+        prefetch::announce(context, |context| {
+            self.has_parent(key, &key_values(row, &key.columns), context)
+        });
+    }
+
+    /// Announces the lookups of the children of the `removed` keys of the foreign key at index `at`.
+    fn announce_children(
+        &self,
+        at: usize,
+        removed: &BTreeMap<Vec<u8>, RemovedKey>,
+        context: &ExecContext<'_>,
+    ) {
+        let key = &self.plan.keys[at];
+        let Physical::Scan(scan) = &key.children else { return };
+        if !key.finds_by_key || !context.reader.is_remote() {
+            return;
+        }
+        for removed in removed.values() {
+            if let Ok(params) = coerce_to_child(&removed.values, &key.columns, &scan.table) {
+                prefetch::announce_scan(scan, &params, context);
+            }
+        }
     }
 
     fn next_changed(&mut self) -> Option<(usize, RowLocation)> {
@@ -346,9 +421,13 @@ impl<'p> FkEnforcer<'p> {
                 && self.changes[table].origin_of(location).is_some();
             let is_new = may_be_deferred
                 || before.is_none_or(|before| key_values(before, &key.columns) != values);
-            if is_new && !self.has_parent(key, &values, context)? {
+            if is_new && context.reader.is_remote() {
+                context.memory.reserve_key(&location.1)?;
+                self.announce_parent(at, row, context);
+                self.parent_checks.push_back((at, location.clone()));
+            } else if is_new && !self.has_parent(key, &values, context)? {
                 let error = self.no_parent(key, row);
-                self.fail_or_defer(at, location, false, error, context)?;
+                self.fail_or_defer(at, location, false, error)?;
             }
         }
         Ok(())
@@ -419,6 +498,7 @@ impl<'p> FkEnforcer<'p> {
                 }
             }
         }
+        self.announce_children(at, &removed, context);
         let remaining =
             if key.finds_by_key { removed.keys().cloned().collect() } else { VecDeque::new() };
         let operator = (!key.finds_by_key).then(|| open(&key.children));
@@ -500,9 +580,11 @@ impl<'p> FkEnforcer<'p> {
     ) -> SqlResult<()> {
         let key = &self.plan.keys[at];
         let action = if removed.new_values.is_some() { &key.on_update } else { &key.on_delete };
+        self.announce_stored(key.child, &location, context);
         let mut new = row.clone();
         match (action, &removed.new_values) {
             (FkAction::NoAction, _) => {
+                self.announce_parent(at, &row, context);
                 context.memory.reserve_key(&location.1)?;
                 self.no_action_checks.push_back((at, location));
                 return Ok(());
@@ -568,7 +650,7 @@ impl<'p> FkEnforcer<'p> {
             true => self.still_referenced(key, &row),
             false => self.no_parent(key, &row),
         };
-        self.fail_or_defer(at, location, lost_parent, error, context)
+        self.fail_or_defer(at, location, lost_parent, error)
     }
 
     fn still_referenced(&self, key: &FkConstraint, row: &Row) -> SqlError {

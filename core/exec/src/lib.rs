@@ -27,8 +27,9 @@
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
-//! | `exchange` | gathering the results of fragments |
+//! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
+//! | `own_writes` | a statement's changes, as its volatile functions see them |
 //! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
@@ -36,13 +37,15 @@
 //!
 //! - Execution never modifies stored rows. A statement that fails returns no writes.
 //! - Operators yield when the slice is exhausted, and resume where they stopped.
+//! - A read or a volatile function may suspend the statement's fiber, so neither is called while
+//!   rows are borrowed from storage.
 //! - Buffered rows count against the statement's memory limit. An operator that reaches the limit
 //!   spills to disk or fails.
 //!
 //! # Boundaries
 //!
-//! This crate must not know about Raft, commits or the wire protocol, or whether a [`Reader`] is
-//! local or remote.
+//! This crate must not know about Raft, commits or the wire protocol, or how a [`Reader`]
+//! obtains its rows.
 
 mod aggregate;
 mod apply;
@@ -63,7 +66,9 @@ mod mark_join;
 pub mod memory;
 mod merge_statement;
 pub mod operator;
+mod own_writes;
 pub mod point_query;
+mod prefetch;
 mod project_set;
 mod recursive_cte;
 mod scan;
@@ -82,9 +87,10 @@ mod write_set;
 
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
+pub use own_writes::OwnWrites;
 pub use sink::{NullSink, RowSink};
 pub use storage_reader::{
-    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 
@@ -124,6 +130,8 @@ pub struct ExecContext<'a> {
     pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
+    /// The statement's changes so far, or `None` if no volatile function reads them.
+    pub own_writes: Option<OwnWrites<'a>>,
 }
 
 /// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
@@ -401,8 +409,17 @@ impl<'p> Execution<'p> {
         let eval =
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
+        let own_writes = None;
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
+        };
         let changes = &mut self.changes;
         let finisher = self.finisher.get_or_insert_with(|| {
             DmlFinisher::new(
@@ -440,15 +457,17 @@ impl<'p> Execution<'p> {
         let eval =
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
         let work = match work {
             Some(work) => work,
             None => match &prepared.plan {
-                Plan::Query(plan) => work.insert(MainExec::Query { operator: open(plan), rows: 0 }),
+                Plan::Query(plan) => {
+                    let mut operator = open(plan);
+                    operator.expect_rows(usize::MAX);
+                    work.insert(MainExec::Query { operator, rows: 0 })
+                }
                 Plan::Point(plan) => {
                     let mut buffer = point_query::KeyBuffer::default();
-                    let row = point_query::execute(plan, context.eval.params, reader, &mut buffer)?;
+                    let row = point_query::execute(plan, eval.params, reader, &mut buffer)?;
                     let sent = point_query::send(plan, row.as_deref(), sink)?;
                     return Poll::Ready(Ok(CommandTag::Select(sent)));
                 }
@@ -469,6 +488,17 @@ impl<'p> Execution<'p> {
                     }
                 },
             },
+        };
+        let own_writes = visible_writes(prepared, changes);
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
         };
         let tag = match work {
             MainExec::Query { operator, rows } => {
@@ -549,8 +579,17 @@ impl<'p> Execution<'p> {
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let (memory, cte_rows, virtual_cache) = (&self.memory, &self.cte_rows, &self.virtual_cache);
         let instrumentation = self.instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
+        let own_writes = visible_writes(self.prepared, &self.changes);
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
+        };
         let rows = match running {
             RunningSubquery::Query(query) => return query.poll_result(&context),
             RunningSubquery::Dml(change, rows) => {
@@ -563,6 +602,11 @@ impl<'p> Execution<'p> {
         }
         Poll::Ready(Ok(SubqueryResult::Rows(rows)))
     }
+}
+
+/// Returns the `finished` write sets of a statement, if its volatile functions read them.
+fn visible_writes<'a>(prepared: &Prepared, finished: &'a [WriteSet<'a>]) -> Option<OwnWrites<'a>> {
+    prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None })
 }
 
 fn is_query(subquery: &Subquery) -> bool {

@@ -9,7 +9,7 @@ use basalt_types::Datum;
 
 use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row};
-use crate::key_encoding;
+use crate::{key_encoding, prefetch};
 
 /// The operator for `SKIP LOCKED`. It returns one row per call, so that a LIMIT above it does not
 /// lock extra rows.
@@ -18,20 +18,41 @@ pub struct LockRowsExec<'p> {
     tables: &'p [LockedTable],
     /// The input rows of the current batch that have not been locked yet.
     pending: std::vec::IntoIter<Row>,
+    /// The number of further rows that the consumer is certain to read.
+    expected: usize,
+    /// The number of leading rows in `pending` whose locks have been announced.
+    announced: usize,
 }
 
 impl<'p> LockRowsExec<'p> {
     pub fn new(input: ExecNode<'p>, tables: &'p [LockedTable]) -> LockRowsExec<'p> {
-        LockRowsExec { input, tables, pending: Vec::new().into_iter() }
+        LockRowsExec { input, tables, pending: Vec::new().into_iter(), expected: 0, announced: 0 }
+    }
+
+    /// Announces the locks on as many pending rows as the consumer is certain to read, so that a
+    /// remote reader requests them together.
+    fn announce_locks(&mut self, context: &ExecContext<'_>) {
+        if self.announced == 0 {
+            self.announced = self.expected.min(self.pending.len());
+            for row in &self.pending.as_slice()[..self.announced] {
+                prefetch::announce(context, |context| lock(self.tables, row, context));
+            }
+        }
+        self.announced = self.announced.saturating_sub(1);
     }
 }
 
 impl Operator for LockRowsExec<'_> {
+    fn expect_rows(&mut self, count: usize) {
+        self.expected = count;
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         loop {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
+            self.announce_locks(context);
             let Some(row) = self.pending.next() else {
                 match ready!(self.input.next(context))? {
                     Some(rows) => self.pending = rows.into_iter(),
@@ -41,6 +62,7 @@ impl Operator for LockRowsExec<'_> {
             };
             context.slice.charge_rows(1);
             if lock(self.tables, &row, context)? {
+                self.expected = self.expected.saturating_sub(1);
                 return Poll::Ready(Ok(Some(vec![row])));
             }
         }

@@ -14,6 +14,7 @@ use super::ExecContext;
 use super::apply::{bind_arguments, leading_left_columns};
 use super::operator::{BATCH_BYTES, DeferredError, ExecNode, Operator, Row, RowInput, open};
 use crate::key_encoding::hash_key;
+use crate::prefetch::announce_subplan;
 use crate::subquery::SubqueryExec;
 
 /// The mark join operator. It appends the subquery's result to each input row as an extra column.
@@ -99,7 +100,7 @@ impl<'p> MarkJoinExec<'p> {
 
     /// Computes the subquery's result (the mark) for the next input row.
     fn value(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Datum>> {
-        if !self.passes_guard(context) {
+        if self.running.is_none() && !self.passes_guard(self.next_row()?, context) {
             return Poll::Ready(Ok(Datum::Null));
         }
         if !self.plan.arguments.is_empty() {
@@ -147,13 +148,12 @@ impl<'p> MarkJoinExec<'p> {
         Poll::Ready(result)
     }
 
-    /// Returns whether the subquery must run for the next input row, according to the plan's guard:
+    /// Returns whether the subquery must run for the input `row`, according to the plan's guard:
     /// the condition under which the enclosing expression uses the subquery's value. A guard that
     /// raises an error counts as false, because the enclosing expression evaluates the same
     /// condition first and reports the error.
-    fn passes_guard(&self, context: &ExecContext<'_>) -> bool {
-        let guard = self.plan.guard.as_ref().filter(|_| self.running.is_none());
-        let (Some(guard), Ok(row)) = (guard, self.next_row()) else { return true };
+    fn passes_guard(&self, row: &Row, context: &ExecContext<'_>) -> bool {
+        let Some(guard) = &self.plan.guard else { return true };
         !matches!(guard.eval(row, &context.eval), Ok(Datum::Bool(false)) | Err(_))
     }
 
@@ -176,6 +176,11 @@ impl Operator for MarkJoinExec<'_> {
                 Some(batch) => self.pending = batch.into_iter(),
                 None => return Poll::Ready(Ok(None)),
             }
+            if !self.row_at_a_time && !self.plan.arguments.is_empty() {
+                let rows = self.pending.as_slice().iter();
+                let rows = rows.filter(|row| self.passes_guard(row, context));
+                announce_subplan(&self.plan.subquery, &self.plan.arguments, rows, context);
+            }
         } else if context.slice.is_exhausted() {
             return Poll::Pending;
         }
@@ -192,7 +197,8 @@ impl Operator for MarkJoinExec<'_> {
                 row.push(value);
                 row
             }));
-            if context.slice.check_steps() || self.row_at_a_time {
+            // A subquery that may see the statement's writes must see those of this row next.
+            if context.slice.check_steps() || self.row_at_a_time || context.own_writes.is_some() {
                 break;
             }
         }

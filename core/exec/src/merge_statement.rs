@@ -5,26 +5,68 @@ use basalt_plan::{Merge, MergeAction};
 
 use super::ExecContext;
 use super::operator::{Row, eval_exprs};
+use crate::prefetch::announce_nextval;
 use crate::write_set::{RowLocation, WriteSet};
 
-/// Applies the first matching WHEN clause of a MERGE to `row`, a source row joined with its target
-/// row, and buffers the modification in `changes`. Returns whether a row was inserted, updated or
-/// deleted.
-pub(super) fn merge_row(
-    plan: &Merge,
-    row: &Row,
-    changes: &mut WriteSet<'_>,
-    context: &ExecContext<'_>,
-) -> SqlResult<bool> {
-    // Primary key columns are never NULL, so a NULL means that no target row matched.
-    let is_matched = !row[plan.target_offset + usize::from(plan.table.primary_key[0])].is_null();
-    for clause in plan.clauses.iter().filter(|clause| clause.is_matched == is_matched) {
-        if let Some(condition) = &clause.condition
-            && !condition.eval_condition(row, &context.eval)?
-        {
-            continue;
+/// The action that a MERGE takes for one row.
+pub struct MergeStep<'p> {
+    action: &'p MergeAction,
+    /// The row to insert, if it was evaluated in advance.
+    inserted: Option<Row>,
+}
+
+impl<'p> MergeStep<'p> {
+    /// Chooses the first matching WHEN clause for `row`, a source row joined with its target row.
+    pub fn choose(plan: &'p Merge, row: &Row, context: &ExecContext<'_>) -> SqlResult<Self> {
+        // Primary key columns are never NULL, so a NULL means that no target row matched.
+        let is_matched =
+            !row[plan.target_offset + usize::from(plan.table.primary_key[0])].is_null();
+        for clause in plan.clauses.iter().filter(|clause| clause.is_matched == is_matched) {
+            if let Some(condition) = &clause.condition
+                && !condition.eval_condition(row, &context.eval)?
+            {
+                continue;
+            }
+            return Ok(MergeStep { action: &clause.action, inserted: None });
         }
-        match &clause.action {
+        Ok(MergeStep { action: &MergeAction::Nothing, inserted: None })
+    }
+
+    /// Chooses the step for each of `rows`. Evaluates the rows to insert, in order to announce the
+    /// reads that will check their keys against `changes`.
+    pub fn choose_ahead(
+        plan: &'p Merge,
+        rows: &[Row],
+        changes: &WriteSet<'_>,
+        context: &ExecContext<'_>,
+    ) -> Vec<SqlResult<Self>> {
+        let steps: Vec<_> = rows.iter().map(|row| MergeStep::choose(plan, row, context)).collect();
+        for step in steps.iter().flatten() {
+            if let MergeAction::Insert(values) = step.action {
+                announce_nextval(values, 1, context);
+            }
+        }
+        let evaluate = |(step, row): (SqlResult<Self>, &Row)| {
+            let mut step = step?;
+            if let MergeAction::Insert(values) = step.action {
+                let new = step.inserted.insert(eval_exprs(values.iter(), row, context)?);
+                changes.announce_insert(new, None, context);
+            }
+            Ok(step)
+        };
+        steps.into_iter().zip(rows).map(evaluate).collect()
+    }
+
+    /// Buffers the modification for `row` in `changes`. Returns whether a row was inserted, updated
+    /// or deleted.
+    pub fn apply(
+        self,
+        plan: &Merge,
+        row: &Row,
+        changes: &mut WriteSet<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        match self.action {
             MergeAction::Nothing => return Ok(false),
             MergeAction::Delete => {
                 let (location, _) = target_row(plan, row, changes, context)?;
@@ -39,7 +81,8 @@ pub(super) fn merge_row(
                 changes.update(location, &old, new, context)?;
             }
             MergeAction::Insert(values) => {
-                let mut new = eval_exprs(values.iter(), row, context)?;
+                let evaluate = || eval_exprs(values.iter(), row, context);
+                let mut new = self.inserted.map_or_else(evaluate, Ok)?;
                 changes.complete_row(&mut new, context)?;
                 let location = changes.locate(&new, context)?;
                 if let Some(conflict) = changes.conflict(&location, &new, context)? {
@@ -48,9 +91,8 @@ pub(super) fn merge_row(
                 changes.put(location, &new, context)?;
             }
         }
-        return Ok(true);
+        Ok(true)
     }
-    Ok(false)
 }
 
 /// Extracts the target table's row from the joined MERGE `row`, and returns its location and

@@ -25,6 +25,7 @@ use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::exchange::GatherExec;
 use crate::mark_join::MarkJoinExec;
+use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
 use crate::recursive_cte::RecursiveUnionExec;
 use crate::set_op::{DistinctExec, SetOpExec};
@@ -43,6 +44,10 @@ pub trait Operator {
     /// Returns the next batch of 1 to [`BATCH_ROWS`] rows, `None` at the end, or `Pending` if the
     /// statement must yield.
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>>;
+
+    /// Tells the operator, before the first call of [`Operator::next`], that its consumer will read
+    /// at least `count` rows if there are that many.
+    fn expect_rows(&mut self, _count: usize) {}
 
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer needs
     /// only the first `wanted` rows in the order of `columns`. Returns the number of leading
@@ -97,6 +102,11 @@ pub struct ExecNode<'p> {
 }
 
 impl ExecNode<'_> {
+    /// Tells the operator that its consumer will read at least `count` rows if there are that many.
+    pub fn expect_rows(&mut self, count: usize) {
+        self.operator.expect_rows(count);
+    }
+
     /// Tells the operator that its consumer needs only the first `wanted` rows in the sort order
     /// given by `columns`. Returns the number of leading sort columns by which the operator can
     /// skip rows, or 0 if it cannot skip any.
@@ -158,6 +168,7 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
             pending: Vec::new().into_iter(),
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
+            lookahead: None,
         }),
         Physical::HashJoin(join) => Box::new(HashJoinExec::new(join)),
         Physical::NestedLoop(join) => Box::new(NestedLoopJoinExec::new(join)),
@@ -298,6 +309,9 @@ impl Operator for ValuesExec<'_> {
         if !rows.is_empty() && context.slice.is_exhausted() {
             return Poll::Pending;
         }
+        if self.at == 0 && context.reader.is_remote() {
+            announce_nextval(rows.iter().flatten(), 1, context);
+        }
         let mut rows = rows.iter().take(BATCH_ROWS);
         let batch = collect_batch(context, &mut self.deferred_error, || {
             let row = rows.next()?;
@@ -365,13 +379,34 @@ struct ProjectExec<'p> {
     pending: std::vec::IntoIter<Row>,
     deferred_error: DeferredError,
     row_at_a_time: bool,
+    /// The input rows that were read ahead, to fetch their values of a remote sequence together.
+    lookahead: Option<Box<Lookahead>>,
+}
+
+impl ProjectExec<'_> {
+    fn next_input(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let exprs = self.exprs;
+        if self.row_at_a_time
+            || !Lookahead::applies(context)
+            || !announce_nextval(exprs, 0, context)
+        {
+            return self.input.next(context);
+        }
+        self.lookahead.get_or_insert_default().next(&mut self.input, context, |batch| {
+            announce_nextval(exprs, batch.len(), context);
+        })
+    }
 }
 
 impl Operator for ProjectExec<'_> {
+    fn expect_rows(&mut self, count: usize) {
+        self.input.expect_rows(count);
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
         if self.pending.len() == 0 {
-            let Some(batch) = ready!(self.input.next(context))? else {
+            let Some(batch) = ready!(self.next_input(context))? else {
                 return Poll::Ready(Ok(None));
             };
             self.pending = batch.into_iter();
@@ -491,7 +526,10 @@ impl Operator for LimitExec<'_> {
             Some(left) => left,
             None => {
                 let skip = offset_value(self.offset, context)?;
-                self.remaining.insert((skip, limit_value(self.limit, context)?))
+                let limit = limit_value(self.limit, context)?;
+                self.input
+                    .expect_rows(usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX));
+                self.remaining.insert((skip, limit))
             }
         };
         while *to_return > 0 {

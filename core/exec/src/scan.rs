@@ -16,13 +16,14 @@ use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
-use crate::exchange;
 use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
 use crate::storage_reader::{
     KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
+use crate::write_set::{RowLocation, WriteSet};
+use crate::{exchange, own_writes, prefetch};
 
 /// The operator that reads a table through its access path.
 pub struct TableScanExec<'p> {
@@ -57,6 +58,30 @@ enum ScanState<'p> {
         /// The ranges to scan after this one.
         others: std::vec::IntoIter<PrefixedRange>,
     },
+    /// The stored rows have been read, and the statement's own rows past `after` remain.
+    OwnWrites {
+        after: Option<RowLocation>,
+    },
+}
+
+impl ScanState<'_> {
+    /// Returns whether a scan that has just started will read several keys or ranges.
+    fn has_several_reads(&self) -> bool {
+        match self {
+            ScanState::Keys { keys, .. } => keys.len() > 1,
+            ScanState::Range { others, .. } => others.len() > 0,
+            ScanState::New | ScanState::OwnWrites { .. } => false,
+        }
+    }
+}
+
+/// The outcome of reading one batch.
+enum ScanStep<T> {
+    End,
+    /// The batch was processed in vectorized form, with this result.
+    Consumed(T),
+    /// The rows were copied, to be processed one at a time.
+    Copied,
 }
 
 /// A key range to scan, preceded by the encoded values of the leading key columns that equality
@@ -116,30 +141,60 @@ impl<'p> TableScanExec<'p> {
             return Poll::Pending;
         }
         if self.processed == self.stored.len() {
-            let mut found = ScannedRows::new(std::mem::take(&mut self.stored), self.batch_rows);
-            self.processed = 0;
-            if !self.fetch(&mut found, context)? {
-                return Poll::Ready(Ok(None));
-            }
-            let rows = found.rows();
-            self.batch_rows = rows.len();
-            let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
-            if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
-                let output = vectorized::try_vectorized(context, |eval| {
-                    let batch = Batch::stored(&self.plan.layout, rows);
-                    let batch = match &self.plan.filter {
-                        Some(filter) => vectorized::select(filter, batch, eval)?,
-                        None => batch,
-                    };
-                    consume(&batch.with_columns(&self.plan.columns), eval)
-                });
-                if let Some(output) = output {
+            let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
+            context.reader.lend_rows(&mut |lender| {
+                let context = ExecContext { reader: lender.unwrap_or(context.reader), ..*context };
+                if let Some(consume) = consume.take() {
+                    step = self.read_batch(&context, consume);
+                }
+            })?;
+            match step? {
+                ScanStep::End => return Poll::Ready(Ok(None)),
+                ScanStep::Consumed(output) => {
                     return Poll::Ready(Ok(Some(BatchOutput::Batch(output))));
                 }
+                ScanStep::Copied => {}
             }
-            self.stored = found.into_copies();
         }
         Poll::Ready(self.process_rows(context).map(|rows| Some(BatchOutput::Rows(rows))))
+    }
+
+    /// Reads the next batch, and passes it to `consume` if it can be vectorized. The rows may be
+    /// borrowed from storage meanwhile, so no volatile function is called.
+    fn read_batch<T>(
+        &mut self,
+        context: &ExecContext<'_>,
+        consume: impl FnOnce(&Batch<'_>, &EvalContext<'_>) -> SqlResult<T>,
+    ) -> SqlResult<ScanStep<T>> {
+        let mut found = ScannedRows::new(std::mem::take(&mut self.stored), self.batch_rows);
+        self.processed = 0;
+        if !self.fetch(&mut found, context)? {
+            return Ok(ScanStep::End);
+        }
+        let rows = found.rows();
+        self.batch_rows = rows.len();
+        let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
+        if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
+            let output = vectorized::try_vectorized(context, |eval| {
+                let batch = Batch::stored(&self.plan.layout, rows);
+                let batch = match &self.plan.filter {
+                    Some(filter) => vectorized::select(filter, batch, eval)?,
+                    None => batch,
+                };
+                consume(&batch.with_columns(&self.plan.columns), eval)
+            });
+            if let Some(output) = output {
+                return Ok(ScanStep::Consumed(output));
+            }
+        }
+        self.stored = found.into_copies();
+        Ok(ScanStep::Copied)
+    }
+
+    /// Makes all reads of the scan without yielding, and ignores their rows.
+    pub fn skip_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<()> {
+        while self.fetch_stored(&mut RowCounter::default(), context)? {}
+        Ok(())
     }
 
     /// Returns the number of rows in the next batch, ignoring the filter, or `None` at the end.
@@ -152,15 +207,59 @@ impl<'p> TableScanExec<'p> {
         Poll::Ready(Ok(has_more.then_some(counter.0)))
     }
 
-    /// Passes the next batch of encoded rows from storage to the sink `found`, without applying the
-    /// filter. Returns false at the end of the scan.
+    /// Passes the next batch of encoded rows to the sink `found`, without applying the filter.
+    /// Returns false at the end of the scan.
     fn fetch<'s>(
+        &mut self,
+        found: &mut dyn ScanSink<'s>,
+        context: &ExecContext<'s>,
+    ) -> SqlResult<bool> {
+        let own = context.own_writes.filter(|_| self.plan.sees_own_writes);
+        match own.and_then(|own| own.to_table(self.plan.table.id)) {
+            Some(changes) => self.fetch_with_changes(changes, found, context),
+            None => self.fetch_stored(found, context),
+        }
+    }
+
+    /// Passes the next batch of encoded rows to `found`, as the statement's `changes` have left
+    /// them. Returns false at the end of the scan.
+    fn fetch_with_changes(
+        &mut self,
+        changes: &WriteSet<'_>,
+        found: &mut dyn ScanSink<'_>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<bool> {
+        if let ScanState::OwnWrites { after } = &mut self.state {
+            let last = own_writes::add_written(self.plan, after.as_ref(), changes, found, context)?;
+            return Ok(last.map(|last| *after = Some(last)).is_some());
+        }
+        let mut stored = Vec::new();
+        if self.fetch_stored(&mut stored, context)? {
+            own_writes::add_unchanged(self.plan, &stored, changes, found, context)?;
+            return Ok(true);
+        }
+        let ScanState::Keys { keys, .. } = &mut self.state else {
+            self.state = ScanState::OwnWrites { after: None };
+            return Ok(true);
+        };
+        let keys = std::mem::take(keys);
+        keys.iter()
+            .filter_map(|key| changes.written_row(key))
+            .for_each(|row| found.add_shared(row));
+        Ok(!keys.is_empty())
+    }
+
+    /// Passes the next batch of encoded rows from storage to `found`. Returns false at the end.
+    fn fetch_stored<'s>(
         &mut self,
         found: &mut dyn ScanSink<'s>,
         context: &ExecContext<'s>,
     ) -> SqlResult<bool> {
         if matches!(self.state, ScanState::New) {
             self.state = start(self.plan, context)?;
+            if self.state.has_several_reads() {
+                prefetch::announce_scan(self.plan, context.eval.params, context);
+            }
             if let (Some(first), ScanState::Range { request, position, .. }) =
                 (&self.top_n, &mut self.state)
             {
@@ -174,6 +273,7 @@ impl<'p> TableScanExec<'p> {
         let table: &'p TableDef = &self.plan.table;
         match &mut self.state {
             ScanState::New => Err(SqlError::internal("table scan was not started")),
+            ScanState::OwnWrites { .. } => Ok(false),
             ScanState::Keys { keys, at } => {
                 if *at >= keys.len() {
                     return Ok(false);

@@ -5,6 +5,9 @@
 //! replica sets. Reads are recorded on the replica that holds the rows, for validation at commit. A
 //! scan keeps no cursor open. Each call resumes after a [`ScanPosition`], so a statement can yield
 //! between batches.
+//!
+//! A read may suspend the statement until its rows are available. It never reports a row as absent
+//! because the row has not been fetched.
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
@@ -13,10 +16,6 @@ use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
 use super::operator::Row;
-
-/// The value that [`Reader::scan`] returns when the next rows must first be fetched from another
-/// instance. The statement must yield until they arrive.
-pub const ROWS_PENDING: usize = usize::MAX;
 
 /// A consumer of the encoded rows that a scan finds. `'s` is the lifetime of rows borrowed from
 /// storage.
@@ -96,7 +95,7 @@ pub trait Reader {
     /// Examines up to `limit` more keys, adds their rows to `rows`, and advances `position`. Within
     /// each bucket or index, keys are in ascending order, or descending with
     /// [`ScanPosition::backwards`]. Sets [`ScanPosition::done`] at the end. Returns the number of
-    /// keys examined, or [`ROWS_PENDING`].
+    /// keys examined.
     fn scan<'s>(
         &'s self,
         request: &ScanRequest<'_>,
@@ -105,12 +104,22 @@ pub trait Reader {
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize>;
 
-    /// Returns whether some remote rows were reported as absent because they have not been fetched
-    /// yet. If so, the statement will be restarted with those rows and its current results are
-    /// discarded.
-    fn is_missing_rows(&self) -> bool {
+    /// Calls `read` once, to scan and process one batch without copying its rows. `read` receives a
+    /// reader of the same snapshot whose scans lend their rows, and must not call a function that
+    /// waits. It receives `None` if it should use this reader.
+    fn lend_rows(&self, read: &mut dyn FnMut(Option<&dyn Reader>)) -> SqlResult<()> {
+        read(None);
+        Ok(())
+    }
+
+    /// Returns whether reads cost a round trip, so that [`Reader::prefetch`] is worthwhile.
+    fn is_remote(&self) -> bool {
         false
     }
+
+    /// Announces a read of `table` that will probably follow, so that it can share a round trip
+    /// with other reads. Never waits.
+    fn prefetch(&self, _table: &TableDef, _read: Prefetch<'_>) {}
 
     /// Returns whether the query must lock the rows that it finds, by calling [`Reader::lock`].
     fn locks_rows(&self) -> bool {
@@ -144,11 +153,25 @@ pub trait Reader {
     }
 
     /// Returns the rows that all replica sets produce for the serialized query `fragment`, whose
-    /// output columns have the given `types`. Returns `None` if the rows have been requested and
-    /// the query must yield until they arrive.
+    /// output columns have the given `types`. Returns `None` if the result of a replica set is too
+    /// large for one response.
     fn gather(&self, _fragment: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
         Err(SqlError::internal("this reader does not support query fragments"))
     }
+}
+
+/// A read that is announced with [`Reader::prefetch`]. Rows are identified by their bucket and
+/// encoded primary key.
+#[derive(Clone, Copy, Debug)]
+pub enum Prefetch<'a> {
+    /// A call of [`Reader::get`] or [`Reader::has_row`].
+    Row(BucketId, &'a [u8]),
+    /// A call of [`Reader::get_unvalidated`].
+    UnvalidatedRow(BucketId, &'a [u8]),
+    /// The first call of [`Reader::scan`] for a range.
+    Range(&'a ScanRequest<'a>, &'a ScanPosition),
+    /// A call of [`Reader::try_lock`]. The row may be locked even if the call does not follow.
+    Lock(BucketId, &'a [u8]),
 }
 
 /// The result rows of a remote fragment. They are decoded lazily, because there may be millions.

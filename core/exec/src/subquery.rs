@@ -44,7 +44,9 @@ impl<'p> SubqueryExec<'p> {
 
     /// Starts a subquery whose rows are all materialized and charged to the statement's memory.
     pub fn rows(plan: &'p Physical) -> SubqueryExec<'p> {
-        SubqueryExec { operator: open(plan), mode: SubqueryMode::Rows(Vec::new()) }
+        let mut operator = open(plan);
+        operator.expect_rows(usize::MAX);
+        SubqueryExec { operator, mode: SubqueryMode::Rows(Vec::new()) }
     }
 
     /// Runs a scalar or EXISTS subquery and returns its value.

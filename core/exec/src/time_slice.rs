@@ -20,7 +20,6 @@ use std::cell::Cell;
 use basalt_expr::step_budget::{STEPS_MAX, StepBudget};
 
 use super::operator::BATCH_ROWS;
-use crate::storage_reader::ROWS_PENDING;
 
 /// The number of rows, or joined pairs, per slice. This is one to three milliseconds of work.
 pub const SLICE_ROWS: usize = 2 * BATCH_ROWS;
@@ -37,8 +36,6 @@ pub struct Slice {
     rows: usize,
     remaining: Cell<usize>,
     batch: usize,
-    /// Whether the statement is waiting for rows from another instance.
-    is_waiting: Cell<bool>,
     work: StepBudget,
     /// Whether the budget of evaluation steps is exhausted.
     steps_exhausted: Cell<bool>,
@@ -50,9 +47,8 @@ impl Slice {
     pub fn new(rows: usize) -> Slice {
         let rows = rows.max(1);
         let (remaining, batch) = (Cell::new(rows), rows.min(BATCH_ROWS));
-        let (is_waiting, work, steps_exhausted) =
-            (Cell::default(), StepBudget::default(), Cell::default());
-        Slice { rows, remaining, batch, is_waiting, work, steps_exhausted }
+        let (work, steps_exhausted) = (StepBudget::default(), Cell::default());
+        Slice { rows, remaining, batch, work, steps_exhausted }
     }
 
     /// Creates a slice without a budget, for running a statement to completion.
@@ -60,12 +56,8 @@ impl Slice {
         Slice::new(usize::MAX)
     }
 
-    /// Charges `rows` processed rows to the budget. [`ROWS_PENDING`] instead ends the slice without
-    /// charging anything.
+    /// Charges `rows` processed rows to the budget.
     pub fn charge_rows(&self, rows: usize) {
-        if rows == ROWS_PENDING {
-            return self.is_waiting.set(true);
-        }
         self.remaining.set(self.remaining.get().saturating_sub(rows));
     }
 
@@ -85,7 +77,7 @@ impl Slice {
 
     /// Returns whether the statement must yield.
     pub fn is_exhausted(&self) -> bool {
-        self.remaining.get() == 0 || self.is_waiting.get() || self.steps_exhausted.get()
+        self.remaining.get() == 0 || self.steps_exhausted.get()
     }
 
     /// Returns the counter of expression evaluation steps.

@@ -5,7 +5,7 @@
 //! UPDATE of key columns first removes all its old rows and then inserts the new ones, so row order
 //! never matters: `UPDATE t SET id = id + 1` succeeds, as the SQL standard requires.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 use std::task::Poll;
 
@@ -18,9 +18,9 @@ use bytes::Bytes;
 
 use super::operator::Row;
 use super::{CommandTag, ExecContext, ExecOutcome, Slice};
-use crate::constraint_errors;
 use crate::key_encoding::{bucket, check_length, prefix_range, primary_key, unique_prefix};
 use crate::storage_reader::{ScanPosition, ScanRequest, ScanSource};
+use crate::{constraint_errors, prefetch};
 
 /// The location of a row: its bucket and encoded primary key.
 pub type RowLocation = (BucketId, Vec<u8>);
@@ -113,8 +113,38 @@ impl<'a> WriteSet<'a> {
     /// order, starting past `after` or from the beginning for `None`. Returns `None` if there are
     /// no more.
     pub fn next_location(&self, after: Option<&RowLocation>) -> Option<RowLocation> {
-        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.rows.range((start, Bound::Unbounded)).next().map(|(location, _)| location.clone())
+        self.changes_after(after).next().map(|(location, _)| location.clone())
+    }
+
+    /// Iterates over the changed rows past the location `after`, or over all of them for `None`, in
+    /// bucket and key order. Each has its new encoding, or `None` if it was deleted.
+    pub fn changes_after(
+        &self,
+        after: Option<&RowLocation>,
+    ) -> btree_map::Range<'_, RowLocation, Option<Bytes>> {
+        self.rows.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    }
+
+    /// Returns the encoded row that the statement has written at `location`, if any.
+    pub fn written_row(&self, location: &RowLocation) -> Option<&Bytes> {
+        self.rows.get(location)?.as_ref()
+    }
+
+    /// Announces the reads that will check the keys of the new `row`, whose generated columns need
+    /// not be computed yet. `arbiter` is the key, if any, that is also checked before the others.
+    pub fn announce_insert(&self, row: &Row, arbiter: Option<Arbiter>, context: &ExecContext<'_>) {
+        prefetch::announce(context, |context| {
+            let mut row = row.clone();
+            self.generate_columns(&mut row, context)?;
+            if self.table.primary_key.iter().any(|column| row[usize::from(*column)].is_null()) {
+                return Ok(None);
+            }
+            let location = self.locate(&row, context)?;
+            if let Some(arbiter) = arbiter {
+                self.conflict_in(arbiter, &location, &row, context)?;
+            }
+            self.conflict(&location, &row, context)
+        });
     }
 
     /// Records that a row's primary key changed, moving it from `from` to `to`.
@@ -422,11 +452,16 @@ impl<'a> WriteSet<'a> {
     /// # Errors
     /// 23502 or 23514 for a violated constraint, and any error from evaluating the expressions.
     pub fn complete_row(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        self.generate_columns(row, context)?;
+        self.check_row(row, context)
+    }
+
+    fn generate_columns(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
         for check in self.checks {
             let Some(column) = check.generates else { break };
             row[usize::from(column)] = check.condition.eval(row, &context.eval)?;
         }
-        self.check_row(row, context)
+        Ok(())
     }
 
     fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {

@@ -73,6 +73,16 @@ pub trait CatalogFunctions {
     /// Evaluates `function`. The arguments have its declared types and may be NULL unless the
     /// function is strict.
     fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum>;
+
+    /// Announces that `nextval(sequence)` is about to be called `calls` more times, so that the
+    /// values of a remote sequence can be fetched together.
+    fn expect_nextval(&self, _sequence: &Datum, _calls: usize) {}
+
+    /// Returns the current time in microseconds since 2000-01-01 UTC, or `None` if there is no
+    /// clock. Each call in a statement returns a later time than the previous one.
+    fn read_clock(&self) -> Option<i64> {
+        None
+    }
 }
 
 /// The deferred error of a parameter that represents a failed subquery. The error is raised only if
@@ -114,6 +124,11 @@ impl<'a> EvalContext<'a> {
     #[inline]
     pub fn text(&self) -> TextContext<'a> {
         TextContext::new(&self.session.style, self.transaction_time)
+    }
+
+    /// Returns the result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
+    pub fn clock_time(&self) -> i64 {
+        self.catalog.and_then(CatalogFunctions::read_clock).unwrap_or(self.statement_time)
     }
 
     /// Returns the session's time zone.

@@ -70,7 +70,8 @@ impl FragmentPlanner {
     fn push_down(&self, plan: &Physical) -> Option<Physical> {
         let gather = |mut fragment: Fragment, step: FragmentStep| {
             fragment.steps.push(step);
-            Box::new(Physical::Gather(Gather { types: fragment.types(), fragment }))
+            let fallback = Box::new(fragment.clone().into_physical());
+            Box::new(Physical::Gather(Gather { types: fragment.types(), fragment, fallback }))
         };
         Some(match plan {
             Physical::Aggregate(HashAggregate { input, keys, calls, sets: None, .. }) => {
@@ -149,7 +150,9 @@ impl FragmentPlanner {
         let limits = range.iter().flat_map(|range| range.lower.iter().chain(&range.upper));
         let of_range = range.iter().flat_map(|range| range.equal.iter().chain(&range.in_list));
         let mut exprs = of_range.chain(limits.map(|limit| &limit.value)).chain(&scan.filter);
-        !scan.table.distribution_columns().is_empty() && exprs.all(|expr| self.is_shippable(expr))
+        !scan.table.distribution_columns().is_empty()
+            && !scan.sees_own_writes
+            && exprs.all(|expr| self.is_shippable(expr))
     }
 
     /// Returns whether an expression has the same value on every instance once parameters and

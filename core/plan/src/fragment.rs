@@ -159,9 +159,18 @@ impl Fragment {
             return Err(CodecError::Invalid { subject: "query fragment", reason });
         }
         let (layout, alias) = (layout_of(&table), table.name.clone());
-        let (enforced, skips_locked) = (Vec::new(), false);
-        let scan =
-            TableScan { table, layout, alias, access, filter, columns, enforced, skips_locked };
+        let (enforced, sees_own_writes, skips_locked) = (Vec::new(), false, false);
+        let scan = TableScan {
+            table,
+            layout,
+            alias,
+            access,
+            filter,
+            columns,
+            enforced,
+            sees_own_writes,
+            skips_locked,
+        };
         Ok(Some(Fragment { scan, steps }))
     }
 }

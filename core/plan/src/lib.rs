@@ -172,6 +172,11 @@ pub struct TableAccess {
     /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
     /// with the session's sequence state.
     pub uses_sequences: bool,
+    /// Whether the statement calls a function that waits, such as `pg_sleep` or `pg_advisory_lock`.
+    pub may_wait: bool,
+    /// Whether a volatile function reads a table that the statement writes. Rows are then written
+    /// one at a time, so that each call sees the earlier ones.
+    pub sees_own_writes: bool,
     /// Whether the statement selects from a sequence as a relation.
     pub reads_sequence: bool,
     /// The name of a materialized view that the statement writes, which only `REFRESH` may do.

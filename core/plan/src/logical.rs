@@ -85,6 +85,9 @@ pub struct Scan {
     pub skips_locked: bool,
     /// The position of an index that the optimizer chose because it provides the order of a top-N.
     pub index: Option<usize>,
+    /// Whether the scan is part of a volatile function, and so sees the changes that the calling
+    /// statement has made to the table so far.
+    pub sees_own_writes: bool,
 }
 
 /// A table whose rows are locked by [`Logical::LockRows`].
@@ -399,12 +402,20 @@ impl Logical {
         }
     }
 
-    /// Returns whether any expression in the plan is volatile, so that the number of evaluations is
-    /// observable.
+    /// Returns whether any expression or scan in the plan is volatile, so that the number of
+    /// evaluations is observable.
     pub fn is_volatile(&mut self) -> bool {
         let mut is_volatile = false;
         self.rewrite_exprs(&mut |expr| is_volatile |= expr.is_volatile());
-        is_volatile
+        is_volatile || self.sees_own_writes()
+    }
+
+    /// Returns whether any scan in the plan sees the changes of the running statement.
+    pub fn sees_own_writes(&mut self) -> bool {
+        match self {
+            Logical::Scan(scan) => scan.sees_own_writes,
+            other => other.inputs_mut().into_iter().any(Logical::sees_own_writes),
+        }
     }
 
     /// Returns the child nodes, left before right.

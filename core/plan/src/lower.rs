@@ -105,7 +105,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, skips_locked, index } = scan;
+    let Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -130,6 +130,7 @@ fn lower_scan(scan: Scan) -> Physical {
         filter: conjunction(left),
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
         enforced,
+        sees_own_writes,
         skips_locked,
         table,
     })

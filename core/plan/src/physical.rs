@@ -100,8 +100,10 @@ pub struct TableScan {
     /// The residual condition that `access` does not enforce, over all columns of the table.
     pub filter: Option<Expr>,
     pub columns: Vec<ColumnIndex>,
-    /// The conditions that `access` enforces, kept for EXPLAIN.
+    /// The conditions that `access` enforces, over all columns of the table.
     pub enforced: Vec<Expr>,
+    /// Whether the scan sees the changes that the running statement has made to the table so far.
+    pub sees_own_writes: bool,
     /// Whether the rows feed a [`Physical::LockRows`], for `SKIP LOCKED`.
     pub skips_locked: bool,
 }
@@ -296,6 +298,9 @@ pub enum AggregatePhase {
 pub struct Gather {
     pub fragment: Fragment,
     pub types: Vec<SqlType>,
+    /// The fragment as a plan for the coordinator, which runs it over the tables' rows if the
+    /// result of a replica set is too large for one response.
+    pub fallback: Box<Physical>,
 }
 
 impl Physical {

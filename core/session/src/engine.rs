@@ -636,7 +636,7 @@ pub struct SessionContext {
     pub channels: Rc<Channels>,
     /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
-    /// Whether the session is on another instance, in which case its settings are read-only.
+    /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.
     pub transaction: Option<Rc<Transaction>>,

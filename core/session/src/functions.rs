@@ -87,10 +87,6 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
 
 /// Implements `pg_notify(channel, payload)`. NULL is treated as an empty string.
 fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResult<Datum> {
-    if context.is_remote {
-        let feature = "pg_notify() in a statement that runs on another instance";
-        return Err(SqlError::unsupported(feature).with_hint("Use NOTIFY, or SELECT it alone."));
-    }
     let text = |datum: &Datum| match datum {
         Datum::Text(text) => text.to_string(),
         _ => String::new(),
@@ -139,10 +135,6 @@ fn set_config(
     }
     let shown = Datum::text(&*trial.show(name)?.1);
     if takes_effect {
-        if context.is_remote {
-            let feature = "set_config() in a statement that runs on another instance";
-            return Err(SqlError::unsupported(feature).with_hint("Use SET, or SELECT it alone."));
-        }
         *settings = trial;
     }
     Ok(shown)

@@ -29,6 +29,7 @@
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
+//! | [`session_changes`] | the changes that a forwarded statement makes to its session |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
 //!
@@ -66,6 +67,7 @@ mod prepare_cursor;
 mod query_text;
 pub mod result_rows;
 pub mod sequences;
+pub mod session_changes;
 pub mod sessions;
 pub mod settings;
 mod simple_query;
@@ -88,6 +90,7 @@ pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
+pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use utility::write_command;

@@ -87,6 +87,17 @@ impl ChannelActionSet {
         Ok(())
     }
 
+    /// Returns the number of distinct actions.
+    pub fn count(&self) -> usize {
+        self.positions.len()
+    }
+
+    /// Discards all but the first `count` actions.
+    pub fn truncate(&mut self, count: usize) {
+        self.positions.retain(|_, position| *position < count);
+        self.bytes = self.positions.keys().map(ChannelAction::bytes).sum();
+    }
+
     pub fn clear(&mut self) {
         *self = ChannelActionSet::default();
     }

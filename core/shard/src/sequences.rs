@@ -80,6 +80,17 @@ struct CachedSequence {
     logged: LogIndex,
 }
 
+/// A value allocated from a sequence.
+#[derive(Clone, Copy, Debug)]
+pub struct Allocation {
+    pub value: i64,
+    /// The state of the sequence before the allocation.
+    pub previous: SequenceValue,
+    /// The index of the sequence's latest log entry, which must commit before the value reaches a
+    /// client.
+    pub logged: LogIndex,
+}
+
 /// An error indicating that this instance is no longer the leader, or is about to step down.
 #[derive(Clone, Copy, Debug)]
 pub struct LeadershipLost;
@@ -172,12 +183,21 @@ impl Sequences {
         Ok(open)
     }
 
-    /// Allocates the next value and returns it with the index of the sequence's latest log entry.
-    /// If that entry does not cover the value, a new block is queued for [`Sequences::log`].
-    pub fn next(&mut self, sequence: SequenceRef<'_>) -> SqlResult<(i64, LogIndex)> {
+    /// Resets the sequence `id` to the state before an allocation, so that the values allocated
+    /// since are allocated again. No such value may have been used, which requires that no other
+    /// task has run in between. The logged bound still covers all reserved values.
+    pub fn give_back(&mut self, id: TableId, previous: SequenceValue) {
+        if let Some(open) = self.open.get_mut(&id) {
+            open.value = previous;
+        }
+    }
+
+    /// Allocates the next value. If the sequence's latest log entry does not cover it, a new block
+    /// is queued for [`Sequences::log`].
+    pub fn next(&mut self, sequence: SequenceRef<'_>) -> SqlResult<Allocation> {
         let open = self.open(sequence)?;
         let last = sequence.def.next(&sequence.table.name, open.value)?;
-        open.value = SequenceValue { last, is_called: true };
+        let previous = std::mem::replace(&mut open.value, SequenceValue { last, is_called: true });
         let logged = open.logged;
         match open.left.checked_sub(1) {
             Some(left) => open.left = left,
@@ -185,7 +205,7 @@ impl Sequences {
                 self.unlogged.insert(sequence.table.id, PendingRecord::Block);
             }
         }
-        Ok((last, logged))
+        Ok(Allocation { value: last, previous, logged })
     }
 
     pub fn set(&mut self, sequence: SequenceRef<'_>, at: SequenceValue) -> SqlResult<()> {

@@ -1,20 +1,7 @@
-//! The advisory lock functions (`pg_advisory_lock` and related), implemented as async calls.
-//!
-//! A call suspends the statement, which is restarted once the result is cached. A later attempt may
-//! see different rows and make different calls:
-//!
-//! ```text
-//!   SELECT id FROM job WHERE NOT done AND pg_try_advisory_xact_lock(id) LIMIT 1
-//!   attempt 1   job 5                   locks 5; meanwhile another session finishes job 5
-//!   attempt 2   job 6                   locks 6
-//!   attempt 3   job 6, already locked   returns it; the surplus lock on 5 is released
-//! ```
-
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+//! The advisory lock functions (`pg_advisory_lock` and related). A statement on any instance
+//! executes them on the instance that hosts its session.
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
-use basalt_session::Interrupt;
 use basalt_types::Datum;
 use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
@@ -23,110 +10,41 @@ use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
-use crate::wait::unless_interrupted;
 
-/// The cached results of a statement's advisory lock calls, across all of its attempts.
-#[derive(Debug, Default)]
-pub struct AdvisoryCalls(RefCell<BTreeMap<LockCall, CallResults>>);
-
-/// The results of the calls of one function with the same arguments, in call order.
-#[derive(Debug, Default)]
-struct CallResults {
-    results: Vec<bool>,
-    /// The number of cached results that the statement's current attempt has reused, which is also
-    /// the index of the next one.
-    consumed: usize,
-}
-
-impl AdvisoryCalls {
-    pub fn begin_attempt(&self) {
-        self.0.borrow_mut().values_mut().for_each(|calls| calls.consumed = 0);
-    }
-
-    /// Returns the cached result for the next occurrence of `call` in this attempt, or `None` if it
-    /// must be executed first.
-    pub fn cached_result(&self, call: LockCall) -> Option<bool> {
-        let calls = &mut *self.0.borrow_mut();
-        let calls = calls.get_mut(&call)?;
-        let result = calls.results.get(calls.consumed).copied()?;
-        calls.consumed += 1;
-        Some(result)
-    }
-
-    /// Returns whether an earlier attempt acquired a lock that the current attempt has not
-    /// requested.
-    pub fn has_surplus(&self) -> bool {
-        self.0.borrow().iter().any(|(call, calls)| calls.surplus_lock(call).is_some())
-    }
-
-    fn pop_surplus(&self) -> Option<(AdvisoryLock, LockScope)> {
-        let calls = &mut *self.0.borrow_mut();
-        let (surplus, calls) =
-            calls.iter_mut().find_map(|(call, calls)| Some((calls.surplus_lock(call)?, calls)))?;
-        calls.results.pop();
-        Some(surplus)
-    }
-
-    /// Executes `call` on the instance that hosts the session `waiter`, and caches the result.
-    /// Returns a warning for an attempt to unlock a lock that is not held, and `None` otherwise.
-    ///
-    /// # Errors
-    /// SQLSTATE `40P01` (deadlock), `55P03` (lock timeout), `53200` (too many locks), `08006` if
-    /// that instance does not respond, or the error of `interrupt`.
-    pub async fn execute(
-        &self,
-        instance: &InstanceHandle,
-        call: LockCall,
-        waiter: WaitingSession,
-        interrupt: &Interrupt,
-    ) -> SqlResult<Option<SqlError>> {
-        let WaitingSession { pid, timeout_ms } = waiter;
-        let pending =
-            call_home_instance(instance, pid, AdvisoryRequest::Call { pid, call, timeout_ms });
-        let result = unless_interrupted(interrupt, pending).await;
-        interrupt.check()?;
-        let done = match result {
-            Some(RpcOutcome::Response(ResponseKind::Locked(done))) => done,
-            Some(RpcOutcome::Response(ResponseKind::Failed(error))) => return Err(error),
-            _ => {
-                let message = "the session's instance is not responding";
-                return Err(SqlError::new(SqlState::ConnectionFailure, message));
-            }
-        };
-        self.0.borrow_mut().entry(call).or_default().results.push(done);
-        let warning = match call {
-            LockCall::Release(lock) if !done => {
-                let message = format!("you don't own a lock of type {}", lock.mode());
-                Some(SqlError::new(SqlState::Warning, message))
-            }
-            _ => None,
-        };
-        Ok(warning)
-    }
-
-    /// Releases the locks that earlier attempts acquired but the final attempt did not request.
-    pub async fn release_surplus(&self, instance: &InstanceHandle, pid: i32) {
-        while let Some((lock, scope)) = self.pop_surplus() {
-            basalt_runtime::sometimes!("advisory locks: surplus lock released");
-            call_home_instance(instance, pid, AdvisoryRequest::UndoAcquire { pid, lock, scope })
-                .await;
+/// Executes `call` for the session `waiter`. Returns whether it acquired or released the lock.
+///
+/// # Errors
+/// SQLSTATE `40P01` (deadlock), `55P03` (lock timeout), `53200` (too many locks), or `08006` if the
+/// session's instance does not respond.
+pub async fn execute(
+    instance: &InstanceHandle,
+    call: LockCall,
+    waiter: WaitingSession,
+) -> SqlResult<bool> {
+    let WaitingSession { pid, timeout_ms } = waiter;
+    match call_home_instance(instance, pid, AdvisoryRequest::Call { pid, call, timeout_ms }).await {
+        RpcOutcome::Response(ResponseKind::Locked(succeeded)) => Ok(succeeded),
+        RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
+        _ => {
+            let message = "the session's instance is not responding";
+            Err(SqlError::new(SqlState::ConnectionFailure, message))
         }
     }
 }
 
-impl CallResults {
-    /// Returns the lock and scope to release if earlier attempts of a restarted statement acquired
-    /// the lock of `call` more often than the current attempt has requested it.
-    fn surplus_lock(&self, call: &LockCall) -> Option<(AdvisoryLock, LockScope)> {
-        match call {
-            LockCall::Acquire { lock, scope, .. }
-                if self.results.len() > self.consumed && self.results.last() == Some(&true) =>
-            {
-                Some((*lock, *scope))
-            }
-            _ => None,
-        }
-    }
+/// Undoes one acquisition of `lock` by a statement of the session `pid` that will be retried.
+/// Returns whether the session's instance has confirmed it.
+pub async fn undo_acquire(
+    instance: &InstanceHandle,
+    pid: i32,
+    lock: AdvisoryLock,
+    scope: LockScope,
+) -> bool {
+    let request = AdvisoryRequest::UndoAcquire { pid, lock, scope };
+    matches!(
+        call_home_instance(instance, pid, request).await,
+        RpcOutcome::Response(ResponseKind::Done)
+    )
 }
 
 async fn call_home_instance(

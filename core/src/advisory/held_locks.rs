@@ -118,13 +118,9 @@ impl AdvisoryClaims {
     /// Calls `decrement` to reduce the hold counts of each lock of session `pid`, then removes the
     /// locks that have no holds left. Returns their claim numbers, which the ring leader must
     /// release.
-    fn release_with(
-        &mut self,
-        pid: i32,
-        mut decrement: impl FnMut(&AdvisoryLock, &mut HeldLock),
-    ) -> Vec<u64> {
+    fn release_with(&mut self, pid: i32, decrement: impl FnMut(&mut HeldLock)) -> Vec<u64> {
         let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
-        locks.iter_mut().for_each(|(lock, held)| decrement(lock, held));
+        locks.values_mut().for_each(decrement);
         let released =
             locks.values().filter(|held| held.is_released()).map(|held| held.number).collect();
         let before = locks.len();
@@ -143,14 +139,30 @@ impl AdvisoryClaims {
         let held =
             self.sessions.get_mut(&pid)?.get_mut(&lock).filter(|held| held.session_holds > 0)?;
         held.session_holds -= 1;
-        Some(self.release_with(pid, |_, _| ()))
+        Some(self.remove_if_released(pid, lock))
+    }
+
+    /// Removes `lock` from the locks of session `pid` if it has no holds left, and then returns its
+    /// claim number.
+    fn remove_if_released(&mut self, pid: i32, lock: AdvisoryLock) -> Vec<u64> {
+        let Some(locks) = self.sessions.get_mut(&pid) else { return Vec::new() };
+        let Some(held) = locks.get(&lock).filter(|held| held.is_released()) else {
+            return Vec::new();
+        };
+        let released = vec![held.number];
+        locks.remove(&lock);
+        self.count -= 1;
+        if locks.is_empty() {
+            self.sessions.remove(&pid);
+        }
+        released
     }
 
     /// Releases all session-level holds of session `pid`, for `pg_advisory_unlock_all`. Returns the
     /// claim numbers of the locks that are no longer held at all, which the ring leader must
     /// release.
     pub fn release_all(&mut self, pid: i32) -> Vec<u64> {
-        self.release_with(pid, |_, held| held.session_holds = 0)
+        self.release_with(pid, |held| held.session_holds = 0)
     }
 
     /// Returns the current position in the order of lock acquisitions. A savepoint stores it and
@@ -163,17 +175,19 @@ impl AdvisoryClaims {
     /// them if `mark` is 0. Returns the claim numbers of the locks that are no longer held at all,
     /// which the ring leader must release.
     pub fn rollback_to_mark(&mut self, pid: i32, mark: u64) -> Vec<u64> {
-        self.release_with(pid, |_, held| held.transaction_holds.retain(|at| *at <= mark))
+        self.release_with(pid, |held| held.transaction_holds.retain(|at| *at <= mark))
     }
 
-    /// Undoes one acquisition of `lock` that a restarted statement did not need. Returns the claim
+    /// Undoes one acquisition of `lock` by a statement that will be retried. Returns the claim
     /// numbers of the locks that are no longer held at all, which the ring leader must release.
     pub fn undo_acquire(&mut self, pid: i32, lock: AdvisoryLock, scope: LockScope) -> Vec<u64> {
-        self.release_with(pid, |of, held| match scope {
-            _ if *of != lock => {}
+        let held = self.sessions.get_mut(&pid).and_then(|locks| locks.get_mut(&lock));
+        let Some(held) = held else { return Vec::new() };
+        match scope {
             LockScope::Session => held.session_holds = held.session_holds.saturating_sub(1),
             LockScope::Transaction => drop(held.transaction_holds.pop()),
-        })
+        }
+        self.remove_if_released(pid, lock)
     }
 
     /// Releases all locks of a session that has ended. Returns their claim numbers.

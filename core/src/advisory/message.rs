@@ -72,7 +72,7 @@ pub enum AdvisoryRequest {
     /// To the home instance of session `pid`: executes a lock function, waiting at most
     /// `timeout_ms`.
     Call { pid: i32, call: LockCall, timeout_ms: Option<u64> },
-    /// To the home instance: undoes an acquisition that the statement's final attempt did not need.
+    /// To the home instance: undoes an acquisition by a statement that will be retried.
     UndoAcquire { pid: i32, lock: AdvisoryLock, scope: LockScope },
     /// To the ring leader: requests a lock for a session.
     Acquire { of: Incarnation, claim: Claim, waits: bool },

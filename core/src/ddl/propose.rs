@@ -16,7 +16,9 @@ use basalt_session::{Call, CommandCompletion, Interrupt, Notice, Outcome, Tag, w
 
 use super::roles_and_parameters;
 use crate::errors::{failed, no_leader, outcome_unknown, starting};
-use crate::query::async_calls::{AsyncCallState, Statement};
+use crate::query::call_context::{CallContext, CallMode};
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
@@ -206,10 +208,10 @@ impl State {
     /// constants evaluated in the session of `call`, so that existing rows need not be rewritten.
     fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
         let DdlRequest::AlterTable(request) = request else { return };
-        let Some(ring) = &self.ring else { return };
         let Call { prepared, params, context, .. } = *call;
-        let async_calls = &AsyncCallState::default();
-        let statement = Statement { prepared, params, context, async_calls };
+        let statement =
+            Statement { prepared, params, context, side_effects: &SideEffects::default() };
+        let calls = CallContext::new(CallMode::DryRun(self), statement);
         for alteration in &mut request.alterations {
             let TableAlteration::AddColumn(added) = alteration else { continue };
             let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());
@@ -217,13 +219,8 @@ impl State {
                 continue;
             };
             let slice = Slice::new(self.config.limits.slice_rows);
-            let (found, _) = self.with_eval_context(
-                &ring.state,
-                &statement,
-                self.now.wall.since_2000(),
-                &slice,
-                |eval| value.eval(&NoRow, &eval),
-            );
+            let time = self.now.wall.since_2000();
+            let found = calls.evaluate(time, &slice, |eval| value.eval(&NoRow, &eval));
             // Leave a failing default unevaluated. The table rewrite raises the error if the table
             // has rows.
             if let Ok(found) = found {

@@ -13,8 +13,9 @@ use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
 use basalt_session::Interrupt;
 use basalt_types::Datum;
 
-use crate::query::async_calls::{AsyncCallState, Statement};
 use crate::query::distributed::coordinator;
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
 use crate::rpc::message::ForwardedStatement;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -104,9 +105,8 @@ async fn first_row(instance: &InstanceHandle, sql: String) -> SqlResult<Option<V
         let prepared = state.prepare(&context, &forwarded.sql, &[])?;
         (context, prepared)
     };
-    let access = AsyncCallState::default();
-    let statement =
-        Statement { prepared: &prepared, params: &[], context: &context, async_calls: &access };
+    let side_effects = &SideEffects::default();
+    let statement = Statement { prepared: &prepared, params: &[], context: &context, side_effects };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(instance, statement, &Interrupt::default(), &mut rows).await?;
     Ok(rows.into_iter().next())

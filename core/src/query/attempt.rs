@@ -7,16 +7,20 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, Term, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_cluster::activity;
-use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
+use basalt_exec::{
+    CommandTag, ConstraintModes, DeferredFkCheck, ExecOutcome, Execution, RowSink, Slice,
+};
+use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockKey;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
+use basalt_sysviews::virtual_table::SettingRow;
 
-use super::async_calls::{AsyncCall, Statement, settings_for};
+use super::call_context::{CallContext, CallMode};
 use super::planning;
-use crate::errors;
+use super::statement::Statement;
 use crate::state::State;
 
 /// The result of a local statement, and the log index that must commit before its response is sent.
@@ -25,9 +29,8 @@ pub type StatementResult = (SqlResult<CommandTag>, Option<LogIndex>);
 /// One attempt at executing a statement against a single MVCC snapshot.
 pub struct StatementAttempt<'a> {
     pub statement: Statement<'a>,
-    pub execution: Execution<'a>,
-    /// The execution result, held while the statement performs its deferred work, such as sleeping.
-    pub pending_result: Option<SqlResult<ExecOutcome>>,
+    /// The execution, or `None` while a time slice is advancing it.
+    pub execution: Option<Execution<'a>>,
     /// The statement timestamp, in microseconds since 2000-01-01 UTC.
     pub time: i64,
     /// The MVCC timestamp at which the statement reads.
@@ -38,7 +41,7 @@ pub struct StatementAttempt<'a> {
     /// The number of outbound bucket migrations at the start of the attempt. See
     /// `Ledger::departures`.
     departures: u64,
-    /// The pin on the snapshot, taken when the attempt outlasts its first time slice.
+    /// The pin on the snapshot, taken when the attempt first waits or outlasts a time slice.
     pub snapshot_pin: Option<SnapshotPin>,
     /// The highest log index of any data that the attempt has observed.
     pub observed: LogIndex,
@@ -80,8 +83,6 @@ pub enum AttemptOutcome {
     InDoubt(TransactionId),
     /// The statement's writes are too large for one log entry and have yet to be applied.
     Large(ExecOutcome),
-    /// The statement is suspended on this async call.
-    Suspended(AsyncCall),
     /// There is no memory for the writes, but some is being reclaimed. Carries the error to report
     /// if the caller does not wait.
     OutOfMemory(MemoryRequest, SqlError),
@@ -118,9 +119,10 @@ impl<'a> StatementAttempt<'a> {
         let newest = || shard.map_or(Timestamp::MAX, |shard| shard.clock.last());
         Ok(StatementAttempt {
             statement,
-            execution: Execution::new(prepared, params, state.statement_memory())?
-                .constraint_modes(constraint_modes),
-            pending_result: None,
+            execution: Some(
+                Execution::new(prepared, params, state.statement_memory())?
+                    .constraint_modes(constraint_modes),
+            ),
             time: state.now.wall.since_2000(),
             read_ts: snapshot.unwrap_or_else(newest),
             term: shard.and_then(|shard| shard.leader_term()),
@@ -135,56 +137,81 @@ impl<'a> StatementAttempt<'a> {
             lock_owner: transaction_progress.map(|progress| progress.id).or(lock_owner),
         })
     }
+
+    /// Takes the execution for one time slice, which must put it back.
+    pub fn take_execution(&mut self) -> Execution<'a> {
+        self.execution.take().expect("no other slice is advancing the execution")
+    }
+
+    /// Takes the foreign key checks that the finished execution has deferred until commit.
+    pub fn take_deferred_checks(&mut self) -> Vec<DeferredFkCheck> {
+        self.execution.as_mut().map_or(Vec::new(), Execution::take_deferred_checks)
+    }
+
+    /// Calls `read` with a reader of the attempt's snapshot in `state`. `settings` are the rows of
+    /// `pg_settings`.
+    ///
+    /// # Errors
+    /// `57P03` if the instance has no catalog.
+    pub fn with_reader<T>(
+        &self,
+        state: &State,
+        settings: &[SettingRow],
+        read: impl FnOnce(&StoreReader<'_>) -> T,
+    ) -> SqlResult<T> {
+        let Statement { prepared, context, side_effects, .. } = self.statement;
+        let shard = state.shard.as_ref().filter(|_| self.term.is_some());
+        let at = match self.snapshot_pin {
+            Some(_) if basalt_runtime::canary!(SliceReadsNewest) => Timestamp::MAX,
+            _ => self.read_ts,
+        };
+        let snapshot = side_effects.activity();
+        let known = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
+        let writes =
+            self.transaction.and_then(|progress| state.transactions.writes_of(progress.id));
+        // Track the read set even in autocommit mode, to check it against prepared transactions and
+        // against the writes that commit while the statement waits.
+        let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
+        let touches = &prepared.access;
+        let needs_overlay =
+            has_prepared || touches.may_wait || touches.skips_locked || touches.fails_if_locked;
+        let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
+        let locks_all = touches.locks_rows.is_some();
+        let locking = (locks_all || touches.skips_locked).then_some(LockContext {
+            rows: &self.rows_to_lock,
+            locks_all,
+            locks: &state.transactions.locks,
+            transaction: self.lock_owner,
+        });
+        let overlay = writes.map(|writes| TxnOverlay { writes, reads: &self.reads, locking });
+        let reader = StoreReader::new(shard, state.ring_for(context)?, context.user, settings, at);
+        let reader =
+            reader.with_time(self.time).with_overlay(overlay).view_context(known, &context.objects);
+        Ok(read(&reader))
+    }
 }
 
 impl State {
-    /// Executes one time slice of `attempt`, and sends its result rows to `sink`. Returns the
-    /// command tag and the unapplied writes once execution is complete, and `Pending` until then.
-    pub fn advance_attempt(
+    /// Executes one time slice of `attempt` without a fiber, and sends its result rows to `sink`.
+    /// Returns the command tag and the unapplied writes if execution is complete, and `Pending` if
+    /// it needs another slice or has reached a call that needs a fiber.
+    pub fn advance_without_waiting(
         &self,
         attempt: &mut StatementAttempt<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<ExecOutcome>> {
-        let Some(ring) = &self.ring else { return Poll::Ready(Err(errors::starting())) };
-        let Statement { context, async_calls, .. } = attempt.statement;
-        let shard = self.shard.as_ref().filter(|_| attempt.term.is_some());
-        let at = match attempt.snapshot_pin {
-            Some(_) if basalt_runtime::canary!(SliceReadsNewest) => Timestamp::MAX,
-            _ => attempt.read_ts,
-        };
-        let settings = settings_for(&attempt.statement);
-        let activity = async_calls.activity();
-        let known = activity.as_deref().unwrap_or(&activity::EMPTY);
-        let writes =
-            attempt.transaction.and_then(|progress| self.transactions.writes_of(progress.id));
-        // Track the read set even in autocommit mode, to check it against prepared transactions.
-        let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
-        let touches = &attempt.statement.prepared.access;
-        let needs_overlay = has_prepared || touches.skips_locked || touches.fails_if_locked;
-        let writes = writes.or(needs_overlay.then_some(&self.query.empty_write_buffer));
-        let locks_all = touches.locks_rows.is_some();
-        let locking = (locks_all || touches.skips_locked).then_some(LockContext {
-            rows: &attempt.rows_to_lock,
-            locks_all,
-            locks: &self.transactions.locks,
-            transaction: attempt.lock_owner,
+        let mut execution = attempt.take_execution();
+        let (slice, time) = (Slice::new(attempt.slice_rows), attempt.time);
+        let calls = CallContext::new(CallMode::FastPath(self), attempt.statement);
+        let read = attempt.with_reader(self, &attempt.statement.setting_rows(), |reader| {
+            let advance = |eval: EvalContext<'_>| execution.advance(reader, eval, &slice, sink);
+            (calls.evaluate(time, &slice, advance), reader.observed(), reader.take_conflict())
         });
-        let overlay = writes.map(|writes| TxnOverlay { writes, reads: &attempt.reads, locking });
-        let reader = StoreReader::new(shard, &ring.state, context.user, &settings, at);
-        let reader = reader
-            .with_time(attempt.time)
-            .with_overlay(overlay)
-            .view_context(known, &context.objects);
-        let slice = Slice::new(attempt.slice_rows);
-        let (statement, time, execution) =
-            (attempt.statement, attempt.time, &mut attempt.execution);
-        let (result, observed) =
-            self.with_eval_context(&ring.state, &statement, time, &slice, |eval| {
-                execution.advance(&reader, eval, &slice, sink)
-            });
-        attempt.observed = attempt.observed.max(reader.observed()).max(observed);
-        attempt.conflicting_row = reader.take_conflict();
-        result
+        attempt.execution = Some(execution);
+        let (advanced, observed, conflicting_row) = read?;
+        attempt.observed = attempt.observed.max(observed).max(calls.observed.get());
+        attempt.conflicting_row = conflicting_row;
+        if calls.was_stopped.get() { Poll::Pending } else { advanced }
     }
 
     /// Protects the row versions that `attempt` reads from garbage collection until the returned
@@ -217,13 +244,17 @@ impl State {
     /// redefined or closed to writers, or a bucket migrated away.
     ///
     /// Concurrent writes are ignored on a [global snapshot](State::reads_fixed_snapshot), because
-    /// the commit validates the reads.
+    /// the commit validates the reads. A statement that may wait is outdated only by writes to its
+    /// read set, because a busy table is certain to be written during the wait.
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &attempt.statement.prepared.access;
         let mut tables = touches.reads.iter().chain(&touches.writes);
         let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
-        let changed = is_written && !self.reads_fixed_snapshot(attempt)
+        let has_valid_reads = || {
+            touches.may_wait && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
+        };
+        let changed = is_written && !self.reads_fixed_snapshot(attempt) && !has_valid_reads()
             || attempt
                 .snapshot_pin
                 .as_ref()

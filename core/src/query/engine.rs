@@ -22,12 +22,14 @@ use basalt_types::SqlType;
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::schema::TableRef;
 
-use super::async_calls::{AsyncCallState, Statement};
 use super::attempt::StatementResult;
+use super::call_context::{CallContext, CallMode};
 use super::distributed::coordinator;
 use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
+use super::side_effects::{SideEffects, not_retried};
+use super::statement::Statement;
 use super::{forward, local};
 use crate::advisory::service;
 use crate::ddl::propose;
@@ -122,13 +124,13 @@ impl Engine for InstanceEngine {
         {
             return FastPathResult::MustWait;
         }
-        let access = AsyncCallState::default();
-        if state.route(&statement_of(call, &access)) != Route::One(state.own_group()) {
+        let effects = SideEffects::default();
+        if state.route(&statement_of(call, &effects)) != Route::One(state.own_group()) {
             return FastPathResult::MustWait;
         }
         let local_result = match state.try_point(call, rows) {
             Some(local_result) => local_result,
-            None => match local::try_run(state, statement_of(call, &access), rows) {
+            None => match local::try_run(state, statement_of(call, &effects), rows) {
                 Poll::Ready(local_result) => local_result,
                 Poll::Pending => return FastPathResult::MustWait,
             },
@@ -299,7 +301,7 @@ impl State {
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
     let began = instance.borrow().now.mono;
-    let access = AsyncCallState::default();
+    let effects = SideEffects::default();
     let outcome = match &call.prepared.plan {
         Plan::Ddl(ddl, options) => {
             propose::execute_schema_change(instance, call, ddl, options).await
@@ -307,11 +309,11 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
         Plan::Access(_) | Plan::AlterSystem(_) => {
             propose::execute_catalog_change(instance, call).await
         }
-        _ => match run_and_finish(instance, call, &access, rows).await {
+        _ => match run_and_finish(instance, call, &effects, rows).await {
             ExecutionResult::Local(local_result) => {
                 let mut outcome = instance.borrow_mut().outcome(local_result, call, began);
                 if let Ok(done) = &mut outcome.result {
-                    done.notices = as_notices(access.take_warnings());
+                    done.notices = as_notices(effects.take_warnings());
                 }
                 return outcome;
             }
@@ -345,18 +347,23 @@ impl ExecutionResult {
     }
 }
 
-/// Runs the statement of `call` [on the leader](execute_on_leader), with the async call state
-/// `access`, and sends its result to `rows`. Afterward, an autocommit statement releases its
+/// Runs the statement of `call` [on the leader](execute_on_leader), records its side
+/// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
 /// [validates](coordinator::validate_reads) the transaction's reads, and returns an error instead
 /// of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &AsyncCallState,
+    effects: &SideEffects,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
-    let ended = execute_on_leader(instance, call, access, rows).await;
+    let mut ended = execute_on_leader(instance, call, effects, rows).await;
+    if let ExecutionResult::Local((Err(error), _))
+    | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
+    {
+        effects.after_failure(instance, call.context, error).await;
+    }
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
         service::release_on_end(instance, pid, LockReleaseScope::Transaction { after_mark: 0 })
@@ -384,7 +391,7 @@ const ATTEMPTS_MAX: u32 = 5;
 async fn execute_on_leader(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &AsyncCallState,
+    effects: &SideEffects,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
@@ -403,11 +410,11 @@ async fn execute_on_leader(
         }
         let route = match is_distributed {
             true => Route::Several,
-            false => instance.borrow().route(&statement_of(call, access)),
+            false => instance.borrow().route(&statement_of(call, effects)),
         };
         let Route::One(group) = route else {
             let done =
-                coordinator::run(instance, statement_of(call, access), call.interrupt, rows).await;
+                coordinator::run(instance, statement_of(call, effects), call.interrupt, rows).await;
             if matches!(&done, Err(error) if error.is_bucket_not_owned())
                 && instance.borrow().now.mono < deadline
             {
@@ -416,7 +423,7 @@ async fn execute_on_leader(
                 wait::pause(instance).await;
                 continue;
             }
-            let notices = as_notices(access.take_warnings());
+            let notices = as_notices(effects.take_warnings());
             let result = done.map(|tag| CommandCompletion { tag: tag.into(), notices });
             return ExecutionResult::Remote(Outcome { result, barrier: None });
         };
@@ -431,7 +438,7 @@ async fn execute_on_leader(
         // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_locally {
-            match local::run(instance, statement_of(call, access), call.interrupt, rows).await {
+            match local::run(instance, statement_of(call, effects), call.interrupt, rows).await {
                 Some((Err(error), _)) if error.is_bucket_not_owned() => {
                     is_distributed = true;
                     rows.restart();
@@ -448,6 +455,9 @@ async fn execute_on_leader(
                     }
                 }
             }
+        }
+        if let Err(error) = effects.roll_back(instance, call.context).await {
+            return failed(error);
         }
         let request = match forward::build_request(group, call) {
             Ok(request) => request,
@@ -468,7 +478,10 @@ async fn execute_on_leader(
         };
         match response {
             RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
-                let result = process_response(call, group, response, rows);
+                let state = instance.borrow();
+                let session =
+                    CallContext::new(CallMode::FastPath(&state), statement_of(call, effects));
+                let result = process_response(call, &session, group, response, rows);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
@@ -490,6 +503,8 @@ async fn execute_on_leader(
                 return failed(error);
             }
             RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
+            // The leader may have taken advisory locks or sent signals, and cannot undo that now.
+            RpcOutcome::Unknown if call.prepared.access.may_wait => return failed(not_retried()),
             _ => {
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
@@ -500,23 +515,27 @@ async fn execute_on_leader(
 }
 
 /// Processes the response of `group`'s leader to a forwarded statement: sends the rows to `sink`
-/// and updates the session's sequence state and the transaction's progress.
+/// and updates the transaction's progress. The statement's changes to its session are repeated
+/// through `session`.
 ///
 /// # Errors
 /// `08007` if an autocommit write was executed but its result rows cannot be delivered.
 fn process_response(
     call: &Call<'_>,
+    session: &CallContext<'_>,
     group: GroupId,
     response: ResponseKind,
     sink: &mut RowWriter<'_>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = response else {
+    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes } = response
+    else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
-        *call.context.sequences.borrow_mut() = sequences;
+        *session.statement.side_effects.change_sequences(call.context) = sequences;
     }
-    let delivered = forward::write_rows_to_client(sink, &types, &rows);
+    let delivered =
+        changes.apply(session).and_then(|()| forward::write_rows_to_client(sink, &types, &rows));
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
         Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),
@@ -535,8 +554,8 @@ fn process_response(
     done
 }
 
-/// Combines the plan, parameters and session context of `call` with the async call state
-/// `async_calls` into an executable [`Statement`].
-fn statement_of<'a>(call: &Call<'a>, async_calls: &'a AsyncCallState) -> Statement<'a> {
-    Statement { prepared: call.prepared, params: call.params, context: call.context, async_calls }
+/// Combines the plan, parameters and session context of `call` with the record of its
+/// `side_effects` into an executable [`Statement`].
+fn statement_of<'a>(call: &Call<'a>, side_effects: &'a SideEffects) -> Statement<'a> {
+    Statement { prepared: call.prepared, params: call.params, context: call.context, side_effects }
 }

@@ -1,67 +1,130 @@
-//! Construction of the expression evaluation context for a statement.
+//! The expression evaluation context of a statement, and the dispatch of its function calls.
 
-use std::cell::Cell;
-
-use basalt_base::LogIndex;
-use basalt_cluster::RingState;
+use basalt_base::SqlResult;
 use basalt_exec::Slice;
-use basalt_expr::EvalContext;
+use basalt_expr::function::{Function, Volatility};
 use basalt_expr::regex::RegexCache;
-use basalt_session::functions::SessionFunctions;
-use basalt_sysviews::pg_catalog::functions::RingFunctions;
+use basalt_expr::{CatalogFunctions, EvalContext};
+use basalt_types::Datum;
 
-use super::async_calls::{AsyncFunctions, Statement};
-use super::sequences::SequenceFunctions;
-use crate::state::State;
+use super::call_context::{CallContext, CallMode};
 
-impl State {
-    /// Calls `advance` with the context for evaluating the expressions of `statement`, whose
-    /// timestamp is `time` (microseconds since 2000-01-01 UTC), and charges the work done in
-    /// `slice` to the turn. Returns the result of `advance`, and the log index that must commit
-    /// before any sequence values that it used may be shown to the client.
-    pub fn with_eval_context<T>(
+/// The most that one statement's calls of `clock_timestamp()` can advance it for other statements,
+/// in microseconds.
+const CLOCK_LEAD_MAX_US: i64 = 10_000;
+
+impl CallContext<'_> {
+    /// Calls `advance` with the context for evaluating the statement's expressions, and charges the
+    /// work done in `slice` to the turn. `time` is the statement timestamp, in microseconds since
+    /// 2000-01-01 UTC.
+    pub fn evaluate<T>(
         &self,
-        ring: &RingState,
-        statement: &Statement<'_>,
         time: i64,
         slice: &Slice,
         advance: impl FnOnce(EvalContext<'_>) -> T,
-    ) -> (T, LogIndex) {
-        let Statement { params, context, async_calls, .. } = *statement;
-        let table_bytes = |table| self.shard.as_ref().map_or(0, |s| s.store.table_bytes(table));
-        let ring_functions = RingFunctions {
-            ring,
-            user: context.user,
-            search_path: &context.search_path,
-            started: self.monitor.collector.started,
-            table_bytes: &table_bytes,
-        };
-        let sequences = SequenceFunctions {
-            ring,
-            shard: self.shard.as_ref(),
-            sequences: &self.query.sequences,
-            context,
-            async_calls,
-            fallback: &ring_functions,
-            observed: Cell::default(),
-        };
-        let rng = async_calls.rng().unwrap_or(&self.query.resources.rng);
-        let fallback = &SessionFunctions { context, catalog: Some(&sequences) };
-        let functions = AsyncFunctions { async_calls, context, now: self.now.wall, rng, fallback };
-        let eval = EvalContext {
-            params,
+    ) -> T {
+        let context = self.statement.context;
+        let rng = self.with_state(|state| state.query.resources.rng.clone());
+        let result = advance(EvalContext {
+            params: self.statement.params,
             param_failures: &[],
             transaction_time: context.transaction.as_ref().map_or(time, |t| t.began()),
             statement_time: time,
             session: &context.values,
-            rng,
-            catalog: Some(&functions),
+            rng: &rng,
+            catalog: Some(self),
             budget: slice.work(),
             regex_cache: &RegexCache::default(),
             case_operand: None,
-        };
-        let result = advance(eval);
-        self.charge_slice(slice);
-        (result, sequences.observed.get())
+        });
+        self.with_state(|state| state.charge_slice(slice));
+        result
+    }
+
+    fn call_volatile(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        if let CallMode::Local(fiber) | CallMode::Distributed(fiber, _) = self.mode {
+            fiber.possible_wait()?;
+        }
+        match function.name {
+            "set_config" => self.set_config(function, args),
+            "pg_notify" => self.notify(function, args),
+            name => self
+                .call_sequence_function(name, args)
+                .or_else(|| self.call_waiting_function(name, args))
+                .unwrap_or_else(|| self.call_session_function(function, args)),
+        }
+    }
+
+    fn set_config(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        self.begin_reversible_call()?;
+        let context = self.statement.context;
+        let mut effects = self.statement.side_effects.current();
+        effects.saved_settings.get_or_insert_with(|| context.settings.borrow().overrides());
+        let value = self.call_session_function(function, args)?;
+        if context.is_remote {
+            effects.session_changes.record_set_config(args);
+        }
+        Ok(value)
+    }
+
+    fn notify(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        self.begin_reversible_call()?;
+        let context = self.statement.context;
+        let action_count = || context.channels.statement_actions.borrow().count();
+        let count_before = action_count();
+        let mut effects = self.statement.side_effects.current();
+        effects.saved_action_count.get_or_insert(count_before);
+        let value = self.call_session_function(function, args)?;
+        // A duplicate notification adds no action, and does not count toward the size limit.
+        if context.is_remote && action_count() > count_before {
+            effects.session_changes.record_notify(args);
+        }
+        Ok(value)
+    }
+
+    /// Returns the transaction ID for `txid_current()`. An autocommit statement gets a random one.
+    fn transaction_number(&self) -> i64 {
+        if let Some(transaction) = &self.statement.context.transaction {
+            return transaction.id().number.cast_signed();
+        }
+        let known = &self.statement.side_effects.transaction_number;
+        let number = known.get().unwrap_or_else(|| {
+            let random = self.with_state(|state| state.query.resources.rng.borrow_mut().next_u64());
+            (random >> 1).cast_signed()
+        });
+        known.set(Some(number));
+        number
+    }
+}
+
+impl CatalogFunctions for CallContext<'_> {
+    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        match function.name {
+            // Only a volatile function may wait, because others run while rows are borrowed.
+            _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
+            "txid_current" | "pg_current_xact_id" => Ok(Datum::Int8(self.transaction_number())),
+            _ => self.call_session_function(function, args),
+        }
+    }
+
+    fn expect_nextval(&self, sequence: &Datum, calls: usize) {
+        self.expect_sequence_values(sequence, calls);
+    }
+
+    /// Returns the time of the current turn, or one microsecond after the previous result if that
+    /// is later, because the instance's clock stands still during a turn.
+    fn read_clock(&self) -> Option<i64> {
+        let own = &self.statement.side_effects.clock_time;
+        self.with_state(|state| {
+            let (now, shared) = (state.now.wall.since_2000(), &state.query.clock_time);
+            let is_near = |time: &i64| *time < now + CLOCK_LEAD_MAX_US;
+            let previous = own.get().max(shared.get().filter(is_near));
+            let time = previous.map_or(now, |previous| now.max(previous + 1));
+            own.set(Some(time));
+            if is_near(&time) {
+                shared.set(Some(time));
+            }
+            Some(time)
+        })
     }
 }

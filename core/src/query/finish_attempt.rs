@@ -108,7 +108,7 @@ impl State {
         let Some(progress) = attempt.transaction else { return result };
         let writes = result.as_ref().ok().map(|outcome| &outcome.writes[..]);
         let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
-            let deferred_checks = attempt.execution.take_deferred_checks();
+            let deferred_checks = attempt.take_deferred_checks();
             transactions.record(shard, progress, attempt.reads.take(), writes, deferred_checks)
         });
         let transaction = attempt.statement.context.transaction.as_ref();
@@ -239,7 +239,7 @@ pub async fn buffer_large_writes(
     let state = &mut *instance.borrow_mut();
     let wait = state.uncommitted_index(attempt.observed);
     let recorded = state.transactions_and_shard().and_then(|(transactions, shard)| {
-        let deferred_checks = attempt.execution.take_deferred_checks();
+        let deferred_checks = attempt.take_deferred_checks();
         transactions.record(shard, progress, attempt.reads.take(), Some(&[]), deferred_checks)
     });
     if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {

@@ -9,15 +9,17 @@ use basalt_exec::{CommandTag, Memory, RowSink};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
 use basalt_session::{
-    Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
+    Call, Interrupt, InterruptReason, RowWriter, SessionContext, SessionSequences,
+    depends_on_schema,
 };
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-use super::async_calls::{AsyncCallState, Statement};
 use super::local;
 use super::planning::{SESSION_USER, refresh_catalog};
+use super::side_effects::SideEffects;
+use super::statement::Statement;
 use crate::errors::outcome_unknown;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
@@ -93,8 +95,33 @@ pub async fn run_forwarded(
     forwarded: &ForwardedStatement,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let side_effects = SideEffects::default();
+    let response = run_until_committed(instance, forwarded, &side_effects, interrupt).await;
+    let will_be_retried = match &response {
+        ResponseKind::NotLeader(_) => true,
+        ResponseKind::Failed(error) => {
+            let is_disconnected = interrupt.reason() == Some(InterruptReason::Disconnected);
+            error.retry_reason.is_some()
+                || is_disconnected && error.state == SqlState::ConnectionFailure
+        }
+        _ => false,
+    };
+    if will_be_retried
+        && let Err(error) = side_effects.release_locks(instance, forwarded.backend_pid).await
+    {
+        return ResponseKind::Failed(error);
+    }
+    response
+}
+
+async fn run_until_committed(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    side_effects: &SideEffects,
+    interrupt: &Interrupt,
+) -> ResponseKind {
     let PendingResponse { response, wait, commits, _memory } =
-        match run_request(instance, forwarded, interrupt).await {
+        match run_request(instance, forwarded, side_effects, interrupt).await {
             Ok(Some(pending)) => pending,
             Ok(None) => return ResponseKind::NotLeader(None),
             Err(error) => return ResponseKind::Failed(error),
@@ -132,7 +159,7 @@ impl PendingResponse {
     fn with_rows(
         tag: CommandTag,
         rows: ResultWriter,
-        warnings: Vec<SqlError>,
+        side_effects: &SideEffects,
         wait: Option<LogIndex>,
         commits: bool,
         sequences: Option<SessionSequences>,
@@ -140,16 +167,18 @@ impl PendingResponse {
         let (tag, count) = tag.to_wire();
         let types = rows.types().to_vec();
         let (rows, memory) = rows.finish();
-        let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences };
+        let (warnings, changes) = (side_effects.take_warnings(), side_effects.session_changes());
+        let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes };
         PendingResponse { response, wait, commits, _memory: Some(memory) }
     }
 }
 
-/// Plans and executes a forwarded statement. Returns `None`, without side effects, if this instance
+/// Plans and executes a forwarded statement. Returns `None`, with no rows changed, if this instance
 /// is not the leader.
 async fn run_request(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    side_effects: &SideEffects,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
     let (types, params) = decode_parameters(&forwarded.parameters)?;
@@ -158,13 +187,8 @@ async fn run_request(
     if !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }
-    let async_calls = AsyncCallState::default();
-    let statement = Statement {
-        prepared: &prepared,
-        params: &params,
-        context: &context,
-        async_calls: &async_calls,
-    };
+    let statement =
+        Statement { prepared: &prepared, params: &params, context: &context, side_effects };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
     let mut rows = ResultWriter::new(types, &instance.borrow().query.resources.results);
@@ -175,14 +199,7 @@ async fn run_request(
             let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
             let sequences =
                 prepared.access.uses_sequences.then(|| context.sequences.borrow().clone());
-            PendingResponse::with_rows(
-                tag,
-                rows,
-                async_calls.take_warnings(),
-                wait,
-                commits,
-                sequences,
-            )
+            PendingResponse::with_rows(tag, rows, side_effects, wait, commits, sequences)
         }
         Err(error) => {
             let response = ResponseKind::Failed(error);

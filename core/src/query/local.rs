@@ -17,24 +17,27 @@
 //!
 //! A statement in an explicit transaction reads at the transaction's snapshot and buffers its
 //! writes in the transaction. A statement that needs a row locked by another transaction waits for
-//! the lock and then restarts.
+//! the lock and then restarts. A function that waits suspends its [slice](super::local_slice)
+//! instead, and the statement continues on the same snapshot.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_base::{SqlError, SqlState, TableId, TransactionId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{ExecOutcome, RowSink};
-use basalt_plan::{Physical, Prepared};
+use basalt_exec::{ExecOutcome, Execution, RowSink};
+use basalt_plan::Prepared;
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::Locker;
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
-use super::async_calls::Statement;
 use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
 use super::finish_attempt::{buffer_large_writes, commit_large};
+use super::local_slice;
+use super::statement::Statement;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::lock_wait::wait_for_row;
@@ -49,49 +52,44 @@ const ROWS_FREED_PER_TURN: usize = 5_000;
 /// deadlock.
 const DEADLOCKS_MAX: u32 = 20;
 
-/// Tries to execute a statement within the current turn. Returns `Pending` if it needs more than
-/// one time slice or must wait, in which case [`run`] must execute it from the start.
+/// Tries to execute a statement within the current turn, on the thread's own stack. Returns
+/// `Pending`, without side effects, if it needs more than one time slice or must wait. [`run`] must
+/// then execute it from the start.
 pub fn try_run(
     state: &mut State,
     statement: Statement<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<StatementResult> {
-    if statement.async_calls.begin_attempt(statement.prepared).is_some() {
-        return Poll::Pending;
-    }
-    // Skip the attempt if it may be abandoned, because it would waste sequence values.
-    let is_long = |source| !is_short_values_list(source);
-    if statement.prepared.access.uses_sequences
-        && statement.prepared.plan.source().is_some_and(is_long)
-    {
+    let Statement { prepared, context, side_effects, .. } = statement;
+    if prepared.access.may_wait || statement.reads_activity() {
         return Poll::Pending;
     }
     let mut attempt = match StatementAttempt::begin(state, statement, None) {
         Ok(attempt) => attempt,
         Err(error) => return Poll::Ready((Err(error), None)),
     };
-    match state.run_slice(&mut attempt, sink) {
-        Poll::Ready(AttemptOutcome::Finished(result)) => Poll::Ready(result),
-        _ => {
-            if basalt_runtime::canary!(KeepMemory) {
-                std::mem::forget(attempt.execution);
-            }
-            Poll::Pending
+    let advanced = state.advance_without_waiting(&mut attempt, sink);
+    let Poll::Ready(AttemptOutcome::Finished(result)) = state.end_slice(&mut attempt, advanced)
+    else {
+        side_effects.roll_back_fast_path(state, context);
+        if basalt_runtime::canary!(KeepMemory) {
+            std::mem::forget(attempt.execution);
         }
+        return Poll::Pending;
+    };
+    match &result.0 {
+        Ok(_) => {}
+        Err(error) if error.retry_reason.is_some() => {
+            side_effects.roll_back_fast_path(state, context)
+        }
+        Err(_) => side_effects.restore_settings(context),
     }
+    Poll::Ready(result)
 }
 
-/// Returns whether `plan` produces only a literal `VALUES` list that fits in one time slice.
-fn is_short_values_list(plan: &Physical) -> bool {
-    match plan {
-        Physical::Values { rows } => rows.len() <= SLICE_ROWS,
-        Physical::Project { input, .. } => is_short_values_list(input),
-        _ => false,
-    }
-}
-
-/// Executes a statement locally to completion, waiting and restarting as necessary. Returns `None`,
-/// without side effects, if this instance is not the leader or loses leadership.
+/// Executes a statement locally to completion, waiting and retrying as necessary. Returns `None`,
+/// with no rows changed, if this instance is not the leader or loses leadership. The caller must
+/// roll back the statement's side effects before it runs the statement elsewhere.
 pub async fn run(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -104,6 +102,9 @@ pub async fn run(
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
     loop {
+        if let Err(error) = statement.begin_attempt(instance, interrupt).await {
+            return Some((Err(error), None));
+        }
         if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
         }
@@ -142,7 +143,12 @@ pub async fn run(
             exclusive = Some(instance.borrow_mut().lock_exclusively(statement.prepared));
         }
         let locker = locks.as_ref().map(|locks: &StatementLocks<'_>| locks.locker.id);
-        match run_once(instance, statement, locker, interrupt, sink).await {
+        let outcome = run_once(instance, statement, locker, interrupt, sink).await;
+        if statement.prepared.access.may_wait {
+            // The time that its functions have waited does not count toward the timeout.
+            deadline = instance.borrow().now.mono + timeout;
+        }
+        match outcome {
             AttemptOutcome::Finished(result) => return Some(result),
             AttemptOutcome::LeadershipLost | AttemptOutcome::Large(_) => return None,
             AttemptOutcome::Outdated => outdated += 1,
@@ -199,14 +205,6 @@ pub async fn run(
                 }
                 deadline = instance.borrow().now.mono + timeout;
             }
-            AttemptOutcome::Suspended(pending_call) => {
-                if let Err(error) =
-                    statement.async_calls.resolve(instance, pending_call, interrupt).await
-                {
-                    return Some((Err(error), None));
-                }
-                deadline = instance.borrow().now.mono + timeout;
-            }
         }
         sink.restart();
     }
@@ -254,18 +252,6 @@ impl Drop for StatementLocks<'_> {
     }
 }
 
-/// The next action of an attempt after a time slice that did not finish it.
-enum NextAction {
-    Slice,
-    /// Wait for I/O on the statement's spill files.
-    Disk,
-    /// Perform the work that the statement postponed: sleep for `pg_sleep` and release surplus
-    /// advisory locks.
-    DeferredWork,
-    /// Commits or buffers large writes in batches.
-    Commit(ExecOutcome),
-}
-
 async fn run_once(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -274,42 +260,18 @@ async fn run_once(
     sink: &mut dyn RowSink,
 ) -> AttemptOutcome {
     let failed = |error| AttemptOutcome::Finished((Err(error), None));
-    if let Some(pending_call) = statement.async_calls.begin_attempt(statement.prepared) {
-        return AttemptOutcome::Suspended(pending_call);
-    }
     let begun = StatementAttempt::begin(&mut instance.borrow_mut(), statement, locker);
     let mut attempt = match begun {
-        Ok(attempt) => attempt,
+        Ok(attempt) => RefCell::new(attempt),
         Err(error) => return failed(error),
     };
     let end = loop {
-        let next = {
-            let state = &mut *instance.borrow_mut();
-            if let Err(error) = interrupt.check() {
-                break failed(error);
-            }
-            match state.run_slice(&mut attempt, sink) {
-                Poll::Ready(AttemptOutcome::Large(outcome)) => NextAction::Commit(outcome),
-                Poll::Ready(end) => break end,
-                Poll::Pending if attempt.pending_result.is_some() => NextAction::DeferredWork,
-                Poll::Pending if attempt.execution.waits_for_disk() => NextAction::Disk,
-                Poll::Pending => NextAction::Slice,
-            }
-        };
-        match next {
-            NextAction::Slice => {}
-            NextAction::Disk => {
-                basalt_runtime::sometimes!("statement: waits for spill I/O");
-                wait::suspend_once().await;
-            }
-            NextAction::DeferredWork => {
-                statement
-                    .async_calls
-                    .run_deferred_work(instance, statement.context, interrupt)
-                    .await;
-                continue;
-            }
-            NextAction::Commit(outcome) => {
+        if let Err(error) = interrupt.check() {
+            break failed(error);
+        }
+        match local_slice::run(instance, &attempt, interrupt, sink).await {
+            Poll::Ready(AttemptOutcome::Large(outcome)) => {
+                let attempt = attempt.into_inner();
                 return match attempt.transaction {
                     Some(progress) => {
                         buffer_large_writes(instance, attempt, progress, outcome, interrupt).await
@@ -317,6 +279,12 @@ async fn run_once(
                     None => commit_large(instance, attempt, outcome, interrupt).await,
                 };
             }
+            Poll::Ready(end) => break end,
+            Poll::Pending => {}
+        }
+        if attempt.get_mut().execution.as_ref().is_some_and(Execution::waits_for_disk) {
+            basalt_runtime::sometimes!("statement: waits for spill I/O");
+            wait::suspend_once().await;
         }
         let turn = {
             let state = &mut *instance.borrow_mut();
@@ -326,30 +294,26 @@ async fn run_once(
             break AttemptOutcome::LeadershipLost;
         }
         // With a reduced slice size, let time pass to simulate a full slice.
-        if attempt.slice_rows < SLICE_ROWS {
+        if attempt.get_mut().slice_rows < SLICE_ROWS {
             wait::pause(instance).await;
         }
     };
-    while attempt.execution.free(ROWS_FREED_PER_TURN) {
+    let execution = &mut attempt.get_mut().execution;
+    while execution.as_mut().is_some_and(|execution| execution.free(ROWS_FREED_PER_TURN)) {
         wait::next_turn(instance).await;
     }
     end
 }
 
 impl State {
-    /// Runs one time slice of `attempt`, and sends its result rows to `sink`. Returns the outcome
-    /// if the attempt has completed or cannot continue, for example after a loss of leadership, and
-    /// `Pending` otherwise.
-    fn run_slice(
-        &mut self,
-        attempt: &mut StatementAttempt<'_>,
-        sink: &mut dyn RowSink,
-    ) -> Poll<AttemptOutcome> {
+    /// Checks that `attempt` may continue after other tasks have run. Returns its outcome if it may
+    /// not, for example after a loss of leadership.
+    pub fn check_attempt(&self, attempt: &StatementAttempt<'_>) -> Option<AttemptOutcome> {
         if attempt.term.is_some()
             && self.shard.as_ref().and_then(|s| s.leader_term()) != attempt.term
         {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
-            return Poll::Ready(AttemptOutcome::LeadershipLost);
+            return Some(AttemptOutcome::LeadershipLost);
         }
         if let Some(progress) = attempt.transaction
             && !self.transactions.is_latest_attempt(progress)
@@ -358,11 +322,7 @@ impl State {
             let is_aborted = !self.transactions.contains(progress.id);
             let aborted =
                 || AttemptOutcome::Finished((Err(transactions::transaction_lost()), None));
-            return Poll::Ready(if is_aborted {
-                aborted()
-            } else {
-                AttemptOutcome::LeadershipLost
-            });
+            return Some(if is_aborted { aborted() } else { AttemptOutcome::LeadershipLost });
         }
         if attempt
             .snapshot_pin
@@ -370,13 +330,19 @@ impl State {
             .is_some_and(|held| held.table_versions != self.table_versions(attempt))
         {
             basalt_runtime::sometimes!("statement: table redefined between two slices");
-            return Poll::Ready(AttemptOutcome::Outdated);
+            return Some(AttemptOutcome::Outdated);
         }
-        let async_calls = attempt.statement.async_calls;
-        let advanced = match attempt.pending_result.take() {
-            Some(result) => Poll::Ready(result),
-            None => self.advance_attempt(attempt, sink),
-        };
+        None
+    }
+
+    /// Ends a time slice of `attempt`, or the part of it before a wait. `advanced` is the result of
+    /// its execution. Returns the outcome if the attempt has completed or cannot continue.
+    /// Otherwise pins its snapshot and returns `Pending`.
+    pub fn end_slice(
+        &mut self,
+        attempt: &mut StatementAttempt<'_>,
+        advanced: Poll<SqlResult<ExecOutcome>>,
+    ) -> Poll<AttemptOutcome> {
         if let Some(transaction) = self.in_doubt_conflict(attempt, advanced.is_pending()) {
             basalt_runtime::sometimes!("statement: read conflicts with a prepared transaction");
             return Poll::Ready(AttemptOutcome::InDoubt(transaction));
@@ -385,17 +351,7 @@ impl State {
             Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
-        if let Some(pending_call) = async_calls.take_pending_call() {
-            return Poll::Ready(AttemptOutcome::Suspended(pending_call));
-        }
         match advanced {
-            Poll::Ready(result) if async_calls.has_deferred_work() => {
-                attempt.pending_result = Some(result);
-                if attempt.snapshot_pin.is_none() {
-                    attempt.snapshot_pin = self.pin_snapshot(attempt);
-                }
-                Poll::Pending
-            }
             Poll::Pending => {
                 basalt_runtime::sometimes!("statement: more than one slice");
                 if attempt.snapshot_pin.is_none() {

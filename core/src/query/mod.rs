@@ -10,21 +10,29 @@
 //! | [`local`] | this instance is the leader of the only replica set involved |
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
+//!
+//! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
+//! only after a conflict, once its [`side_effects`] have been rolled back.
 
-pub mod async_calls;
-pub mod async_resolve;
 pub mod attempt;
+pub mod call_context;
 pub mod catalog_view;
 pub mod distributed;
 pub mod engine;
 pub mod eval_context;
+pub mod fiber;
 pub mod finish_attempt;
 pub mod forward;
 pub mod local;
+pub mod local_slice;
 pub mod planning;
 pub mod point_query;
+pub mod remote_sequences;
 pub mod route;
 pub mod scheduler;
 pub mod sequences;
 pub mod shared_resources;
+pub mod side_effects;
 pub mod state;
+pub mod statement;
+pub mod waiting_functions;

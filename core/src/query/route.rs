@@ -5,7 +5,8 @@
 //!
 //! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
 //! an empty database that records the buckets accessed. The result is a lower bound, because real
-//! rows can lead to further buckets.
+//! rows can lead to further buckets, and because the dry run stops at the first function call that
+//! has a side effect.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -20,9 +21,9 @@ use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use super::async_calls::{AsyncCallState, Statement};
+use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
-use crate::errors::starting;
+use super::statement::Statement;
 use crate::state::State;
 
 /// The destination of a statement.
@@ -85,8 +86,8 @@ impl State {
         Ok((recorder.buckets.into_inner(), scans_all_buckets))
     }
 
-    fn dry_run_routing(&self, statement: &Statement<'_>) -> SqlResult<BucketRecorder<'_>> {
-        let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
+    fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
+        let ring = self.ring_for(statement.context)?;
         let recorder = BucketRecorder {
             ring,
             buckets: RefCell::default(),
@@ -95,10 +96,8 @@ impl State {
         let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
-        // Use throwaway state, because async calls are resolved only during real execution.
-        let statement = Statement { async_calls: &AsyncCallState::default(), ..*statement };
         let time = self.now.wall.since_2000();
-        self.with_eval_context(ring, &statement, time, &slice, |eval| {
+        CallContext::new(CallMode::DryRun(self), *statement).evaluate(time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
         Ok(recorder)

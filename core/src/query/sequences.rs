@@ -1,73 +1,72 @@
 //! The sequence functions (`nextval`, `setval`, `currval` and `lastval`). The counters themselves
-//! are kept in [`Sequences`].
+//! are kept in [`Sequences`](basalt_shard::sequences::Sequences).
 
-use std::cell::{Cell, RefCell};
-
-use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Access;
-use basalt_cluster::RingState;
-use basalt_expr::CatalogFunctions;
-use basalt_expr::function::{self, Function};
-use basalt_session::SessionContext;
-use basalt_shard::ShardReplica;
-use basalt_shard::sequences::{SequenceRef, Sequences, row_location};
+use basalt_expr::function;
+use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 
-use super::async_calls::AsyncCallState;
+use super::call_context::{CallContext, CallMode};
+use super::fiber::StatementFiber;
+use super::remote_sequences;
+use crate::state::State;
 
-/// A function resolver that implements the sequence functions for one statement and delegates all
-/// others.
-pub struct SequenceFunctions<'a> {
-    pub ring: &'a RingState,
-    pub shard: Option<&'a ShardReplica>,
-    pub sequences: &'a RefCell<Sequences>,
-    pub context: &'a SessionContext,
-    pub async_calls: &'a AsyncCallState,
-    pub fallback: &'a dyn CatalogFunctions,
-    /// The highest log index that must commit before the returned values are durable.
-    pub observed: Cell<LogIndex>,
-}
-
-impl CatalogFunctions for SequenceFunctions<'_> {
-    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
-        let number = match (function.name, args) {
-            ("nextval" | "currval" | "setval", [name @ Datum::Text(_), others @ ..]) => {
-                let oid = self.oid_of(name)?;
-                return self.call(function, &[&[oid], others].concat());
+impl CallContext<'_> {
+    /// Evaluates `name(args)`, or returns `None` if it is not a sequence function.
+    pub fn call_sequence_function(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+        let number = match (name, args) {
+            ("nextval", [sequence]) => self.next(sequence, SequenceOperation::Next),
+            ("nextval_internal", [sequence]) => {
+                self.next(sequence, SequenceOperation::NextOfIdentity)
             }
-            ("nextval", [Datum::Oid(oid)]) => self.next(*oid, SequenceOperation::Next),
-            ("nextval_internal", [Datum::Oid(oid)]) => {
-                self.next(*oid, SequenceOperation::NextOfIdentity)
+            ("setval", [sequence, Datum::Int8(last)]) => {
+                self.set(sequence, SequenceValue { last: *last, is_called: true })
             }
-            ("setval", [Datum::Oid(oid), Datum::Int8(value)]) => self.set(*oid, *value, true),
-            ("setval", [Datum::Oid(oid), Datum::Int8(value), Datum::Bool(is_called)]) => {
-                self.set(*oid, *value, *is_called)
+            ("setval", [sequence, Datum::Int8(last), Datum::Bool(is_called)]) => {
+                self.set(sequence, SequenceValue { last: *last, is_called: *is_called })
             }
-            ("currval", [Datum::Oid(oid)]) => self.current(*oid),
-            ("lastval", []) => self.context.sequences.borrow().last_value(),
-            _ => return self.fallback.call(function, args),
+            ("currval", [sequence]) => self.current(sequence),
+            ("lastval", []) => self.statement.context.sequences.borrow().last_value(),
+            _ => return None,
         };
-        number.map(Datum::Int8)
+        Some(number.map(Datum::Int8))
     }
-}
 
-impl SequenceFunctions<'_> {
-    /// Returns the OID of the relation `name`, as `name::regclass` does.
-    fn oid_of(&self, name: &Datum) -> SqlResult<Datum> {
-        let Some(regclassin) = function::named("regclassin").next() else {
-            return Err(SqlError::internal("there is no regclassin()"));
-        };
-        match self.fallback.call(regclassin, std::slice::from_ref(name))? {
-            Datum::Object { oid, .. } => Ok(Datum::Oid(oid)),
-            other => Ok(other),
+    /// Records that `calls` more calls of `nextval(sequence)` will follow.
+    pub fn expect_sequence_values(&self, sequence: &Datum, calls: usize) {
+        if let Ok(id) = self.sequence_id(sequence) {
+            let mut effects = self.statement.side_effects.current();
+            effects.remote_sequences.entry(id).or_default().expected_calls += calls;
         }
     }
 
-    /// Returns the sequence `oid`, after checking that the user has the privileges for `operation`.
-    fn sequence(&self, oid: u32, operation: SequenceOperation) -> SqlResult<&TableDef> {
-        let catalog = &self.ring.catalog;
+    /// Returns the ID of the relation that `argument` identifies by OID or, as `regclass` does, by
+    /// name.
+    fn sequence_id(&self, argument: &Datum) -> SqlResult<TableId> {
+        match argument {
+            Datum::Oid(oid) | Datum::Object { oid, .. } => Ok(TableId(*oid)),
+            Datum::Text(_) => {
+                let Some(regclassin) = function::named("regclassin").next() else {
+                    return Err(SqlError::internal("there is no regclassin()"));
+                };
+                let name = std::slice::from_ref(argument);
+                self.sequence_id(&self.call_session_function(regclassin, name)?)
+            }
+            other => Err(SqlError::internal(format!("unexpected sequence argument {other:?}"))),
+        }
+    }
+
+    /// Returns the sequence `id`, after checking that the user has the privileges for `operation`.
+    fn sequence<'s>(
+        &'s self,
+        state: &'s State,
+        TableId(oid): TableId,
+        operation: SequenceOperation,
+    ) -> SqlResult<&'s TableDef> {
+        let catalog = &state.ring_for(self.statement.context)?.catalog;
         let Some(table) = catalog.by_id(TableId(oid)) else {
             let message = format!("could not open relation with OID {oid}");
             return Err(SqlError::new(SqlState::UndefinedTable, message));
@@ -76,7 +75,7 @@ impl SequenceFunctions<'_> {
             let message = format!("\"{}\" is not a sequence", table.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
-        let has_access = |access| catalog.check(self.context.user, access).is_ok();
+        let has_access = |access| catalog.check(self.statement.context.user, access).is_ok();
         let is_allowed = match operation {
             SequenceOperation::NextOfIdentity => true,
             SequenceOperation::Next => {
@@ -96,11 +95,13 @@ impl SequenceFunctions<'_> {
 
     /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
     /// shard does not own the sequence or has a different version of it.
-    fn local_sequence(&self, table: &TableDef) -> SqlResult<SequenceRef<'_>> {
-        let shard = self
+    fn local_sequence<'s>(&self, state: &'s State, table: &TableDef) -> SqlResult<SequenceRef<'s>> {
+        let ring = state.ring_for(self.statement.context)?;
+        let shard = state
             .shard
+            .as_ref()
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
-        let (bucket, _) = row_location(table, self.ring.bucket_count(table))?;
+        let (bucket, _) = row_location(table, ring.bucket_count(table))?;
         if !shard.ledger.owns(bucket) {
             return Err(SqlError::bucket_not_owned());
         }
@@ -108,54 +109,104 @@ impl SequenceFunctions<'_> {
         let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
             return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
         };
-        Ok(SequenceRef { shard, table: known, def, buckets: self.ring.bucket_count(known) })
+        Ok(SequenceRef { shard, table: known, def, buckets: ring.bucket_count(known) })
     }
 
     fn check_may_write(&self, function: &str) -> SqlResult<()> {
-        if !self.context.settings.borrow().read_only() {
+        if !self.statement.context.settings.borrow().read_only() {
             return Ok(());
         }
         let message = format!("cannot execute {function}() in a read-only transaction");
         Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
     }
 
-    fn next(&self, oid: u32, operation: SequenceOperation) -> SqlResult<i64> {
+    fn next(&self, sequence: &Datum, operation: SequenceOperation) -> SqlResult<i64> {
+        let id = self.sequence_id(sequence)?;
         self.check_may_write("nextval")?;
-        let table = self.sequence(oid, operation)?;
-        if let Some(value) = self.async_calls.next_sequence_value(table.id) {
-            self.context.sequences.borrow_mut().record_nextval(table.id, value);
-            return Ok(value);
-        }
-        let (value, logged) = self.sequences.borrow_mut().next(self.local_sequence(table)?)?;
-        self.observed.set(self.observed.get().max(logged));
-        self.context.sequences.borrow_mut().record_nextval(table.id, value);
+        self.begin_reversible_call()?;
+        let value = match self.mode {
+            CallMode::Distributed(fiber, _) => {
+                self.with_state(|state| self.sequence(state, id, operation).map(drop))?;
+                self.next_remote(fiber, id)?
+            }
+            _ => self
+                .with_state(|state| self.next_local(state, self.sequence(state, id, operation)?))?,
+        };
+        let statement = &self.statement;
+        statement.side_effects.change_sequences(statement.context).record_nextval(id, value);
         Ok(value)
     }
 
-    fn set(&self, oid: u32, value: i64, is_called: bool) -> SqlResult<i64> {
+    fn next_local(&self, state: &State, table: &TableDef) -> SqlResult<i64> {
+        let sequence = self.local_sequence(state, table)?;
+        let allocation = state.query.sequences.borrow_mut().next(sequence)?;
+        self.observed.set(self.observed.get().max(allocation.logged));
+        if matches!(self.mode, CallMode::FastPath(_)) {
+            let saved = &mut self.statement.side_effects.current().saved_counters;
+            if saved.iter().all(|(id, _)| *id != table.id) {
+                saved.push((table.id, allocation.previous));
+            }
+        }
+        Ok(allocation.value)
+    }
+
+    /// Returns the next fetched value of the sequence `id`. If there is none, first fetches the
+    /// values for all announced calls in one request.
+    fn next_remote(&self, fiber: &StatementFiber<'_>, id: TableId) -> SqlResult<i64> {
+        let (effects, context) = (self.statement.side_effects, self.statement.context);
+        let count = {
+            let mut current = effects.current();
+            let sequence = current.remote_sequences.entry(id).or_default();
+            if let Some(value) = sequence.fetched.pop_front() {
+                return Ok(value);
+            }
+            std::mem::take(&mut sequence.expected_calls).max(1)
+        };
+        let values = remote_sequences::next_values(fiber.host.instance, context, id, count);
+        let mut values = fiber.wait(values)?.into_iter();
+        let first = values.next().ok_or_else(|| SqlError::internal("nextval returned no rows"))?;
+        effects.current().remote_sequences.entry(id).or_default().fetched.extend(values);
+        Ok(first)
+    }
+
+    fn set(&self, sequence: &Datum, value: SequenceValue) -> SqlResult<i64> {
+        let id = self.sequence_id(sequence)?;
         self.check_may_write("setval")?;
-        let table = self.sequence(oid, SequenceOperation::Set)?;
-        let at = SequenceValue { last: value, is_called };
-        if self.async_calls.is_distributed() {
-            self.async_calls.set_sequence(table.id, at)?;
+        let (effects, context) = (self.statement.side_effects, self.statement.context);
+        let is_remote = matches!(self.mode, CallMode::Distributed(..));
+        // Detect a stale plan or route while the statement can still be retried.
+        self.with_state(|state| {
+            let table = self.sequence(state, id, SequenceOperation::Set)?;
+            if is_remote { Ok(()) } else { self.local_sequence(state, table).map(drop) }
+        })?;
+        let fiber = self.begin_irreversible_call()?;
+        if is_remote {
+            // Values that were fetched earlier do not follow the new value.
+            effects.current().remote_sequences.remove(&id);
+            fiber.wait(remote_sequences::set_value(fiber.host.instance, context, id, value))?;
         } else {
-            let local = self.local_sequence(table)?;
-            local.def.check_value(&table.name, value)?;
-            self.sequences.borrow_mut().set(local, at)?;
+            self.with_state(|state| {
+                let table = self.sequence(state, id, SequenceOperation::Set)?;
+                let local = self.local_sequence(state, table)?;
+                local.def.check_value(&table.name, value.last)?;
+                state.query.sequences.borrow_mut().set(local, value)
+            })?;
         }
-        if is_called {
-            self.context.sequences.borrow_mut().set(table.id, value);
+        if value.is_called {
+            effects.change_sequences(context).set(id, value.last);
         }
-        Ok(value)
+        Ok(value.last)
     }
 
-    fn current(&self, oid: u32) -> SqlResult<i64> {
-        let table = self.sequence(oid, SequenceOperation::Read)?;
-        self.context.sequences.borrow().current_value(table.id).ok_or_else(|| {
-            let name = &table.name;
-            let message =
-                format!("currval of sequence \"{name}\" is not yet defined in this session");
-            SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+    fn current(&self, sequence: &Datum) -> SqlResult<i64> {
+        let id = self.sequence_id(sequence)?;
+        self.with_state(|state| {
+            let name = &self.sequence(state, id, SequenceOperation::Read)?.name;
+            self.statement.context.sequences.borrow().current_value(id).ok_or_else(|| {
+                let message =
+                    format!("currval of sequence \"{name}\" is not yet defined in this session");
+                SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+            })
         })
     }
 }

@@ -1,7 +1,10 @@
 //! The state of statement execution.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
+use basalt_base::limits::STACK_BYTES;
+use basalt_fiber::StackPool;
 use basalt_shard::sequences::Sequences;
 use basalt_storage::Store;
 
@@ -15,6 +18,11 @@ pub struct QueryState {
     pub sequences: RefCell<Sequences>,
     /// An empty write buffer, used for statements that track reads but have no buffered writes.
     pub empty_write_buffer: Store,
+    /// The stacks of the statements' fibers. They are as large as the thread's own, for which the
+    /// limits on nesting are chosen.
+    pub stacks: Rc<StackPool>,
+    /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
+    pub clock_time: Cell<Option<i64>>,
 }
 
 impl QueryState {
@@ -24,6 +32,8 @@ impl QueryState {
             scheduler: SliceScheduler::default(),
             sequences: RefCell::default(),
             empty_write_buffer: Store::new(),
+            stacks: StackPool::new(STACK_BYTES),
+            clock_time: Cell::default(),
         }
     }
 }

@@ -1,6 +1,9 @@
 //! Synchronous access to the local shard: leadership and bucket ownership checks, commits, and
 //! reads for internal statements.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
     TransactionId, UserId,
@@ -9,7 +12,7 @@ use basalt_consensus::group::commit_waiters::{CommitWaiter, EntryOutcome};
 use basalt_exec::{CteRows, ExecContext, Memory, Reader, Slice, VirtualRows};
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{EvalContext, SessionValues};
-use basalt_runtime::WorkKind;
+use basalt_runtime::{Rng, WorkKind};
 use basalt_session::CommitBarrier;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
@@ -236,7 +239,44 @@ impl State {
         slice: &Slice,
         body: impl FnOnce(&ExecContext<'_>) -> T,
     ) -> T {
-        let now = self.now.wall.since_2000();
+        self.internal_context().with_reader(reader, memory, slice, body)
+    }
+
+    /// Returns the context for an internal statement that starts now.
+    pub fn internal_context(&self) -> InternalContext {
+        InternalContext { time: self.now.wall.since_2000(), rng: self.query.resources.rng.clone() }
+    }
+
+    /// Charges the work done in `slice` to the current turn.
+    pub fn charge_slice(&self, slice: &Slice) {
+        self.charge_rows(slice.rows_charged());
+        self.work.add(WorkKind::Evaluate, slice.work().spent() as usize);
+    }
+
+    /// Charges `rows` scanned rows to the current turn.
+    pub fn charge_rows(&self, rows: usize) {
+        self.query.scheduler.rows_this_turn.set(self.query.scheduler.rows_this_turn.get() + rows);
+        self.work.add(WorkKind::Scan, rows);
+    }
+}
+
+/// The context of an internal statement, which has no session. It does not borrow the instance's
+/// state, so the statement may wait.
+pub struct InternalContext {
+    /// The statement timestamp, in microseconds since 2000-01-01 UTC.
+    time: i64,
+    rng: Rc<RefCell<Rng>>,
+}
+
+impl InternalContext {
+    /// Runs `body` with an execution context that reads from `reader`.
+    pub fn with_reader<T>(
+        &self,
+        reader: &dyn Reader,
+        memory: &Memory,
+        slice: &Slice,
+        body: impl FnOnce(&ExecContext<'_>) -> T,
+    ) -> T {
         let session = SessionValues {
             current_user: "".into(),
             session_user: "".into(),
@@ -248,10 +288,10 @@ impl State {
         let eval = EvalContext {
             params: &[],
             param_failures: &[],
-            transaction_time: now,
-            statement_time: now,
+            transaction_time: self.time,
+            statement_time: self.time,
             session: &session,
-            rng: &self.query.resources.rng,
+            rng: &self.rng,
             catalog: None,
             budget: slice.work(),
             regex_cache: &RegexCache::default(),
@@ -267,19 +307,8 @@ impl State {
             cte_rows,
             virtual_cache,
             instrumentation: None,
+            own_writes: None,
         })
-    }
-
-    /// Charges the work done in `slice` to the current turn.
-    pub fn charge_slice(&self, slice: &Slice) {
-        self.charge_rows(slice.rows_charged());
-        self.work.add(WorkKind::Evaluate, slice.work().spent() as usize);
-    }
-
-    /// Charges `rows` scanned rows to the current turn.
-    pub fn charge_rows(&self, rows: usize) {
-        self.query.scheduler.rows_this_turn.set(self.query.scheduler.rows_this_turn.get() + rows);
-        self.work.add(WorkKind::Scan, rows);
     }
 }
 

@@ -456,6 +456,7 @@ mod tests {
                 rows: rows.finish().0,
                 warnings: vec![SqlError::new(SqlState::Warning, "careful")],
                 sequences: None,
+                changes: basalt_session::SessionChanges::default(),
             },
         }));
         round_trip(Body::Response(Response {

@@ -8,7 +8,7 @@ use basalt_base::{
 use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
 use basalt_consensus::raft;
-use basalt_session::{Notification, SessionSequences};
+use basalt_session::{Notification, SessionChanges, SessionSequences};
 use basalt_shard::row_locks::RowWait;
 use basalt_types::SqlType;
 use bytes::Bytes;
@@ -274,6 +274,8 @@ pub enum ResponseKind {
         warnings: Vec<SqlError>,
         /// The session's updated sequence state, if the statement used sequences.
         sequences: Option<SessionSequences>,
+        /// The notifications and settings that the statement's session must take over.
+        changes: SessionChanges,
     },
     /// The index at which a proposed ring entry was applied, or the requested commit index of a
     /// group.
@@ -325,7 +327,7 @@ pub enum ResponseKind {
 impl ResponseKind {
     pub fn write(&self, w: &mut Writer) {
         match self {
-            ResponseKind::Rows { tag, count, types, rows, warnings, sequences } => {
+            ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes } => {
                 w.u8(1);
                 w.u8(*tag);
                 w.varint(*count);
@@ -333,6 +335,7 @@ impl ResponseKind {
                 rows.write(w);
                 warnings.write(w);
                 sequences.write(w);
+                changes.write(w);
             }
             ResponseKind::Applied { index } => {
                 w.u8(2);
@@ -414,6 +417,7 @@ impl ResponseKind {
                 rows: ResultRows::read(r)?,
                 warnings: Wire::read(r)?,
                 sequences: Wire::read(r)?,
+                changes: Wire::read(r)?,
             },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
             3 => ResponseKind::Done,

@@ -5,17 +5,17 @@
 //! whose reads are validated at commit. If one replica set owns all data, its leader runs the
 //! checks locally instead.
 
-use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
-use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice};
+use basalt_base::SqlResult;
+use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Slice};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::reader::StoreReader;
 
-use crate::errors::starting;
 use crate::query::distributed::fetch::RemoteExecutor;
-use crate::query::distributed::row_cache::{DistributedReader, RemoteRowCache};
+use crate::query::distributed::reader::DistributedReader;
+use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::query::fiber::FiberHost;
 use crate::rpc::message::WaitingSession;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait::{self, next_turn};
 
 /// The number of rows that are checked per turn.
@@ -94,45 +94,25 @@ async fn check_named(
 impl RemoteExecutor<'_> {
     async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
         let cache = RemoteRowCache::new(&self.instance.borrow());
+        let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
         for chunk in checks.chunks(ROWS_PER_TURN) {
-            loop {
-                self.interrupt.check()?;
-                let result = self.instance.borrow().check_against_cache(&cache, chunk);
-                if cache.has_misses() {
-                    self.fetch_missing(&cache).await?;
-                    continue;
-                }
-                if cache.is_incomplete.get() {
-                    return Err(SqlError::bucket_not_owned());
-                }
-                match result {
-                    Ok(()) => break,
-                    Err(error) => return Err(self.confirm_error(&cache, error).await),
-                }
+            self.interrupt.check()?;
+            let (internal, memory) = {
+                let state = self.instance.borrow();
+                (state.internal_context(), state.statement_memory())
+            };
+            let checked = host.run_unlimited(|fiber| {
+                let reader =
+                    DistributedReader { fiber, executor: self, cache: &cache, statement: None };
+                internal.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
+                    DeferredFkCheck::check_all(chunk, context)
+                })
+            });
+            if let Err(error) = checked.await? {
+                return Err(self.confirm_error(&cache, error).await);
             }
             next_turn(self.instance).await;
         }
         Ok(())
-    }
-}
-
-impl State {
-    /// Runs the deferred foreign key `checks` against the remote rows in `cache`, and fails with
-    /// the first error. Rows that are not cached are recorded as misses, for the caller to fetch
-    /// before it tries again.
-    fn check_against_cache(
-        &self,
-        cache: &RemoteRowCache,
-        checks: &[DeferredFkCheck],
-    ) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
-        let local_reader = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = DistributedReader { local: local_reader, cache };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
-        self.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
-            // Run every check before failing, so that all cache misses are fetched in one round.
-            let result: Vec<SqlResult<()>> = checks.iter().map(|row| row.check(context)).collect();
-            result.into_iter().collect()
-        })
     }
 }

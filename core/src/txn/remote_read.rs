@@ -4,6 +4,7 @@
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
@@ -28,6 +29,10 @@ use crate::wait::{respond_when_committed, yield_if_slice_spent};
 /// size.
 const PAGE_ROWS: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
+/// The number of rows examined, and the bytes of rows found, after which a response omits the
+/// remaining lookups of its request. The coordinator sends them again.
+const RESPONSE_ROWS: usize = SLICE_ROWS;
+const RESPONSE_BYTES: usize = 4 << 20;
 /// The number of consecutive fully filtered pages to skip before responding with an empty page and
 /// the scan position.
 const EMPTY_PAGES_MAX: usize = 100;
@@ -90,6 +95,10 @@ pub async fn read(
     }
 }
 
+fn row_bytes(found: &LookupResult) -> usize {
+    found.rows.iter().map(Bytes::len).sum()
+}
+
 /// The outcome of one attempt to execute lookups.
 enum LookupOutcome {
     Found(Vec<LookupResult>, Option<LogIndex>),
@@ -123,8 +132,12 @@ impl State {
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
         let mut found = Vec::with_capacity(lookups.len());
-        let mut scanned = 0;
+        let (mut scanned, mut bytes) = (0, 0);
         for lookup in lookups {
+            bytes += found.last().map_or(0, row_bytes);
+            if scanned >= RESPONSE_ROWS || bytes >= RESPONSE_BYTES {
+                break;
+            }
             let table = shard.store.table(lookup.table).filter(|t| t.version == lookup.version);
             let table = table.ok_or_else(SqlError::table_changed)?;
             found.push(match &lookup.kind {

@@ -254,6 +254,7 @@ impl Binder<'_> {
 fn child_scan(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
     let scan = |conditions| {
         lower(Logical::Scan(Scan {
+            sees_own_writes: false,
             relation: Relation::Table(table.clone()),
             alias: table.name.clone(),
             conditions,

@@ -390,7 +390,11 @@ impl Binder<'_> {
         scope.add(table, columns)?;
         let columns = (0..relation.width()).collect();
         let (conditions, skips_locked) = (Vec::new(), false);
-        let scan = Scan { relation, alias: name, conditions, columns, skips_locked, index: None };
+        let sees_own_writes = self.in_volatile_call && self.access.writes.contains(&relation.id());
+        self.access.sees_own_writes |= sees_own_writes;
+        let (alias, index) = (name, None);
+        let scan =
+            Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes };
         Ok((Logical::Scan(scan), scope))
     }
 

@@ -21,6 +21,16 @@ use super::{
     set_returning, type_names,
 };
 
+/// The name prefixes of the built-in functions that wait for another session or a timer.
+const WAITING_FUNCTIONS: [&str; 6] = [
+    "pg_advisory_",
+    "pg_blocking_pids",
+    "pg_cancel_backend",
+    "pg_sleep",
+    "pg_terminate_backend",
+    "pg_try_advisory_",
+];
+
 /// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
 /// first argument, operator).
 const VARIADIC_OPERATORS: &[(&str, SqlType, &str)] = &[
@@ -145,6 +155,7 @@ impl Binder<'_> {
                 }
             }
         }
+        self.access.may_wait |= WAITING_FUNCTIONS.iter().any(|start| name.name.starts_with(start));
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),

@@ -120,6 +120,7 @@ impl Binder<'_> {
                 ));
             }
             let mut at = ExprBinder::new(&scope, "VALUES");
+            at.allows_marks = true;
             let exprs = self.values_row(table, targets, &row.content, &mut at)?;
             rows.push(ValuesRow::new(exprs, &mut at));
         }

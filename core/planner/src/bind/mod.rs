@@ -174,6 +174,9 @@ pub struct Binder<'a> {
     in_cte: bool,
     /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
+    /// Whether the binder is inside the body of a `VOLATILE` function that may be called after the
+    /// statement has started to write.
+    in_volatile_call: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
@@ -311,6 +314,7 @@ impl<'a> Binder<'a> {
             allows_modifying_cte: false,
             in_cte: false,
             in_branch: false,
+            in_volatile_call: false,
             view_owner: None,
             view_stack: Vec::new(),
             function_stack: Vec::new(),

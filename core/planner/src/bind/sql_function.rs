@@ -29,7 +29,9 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Ddl, Logical};
-use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionReturn, Parameter};
+use basalt_types::function_def::{
+    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter,
+};
 use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{self, Statement, TableAlias};
 use sqlparser::tokenizer::Span;
@@ -165,7 +167,7 @@ impl Binder<'_> {
         let Some(ty) = def.returns.ty else {
             return Err(SqlError::unsupported(format_args!("a row of {} as a value", def.name)));
         };
-        let (mut bound, arguments) = self.function_query(&def)?;
+        let (mut bound, arguments) = self.per_row_function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
         if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
             self.charge_substituted_size(&value, &arguments, &args)?;
@@ -261,13 +263,7 @@ impl Binder<'_> {
             }
         });
         done?;
-        let mut is_correlated = false;
-        for arg in args {
-            arg.walk(&mut |part| {
-                is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
-            });
-        }
-        Ok(Correlation { arguments: Vec::new(), is_correlated })
+        Ok(Correlation { arguments: Vec::new(), is_correlated: reads_outer_row(args) })
     }
 
     /// Inlines a call to a SQL function in `FROM`. Returns the plan of its rows and a scope with
@@ -279,7 +275,11 @@ impl Binder<'_> {
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         let SqlCall { def, args } = call;
-        let (mut bound, arguments) = self.function_query(&def)?;
+        // An uncorrelated call produces all its rows before the statement has written any.
+        let (mut bound, arguments) = match reads_outer_row(&args) {
+            true => self.per_row_function_query(&def)?,
+            false => self.function_query(&def)?,
+        };
         if !def.returns.is_set {
             bound.plan = first_row(bound.plan);
         }
@@ -301,6 +301,19 @@ impl Binder<'_> {
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
         scope.tables.iter_mut().for_each(|table| table.is_scalar = is_scalar);
         Ok((plan, scope))
+    }
+
+    /// Binds a function's body like [`Binder::function_query`], for a call that is evaluated per
+    /// row. A `VOLATILE` body sees the changes that the statement has made for earlier rows.
+    fn per_row_function_query(
+        &mut self,
+        def: &FunctionDef,
+    ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
+        let saved = self.in_volatile_call;
+        self.in_volatile_call |= def.volatility == FunctionVolatility::Volatile;
+        let bound = self.function_query(def);
+        self.in_volatile_call = saved;
+        bound
     }
 
     /// Binds a function's body and coerces its output to the declared return type.
@@ -673,6 +686,17 @@ fn argument_positions(def: &FunctionDef, count: usize, names: &[String]) -> Opti
     let is_given = |at: usize| positions.contains(&at) || def.parameters[at].default.is_some();
     let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
     fits.then_some(positions)
+}
+
+/// Returns whether any of `args` refers to a row of an enclosing query.
+fn reads_outer_row(args: &[Expr]) -> bool {
+    let mut is_correlated = false;
+    for arg in args {
+        arg.walk(&mut |part| {
+            is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
+        });
+    }
+    is_correlated
 }
 
 /// Returns a scope with one column per function parameter. Unnamed parameters are called `$1`, `$2`

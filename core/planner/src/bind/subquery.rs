@@ -310,7 +310,10 @@ impl Binder<'_> {
         ty: SqlType,
         at: &mut ExprBinder<'_>,
     ) -> Expr {
-        let is_lazy = self.in_branch && at.allows_marks && inner.bound.plan.is_volatile();
+        let plan = &mut inner.bound.plan;
+        let is_lazy = at.allows_marks
+            && (self.in_branch && plan.is_volatile()
+                || self.access.sees_own_writes && plan.sees_own_writes());
         if !inner.is_correlated && !is_lazy {
             let body = SubqueryBody::Query(inner.bound.plan);
             self.subqueries.push(BoundSubquery { kind, body, is_shared: true });

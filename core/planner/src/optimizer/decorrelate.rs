@@ -156,8 +156,8 @@ fn split_subquery(mut plan: Logical, arguments: &[CorrelatedParam]) -> Option<Sp
         };
     }
     let mut depends = false;
-    plan.rewrite_exprs(&mut |expr| depends |= depends_on(expr, arguments) || is_volatile(expr));
-    (!depends).then_some(SplitSubquery { plan, conditions, outputs })
+    plan.rewrite_exprs(&mut |expr| depends |= depends_on(expr, arguments));
+    (!depends && !plan.is_volatile()).then_some(SplitSubquery { plan, conditions, outputs })
 }
 
 /// Rewrites an expression over a subquery's row as one over the row of the join that replaces the
@@ -252,8 +252,8 @@ pub fn as_left_join(
     let (outer, own): (Vec<Expr>, Vec<Expr>) =
         conditions.iter().cloned().partition(|condition| depends_on(condition, &mark.arguments));
     let mut rows = (**rows).clone();
-    let mut rows_depend = false;
-    rows.rewrite_exprs(&mut |e| rows_depend |= depends_on(e, &mark.arguments) || is_volatile(e));
+    let mut rows_depend = rows.is_volatile();
+    rows.rewrite_exprs(&mut |expr| rows_depend |= depends_on(expr, &mark.arguments));
     // The join also computes groups that no outer row needs, so their expressions must not fail.
     let computed =
         own.iter().chain(calls.iter().flat_map(|call| call.args.iter().chain(&call.filter)));

@@ -1,44 +1,38 @@
 //! Distributed statements, which access several replica sets and are coordinated by the session's
 //! instance.
 //!
-//! The coordinator runs the ordinary executor over a cache of remote rows. On a cache miss it
-//! fetches the data and then either resumes or restarts:
+//! The coordinator runs the ordinary executor over a cache of remote rows. On a cache miss, the
+//! statement's fiber waits for the rows and then continues:
 //!
 //! ```text
-//!   scan       the next page of a range          operators suspend, then resume with the page
-//!   fragment   runs on every replica set         operators suspend, then resume with all results
-//!   lookup     a row by key, where operators     treated as absent; some slices later all misses are
-//!              cannot suspend                    fetched in one batch and the statement restarts
+//!   scan       fetches the next page of a range, at first from all replica sets at once
+//!   fragment   runs on every replica set
+//!   lookup     fetches a row by key, together with the reads that operators have announced
 //! ```
-//! Each restart runs twice as long before fetching missing rows, so wasted work never exceeds
-//! useful work.
 //!
 //! Each replica set records the reads in the statement's transaction, which is implicit in
 //! autocommit mode. Writes are buffered on the replica sets that own the rows. An autocommit
 //! statement then commits atomically with two-phase commit, and is retried after a serialization
 //! failure.
 
-use std::collections::BTreeMap;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, Timestamp};
-use basalt_cluster::activity;
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared};
-use basalt_runtime::Rng;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::reader::StoreReader;
 use basalt_shard::transactions::read_conflict;
-use bytes::Bytes;
 
 use super::fetch::{ROWS_PER_TURN, RemoteExecutor};
-use super::row_cache::{DistributedReader, RemoteRowCache, RowKey};
-use crate::errors::starting;
-use crate::query::async_calls::{Statement, settings_for};
+use super::reader::DistributedReader;
+use super::row_cache::RemoteRowCache;
+use crate::query::call_context::{CallContext, CallMode};
+use crate::query::fiber::FiberHost;
+use crate::query::statement::Statement;
 use crate::rpc::message::WaitingSession;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::txn::{commit, coordinator, deferred_fk, global_snapshot};
 use crate::wait::{self, next_turn};
 
@@ -48,8 +42,6 @@ const RETRIES_MAX: u32 = 20;
 /// The number of optimistic attempts before a query takes a global snapshot, or a write pins the
 /// buckets.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
-/// The maximum number of restarts for cache misses within one attempt.
-const RESTARTS_MAX: u32 = 1_000;
 
 /// The timeout for pinning the buckets of all replica sets.
 const PIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -114,6 +106,7 @@ pub async fn run(
         };
         commit::forget(instance, &transaction);
         match done {
+            done if !statement.side_effects.is_reversible() => return done,
             Err(error) if is_retryable_conflict(&error) && attempts < RETRIES_MAX => attempts += 1,
             done => return done,
         }
@@ -166,6 +159,7 @@ async fn run_in_transaction(
     // Until the client has seen a row, the transaction can start over after any conflict.
     let may_start_over = may_take_snapshot && parts.is_empty();
     let may_retry = |error: &SqlError| match may_start_over {
+        _ if !statement.side_effects.is_reversible() => false,
         true => is_retryable_conflict(error),
         false => error.is_statement_outdated(),
     };
@@ -274,165 +268,96 @@ async fn run_once(
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     transaction.next_attempt();
+    statement.begin_attempt(instance, interrupt).await?;
     let waiter = WaitingSession::from_context(statement.context);
     let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
-    let async_calls = {
-        let seed = instance.borrow_mut().random();
-        statement.async_calls.for_distributed(Rng::from_seed(seed))
-    };
-    let statement = Statement { async_calls: &async_calls, ..statement };
     let touches = &statement.prepared.access;
     let mut cache = RemoteRowCache::new(&instance.borrow());
     cache.locks_rows = touches.locks_rows.is_some();
-    // Prefer the plan with fragments. If a fragment's result exceeds the response limit, fall back
-    // to fetching raw rows.
+    cache.skips_locked = touches.skips_locked;
     let distributed =
         if touches.locks_any_rows() { None } else { statement.prepared.distributed() };
-    let mut use_fragments = true;
-    let time = instance.borrow().now.wall.since_2000();
     // An autocommit statement uses the default constraint modes.
     let constraint_modes = statement
         .context
         .transaction
         .as_ref()
         .map_or_else(ConstraintModes::default, |of| of.constraint_modes());
-    let mut starts = 0;
-    let (mut outcome, deferred_checks) = 'restart: loop {
-        starts += 1;
-        if starts > RESTARTS_MAX {
-            let message = "distributed statement restarted too many times to fetch rows";
-            return Err(SqlError::new(SqlState::StatementTooComplex, message));
-        }
-        rows.restart();
-        cache.rows_to_lock.take();
-        cache.conflicting_row.take();
-        if let Some(pending_call) = async_calls.begin_attempt(statement.prepared) {
-            async_calls.resolve(instance, pending_call, interrupt).await?;
-            continue;
-        }
-        let memory = instance.borrow().statement_memory();
-        let prepared = distributed.as_ref().filter(|_| use_fragments).unwrap_or(statement.prepared);
-        let mut execution = Execution::new(prepared, statement.params, memory)?
-            .constraint_modes(constraint_modes.clone());
-        let mut wasted_slices = 0_u64;
-        loop {
-            interrupt.check()?;
-            let advanced = instance.borrow().advance_distributed(
-                &mut execution,
-                &statement,
-                &cache,
-                time,
-                rows,
-            );
-            if let Some(fragment) = cache.pending_fragment.take() {
-                match executor.run_fragment(&cache, fragment).await {
-                    Err(error) if error.state == SqlState::ProgramLimitExceeded => {
-                        basalt_runtime::sometimes!("statement: fragment result too large");
-                        use_fragments = false;
-                        continue 'restart;
-                    }
-                    cache => cache?,
-                }
-                continue;
-            }
-            if let Some(pending_call) = async_calls.take_pending_call() {
-                async_calls.resolve(instance, pending_call, interrupt).await?;
-                continue 'restart;
-            }
-            let missing_values = async_calls.missing_sequence_values();
-            let has_misses = cache.has_misses() || !missing_values.is_empty();
-            wasted_slices += u64::from(has_misses);
-            if has_misses && (advanced.is_ready() || wasted_slices >> starts.min(32) > 0) {
-                for (sequence, count) in missing_values {
-                    async_calls.add_sequence_values(
-                        sequence,
-                        executor.fetch_sequence_values(sequence, count).await?,
-                    );
-                }
-                executor.fetch_missing(&cache).await?;
-                continue 'restart;
-            }
-            if let Some(page) = cache.pending_page.take() {
-                executor.fetch_page(&cache, page).await?;
-                continue;
-            }
-            match advanced {
-                // A scan missed a migrating bucket, which no replica set serves.
-                Poll::Ready(_) if cache.is_incomplete.get() => {
-                    return Err(SqlError::bucket_not_owned());
-                }
-                Poll::Ready(_)
-                    if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) =>
-                {
-                    basalt_runtime::sometimes!("statement: buckets moved during a full scan");
-                    return Err(SqlError::bucket_not_owned());
-                }
-                Poll::Ready(Err(error)) => {
-                    let error = executor.confirm_error(&cache, error).await;
-                    let is_first =
-                        transaction.completed_statements() == 0 && is_read_only(statement.prepared);
-                    // Report a serialization failure, so that the caller's retries escalate to a
-                    // global snapshot.
-                    let should_escalate = is_first && error.is_statement_outdated();
-                    return Err(if should_escalate { read_conflict() } else { error });
-                }
-                Poll::Ready(Ok(outcome)) => {
-                    break 'restart (outcome, execution.take_deferred_checks());
-                }
-                Poll::Pending => {
-                    if execution.waits_for_disk() {
-                        wait::suspend_once().await;
-                    }
-                    next_turn(instance).await;
-                }
-            }
+    let (prepared, memory) =
+        (distributed.as_ref().unwrap_or(statement.prepared), instance.borrow().statement_memory());
+    let mut execution =
+        Execution::new(prepared, statement.params, memory)?.constraint_modes(constraint_modes);
+    let result = execute(&executor, statement, &mut execution, &cache, rows).await;
+    let deferred_checks = execution.take_deferred_checks();
+    drop(execution);
+    if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) {
+        basalt_runtime::sometimes!("statement: buckets moved during a full scan");
+        return Err(SqlError::bucket_not_owned());
+    }
+    let mut outcome = match result {
+        Ok(outcome) => outcome,
+        Err(error) if !error.state.is_data_error() => return Err(error),
+        Err(error) => {
+            let error = executor.confirm_error(&cache, error).await;
+            let is_first =
+                transaction.completed_statements() == 0 && is_read_only(statement.prepared);
+            // Report a serialization failure, so that the caller's retries escalate to a global
+            // snapshot.
+            let should_escalate = is_first && error.is_statement_outdated();
+            return Err(if should_escalate { read_conflict() } else { error });
         }
     };
-    async_calls.run_deferred_work(instance, statement.context, interrupt).await;
     interrupt.check()?;
     executor.lock(&cache, touches).await?;
     executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
-    free_in_background(instance, cache.rows.values.take());
+    free_in_background(instance, cache);
     transaction.defer(deferred_checks);
     Ok(outcome)
 }
 
+/// Runs `execution`, of `statement`, to its end in time slices. Fetches the rows that it reads into
+/// `cache`, and sends its result to `rows`.
+async fn execute(
+    executor: &RemoteExecutor<'_>,
+    statement: Statement<'_>,
+    execution: &mut Execution<'_>,
+    cache: &RemoteRowCache,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let RemoteExecutor { instance, transaction, interrupt, .. } = *executor;
+    let time = instance.borrow().now.wall.since_2000();
+    loop {
+        interrupt.check()?;
+        let slice = Slice::new(instance.borrow().config.limits.slice_rows);
+        let advanced = FiberHost { instance, interrupt, hooks: None }.run(|fiber| {
+            let reader =
+                DistributedReader { fiber, executor, cache, statement: Some((statement, time)) };
+            CallContext::new(CallMode::Distributed(fiber, transaction), statement).evaluate(
+                time,
+                &slice,
+                |eval| execution.advance(&reader, eval, &slice, rows),
+            )
+        });
+        if let Poll::Ready(result) = advanced.await? {
+            return result;
+        }
+        if execution.waits_for_disk() {
+            wait::suspend_once().await;
+        }
+        next_turn(instance).await;
+    }
+}
+
 /// Frees a statement's cached rows, in a background task over several turns if there are many.
-fn free_in_background(instance: &InstanceHandle, mut rows: BTreeMap<RowKey, Option<Bytes>>) {
-    if rows.len() <= ROWS_PER_TURN {
+fn free_in_background(instance: &InstanceHandle, mut cache: RemoteRowCache) {
+    if !cache.free(ROWS_PER_TURN) {
         return;
     }
     let (instance, spawner) = (instance.clone(), instance.borrow().spawner.clone());
     spawner.spawn(async move {
-        while !rows.is_empty() {
+        next_turn(&instance).await;
+        while cache.free(ROWS_PER_TURN) {
             next_turn(&instance).await;
-            (0..ROWS_PER_TURN).for_each(|_| drop(rows.pop_first()));
         }
     });
-}
-
-impl State {
-    fn advance_distributed(
-        &self,
-        execution: &mut Execution<'_>,
-        statement: &Statement<'_>,
-        cache: &RemoteRowCache,
-        time: i64,
-        rows: &mut dyn RowSink,
-    ) -> Poll<SqlResult<ExecOutcome>> {
-        let Some(ring) = &self.ring else { return Poll::Ready(Err(starting())) };
-        let Statement { context, async_calls, .. } = *statement;
-        let settings = settings_for(statement);
-        let activity = async_calls.activity();
-        let known = activity.as_deref().unwrap_or(&activity::EMPTY);
-        let local_reader =
-            StoreReader::new(None, &ring.state, context.user, &settings, Timestamp::MAX);
-        let local_reader = local_reader.with_time(time).view_context(known, &context.objects);
-        let reader = DistributedReader { local: local_reader, cache };
-        let slice = Slice::new(self.config.limits.slice_rows);
-        let (advanced, _) = self.with_eval_context(&ring.state, statement, time, &slice, |eval| {
-            execution.advance(&reader, eval, &slice, rows)
-        });
-        advanced
-    }
 }

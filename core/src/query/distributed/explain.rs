@@ -10,7 +10,8 @@ use basalt_plan::physical::Physical;
 use basalt_plan::{Explain, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Outcome};
 
-use crate::query::async_calls::{AsyncCallState, Statement};
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
 use crate::state::State;
 
 /// The maximum number of buckets that are listed by number rather than counted.
@@ -29,14 +30,9 @@ impl State {
     }
 
     fn placement(&self, call: &Call<'_>, of: &Prepared) -> SqlResult<Placement> {
-        let access = AsyncCallState::default();
-        let (params, context) = (call.params, call.context);
-        let accessed = self.predicted_access(&Statement {
-            prepared: of,
-            params,
-            context,
-            async_calls: &access,
-        })?;
+        let (params, context, side_effects) = (call.params, call.context, &SideEffects::default());
+        let accessed =
+            self.predicted_access(&Statement { prepared: of, params, context, side_effects })?;
         let name = |group: &GroupId| {
             let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
             let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());

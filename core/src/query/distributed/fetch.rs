@@ -2,29 +2,28 @@
 //! running fragments, locking rows and buffering writes.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{GroupId, SqlError, SqlResult};
 use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator};
+use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
 use crate::errors;
-use crate::query::async_resolve::query_sequence;
 use crate::rpc::client;
-use crate::rpc::message::{
-    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
-};
+use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::row_codec::ResultRows;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::wait::{self, next_turn, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_PER_TURN: usize = 5_000;
-/// The maximum number of keys in one lookup or lock request.
+/// The maximum number of keys in one lock request.
 const LOOKUPS_MAX: usize = 1_000;
 
 /// The context in which a distributed statement sends requests to replica sets.
@@ -52,8 +51,9 @@ impl RemoteExecutor<'_> {
         }
     }
 
-    /// Executes `lookups` on the leader of `group`, and returns one result per lookup. With
-    /// `is_unchecked`, the rows are not added to the read set, because they will be locked instead.
+    /// Executes `lookups` on the leader of `group`, and returns the results of at least the first
+    /// one, in order. With `is_unchecked`, the rows are not added to the read set, because they will
+    /// be locked instead.
     async fn read(
         &self,
         group: GroupId,
@@ -67,7 +67,7 @@ impl RemoteExecutor<'_> {
             false => ShardRequest::Read { transaction, lookups },
         };
         match self.call(group, request).await? {
-            ResponseKind::LookupResults(found) if found.len() == count => {
+            ResponseKind::LookupResults(found) if (1..=count).contains(&found.len()) => {
                 self.transaction.record_response(group);
                 Ok(found)
             }
@@ -75,26 +75,25 @@ impl RemoteExecutor<'_> {
         }
     }
 
-    /// Fetches the next page of a range scan. At the start of a scan, fetches the first page of
-    /// every replica set concurrently.
-    pub async fn fetch_page(&self, cache: &RemoteRowCache, page: PageKey) -> SqlResult<()> {
-        let pages = cache.pages_to_fetch(&page);
-        let read = async |page: &PageKey| {
-            let (group, lookup) = cache.lookup_of(page)?;
-            let found = self.read(group, vec![lookup], page.is_unchecked).await?;
-            Ok((group, found.into_iter().next().unwrap_or_default()))
+    /// Fetches the first queued reads of each replica set into `cache`, concurrently and with one
+    /// round trip. Reads that do not fit in it remain queued.
+    pub async fn fetch_queued(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        let read = async |mut batch: ReadBatch| {
+            let lookups = std::mem::take(&mut batch.lookups);
+            let found = self.read(batch.queue.group, lookups, batch.queue.is_unchecked).await?;
+            cache.store(batch, found);
+            Ok(())
         };
-        let found = wait::join(pages.iter().map(read)).await;
-        for (page, found) in pages.into_iter().zip(found) {
-            let (group, found) = found?;
-            cache.add_page(page, group, found);
-        }
-        Ok(())
+        wait::join(cache.take_batches().into_iter().map(read)).await.into_iter().collect()
     }
 
-    /// Executes the encoded plan fragment `part` on every replica set and stores the results in
-    /// `cache`. Fails with a retryable error if the responses do not cover all buckets.
-    pub async fn run_fragment(&self, cache: &RemoteRowCache, part: Bytes) -> SqlResult<()> {
+    /// Executes the encoded plan fragment `part` on every replica set, stores the results in
+    /// `cache` and returns them. Fails with a retryable error if they do not cover all buckets.
+    pub async fn run_fragment(
+        &self,
+        cache: &RemoteRowCache,
+        part: &Bytes,
+    ) -> SqlResult<Rc<[ResultRows]>> {
         let run = async |group: GroupId| {
             let transaction = self.transaction.progress(group);
             let response =
@@ -115,70 +114,16 @@ impl RemoteExecutor<'_> {
             return Err(SqlError::bucket_not_owned());
         }
         basalt_runtime::sometimes!("statement: fragment executed on every replica set");
-        cache.fragment_results.borrow_mut().insert(part, all.into());
-        Ok(())
+        let all: Rc<[ResultRows]> = all.into();
+        cache.fragment_results.borrow_mut().insert(part.clone(), all.clone());
+        Ok(all)
     }
 
-    /// Fetches all ranges and keys that the last attempt missed in the cache, and tries the row
-    /// locks that it requested.
-    pub async fn fetch_missing(&self, cache: &RemoteRowCache) -> SqlResult<()> {
-        for (range, ()) in cache.ranges.missing.take() {
-            let mut page = range.clone();
-            let mut all = Vec::new();
-            loop {
-                let (group, lookup) = cache.lookup_of(&page)?;
-                let found = self.read(group, vec![lookup], page.is_unchecked).await?;
-                let found = found.into_iter().next().unwrap_or_default();
-                let next = cache.advance_scan(&page, group, &found);
-                all.extend(found.rows);
-                match next {
-                    Some(next) => page.position = next,
-                    None => break,
-                }
-            }
-            cache.ranges.values.borrow_mut().insert(range, all);
-        }
-        self.fetch_keys(cache, false).await?;
-        self.fetch_keys(cache, true).await?;
-        let wanted = cache.locks.missing.take();
-        if wanted.is_empty() {
-            return Ok(());
-        }
-        let tried = self.try_lock(cache, wanted.into_keys().collect(), false).await?;
-        cache.locks.values.borrow_mut().extend(tried);
-        // Discard the unchecked rows, because they may have changed before they were locked.
-        cache.unchecked_rows.values.borrow_mut().clear();
-        cache.ranges.values.borrow_mut().retain(|range, _| !range.is_unchecked);
+    /// Tries the row locks that are queued in `cache`, and stores the results there.
+    pub async fn try_queued_locks(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        let tried = self.try_lock(cache, cache.take_queued_locks(), false).await?;
+        cache.store_locks(tried);
         Ok(())
-    }
-
-    /// Fetches into `cache` the rows whose keys the last attempt missed, from all replica sets
-    /// concurrently. `is_unchecked` selects the misses for rows that will be locked instead of
-    /// being added to the read set.
-    async fn fetch_keys(&self, cache: &RemoteRowCache, is_unchecked: bool) -> SqlResult<()> {
-        let rows = if is_unchecked { &cache.unchecked_rows } else { &cache.rows };
-        let mut by_group: BTreeMap<GroupId, Vec<(RowKey, CatalogVersion)>> = BTreeMap::new();
-        for (key, version) in rows.missing.take() {
-            let group = cache.owner(key.1);
-            by_group.entry(group).or_default().push((key, version));
-        }
-        let read = async |group: GroupId, keys: Vec<(RowKey, CatalogVersion)>| {
-            for chunk in keys.chunks(LOOKUPS_MAX) {
-                let lookup = |((table, bucket, key), version): &(RowKey, CatalogVersion)| {
-                    let request = LookupKind::Key { bucket: *bucket, key: key.clone() };
-                    Lookup { table: *table, version: *version, kind: request }
-                };
-                let found =
-                    self.read(group, chunk.iter().map(lookup).collect(), is_unchecked).await?;
-                for ((key, _), found) in chunk.iter().zip(found) {
-                    let row = found.rows.into_iter().next();
-                    rows.values.borrow_mut().insert(key.clone(), row);
-                }
-            }
-            Ok(())
-        };
-        let reads = by_group.into_iter().map(|(group, keys)| read(group, keys));
-        wait::join(reads).await.into_iter().collect()
     }
 
     /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has collected in `cache`, one
@@ -304,26 +249,6 @@ impl RemoteExecutor<'_> {
             self.transaction.record_execution(group, true);
         }
         Ok(())
-    }
-
-    /// Fetches the next `count` values of `sequence` from the replica set that owns it.
-    pub async fn fetch_sequence_values(
-        &self,
-        sequence: TableId,
-        count: usize,
-    ) -> SqlResult<Vec<i64>> {
-        let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
-        let deadline = self.instance.borrow().leader_wait_deadline();
-        loop {
-            match query_sequence(self.instance, sequence, &next, deadline, self.interrupt).await {
-                // Retrying is safe, because sequences may have gaps.
-                Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-                    basalt_runtime::sometimes!("statement: sequence fetch retried");
-                    wait::pause(self.instance).await;
-                }
-                values => return values,
-            }
-        }
     }
 }
 

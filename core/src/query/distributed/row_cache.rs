@@ -1,65 +1,144 @@
-//! The coordinator's cache of the remote rows that a distributed statement has fetched, and a
-//! reader over it.
+//! The coordinator's cache of the remote rows that a distributed statement has fetched, and its
+//! queues of the reads that remain to be sent.
+//!
+//! A read is either a row by key or one page of a range scan. It joins the queue of its replica set
+//! when it is announced, or at the front when the statement needs it:
+//!
+//! ```text
+//!   Queued ──take_batches──► Requested ──store──► Fetched
+//!      ▲                         │
+//!      └── not in the response ──┘
+//! ```
 
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
-use basalt_exec::storage_reader::GatheredRows;
-use basalt_exec::{
-    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
-};
-use basalt_plan::catalog::VirtualTable;
-use basalt_shard::reader::StoreReader;
-use basalt_types::schema::TableDef;
-use basalt_types::{Datum, SqlType};
+use basalt_exec::time_slice::SLICE_ROWS;
+use basalt_exec::{KeyRange, ScanPosition, ScanRequest, ScanSource};
 use bytes::Bytes;
 use itertools::Itertools;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::rebalance::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
 use crate::rpc::row_codec::ResultRows;
 use crate::state::State;
 
-/// The remote rows that a distributed statement has fetched, and the cache misses that it still
-/// needs.
+/// The maximum number of reads in one request, which a leader serves in one time slice.
+const BATCH_READS_MAX: usize = SLICE_ROWS;
+/// The size of the keys and filters, in bytes, at which a request is full.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The remote rows that a distributed statement has fetched or is about to fetch.
 pub struct RemoteRowCache {
     pub groups: Vec<GroupId>,
     owners: Rc<BucketMap>,
-    pub rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
-    /// The rows that were fetched without being added to the transaction's read set. Nothing
-    /// detects concurrent changes to them, so they are valid only once they are
-    /// [locked](RemoteRowCache::locks).
-    pub unchecked_rows: FetchCache<RowKey, Option<Bytes>, CatalogVersion>,
+    rows: RefCell<BTreeMap<RowKey, Slot<Option<Bytes>>>>,
+    /// The pages that their scans have not consumed yet.
+    pages: RefCell<BTreeMap<PageKey, PageSlot>>,
+    queues: RefCell<BTreeMap<QueueId, ReadQueue>>,
     /// Whether the statement locks the rows that it returns. If so, they are collected in
     /// `rows_to_lock`.
     pub locks_rows: bool,
     pub rows_to_lock: RefCell<Vec<RowLocator>>,
-    /// The existing row that caused a uniqueness violation. See [`Reader::note_conflict`].
+    /// The existing row that caused a uniqueness violation, if any.
     pub conflicting_row: RefCell<Option<RowLocator>>,
-    /// The result of each non-blocking row lock attempt, for `SKIP LOCKED`.
-    pub locks: FetchCache<RowLocator, bool>,
-    /// The ranges fetched in full, for operators that cannot suspend in the middle of a scan.
-    pub ranges: FetchCache<PageKey, Vec<Bytes>>,
+    /// Whether the statement has `SKIP LOCKED`. It then reads rows without adding them to the read
+    /// set, and must compare them with the versions that it locks.
+    pub skips_locked: bool,
+    /// The hashes of the encoded rows that the statement has read, if `skips_locked` is set.
+    seen: RefCell<BTreeSet<u128>>,
+    /// The non-blocking row locks that remain to be tried, and the results of the others.
+    queued_locks: RefCell<BTreeSet<RowLocator>>,
+    locks: RefCell<BTreeMap<RowLocator, bool>>,
     /// The results of each encoded plan fragment, one per replica set.
     pub fragment_results: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
-    /// The encoded plan fragment whose results must be fetched before the statement can continue,
-    /// if any.
-    pub pending_fragment: Cell<Option<Bytes>>,
-    /// The fetched pages that their scans have not consumed yet.
-    pages: RefCell<BTreeMap<PageKey, Page>>,
-    /// The page of scan results that must be fetched before the statement can continue, if any.
-    pub pending_page: Cell<Option<PageKey>>,
+    /// The definition version of each table that has had a read queued.
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
     /// The number of buckets in the cluster. A full scan is complete only if the bucket counts that
     /// the replica sets report add up to this number.
     total_buckets: u16,
     /// The bucket count and schema version that each replica set last reported in a full scan.
     served: RefCell<BTreeMap<GroupId, (u16, CatalogVersion)>>,
-    /// Whether a scan ended without the rows of a migrating bucket, or saw different schema
-    /// versions.
-    pub is_incomplete: Cell<bool>,
+}
+
+/// The progress of one read.
+#[derive(Default)]
+enum Slot<V> {
+    #[default]
+    Absent,
+    Queued,
+    Requested,
+    Fetched(V),
+}
+
+impl<V> Slot<V> {
+    /// Marks the read as queued, and returns true, if `urgency` requires a new queue entry for it.
+    fn enqueue(&mut self, urgency: Urgency) -> bool {
+        let needs_entry = match self {
+            Slot::Absent => true,
+            Slot::Queued | Slot::Requested => urgency == Urgency::Needed,
+            Slot::Fetched(_) => false,
+        };
+        if needs_entry {
+            *self = Slot::Queued;
+        }
+        needs_entry
+    }
+
+    /// Marks a queued read as requested. Returns false if another queue entry has already done so.
+    fn request(&mut self) -> bool {
+        let is_queued = matches!(self, Slot::Queued);
+        if is_queued {
+            *self = Slot::Requested;
+        }
+        is_queued
+    }
+}
+
+#[derive(Default)]
+struct PageSlot {
+    slot: Slot<Rc<LookupResult>>,
+    /// The number of announced scans that have yet to consume the page. It is kept until then.
+    announced_uses: usize,
+}
+
+/// The reason that a read is queued.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Urgency {
+    /// The statement cannot continue without the read, so it goes into the next request.
+    Needed,
+    Announced,
+}
+
+/// The identity of a queue, whose reads can share a request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct QueueId {
+    pub group: GroupId,
+    /// Whether the reads bypass the read set, because their rows will be locked.
+    pub is_unchecked: bool,
+}
+
+struct ReadQueue {
+    reads: VecDeque<QueuedRead>,
+    /// The number of reads for the next request. It shrinks if responses fill up before the end of
+    /// their requests, so that the remainder is not sent many times.
+    batch_reads: usize,
+}
+
+enum QueuedRead {
+    Row(RowKey),
+    Page(Box<PageKey>),
+}
+
+/// The reads of one request.
+pub struct ReadBatch {
+    pub queue: QueueId,
+    /// One lookup per read.
+    pub lookups: Vec<Lookup>,
+    reads: Vec<QueuedRead>,
 }
 
 impl RemoteRowCache {
@@ -67,21 +146,20 @@ impl RemoteRowCache {
         RemoteRowCache {
             groups: state.bucket_map.groups().iter().copied().collect(),
             owners: state.bucket_map.clone(),
-            rows: FetchCache::default(),
-            unchecked_rows: FetchCache::default(),
+            rows: RefCell::default(),
+            pages: RefCell::default(),
+            queues: RefCell::default(),
             locks_rows: false,
             rows_to_lock: RefCell::default(),
             conflicting_row: RefCell::default(),
-            locks: FetchCache::default(),
-            ranges: FetchCache::default(),
+            skips_locked: false,
+            seen: RefCell::default(),
+            queued_locks: RefCell::default(),
+            locks: RefCell::default(),
             fragment_results: RefCell::default(),
-            pending_fragment: Cell::default(),
-            pages: RefCell::default(),
-            pending_page: Cell::default(),
             versions: RefCell::default(),
             total_buckets: state.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count()),
             served: RefCell::default(),
-            is_incomplete: Cell::new(false),
         }
     }
 
@@ -95,11 +173,192 @@ impl RemoteRowCache {
         !self.served.borrow().is_empty() && !self.owners.has_same_owners(bucket_map)
     }
 
-    pub fn has_misses(&self) -> bool {
-        self.rows.has_misses()
-            || self.unchecked_rows.has_misses()
-            || self.ranges.has_misses()
-            || self.locks.has_misses()
+    /// Frees up to `count` cached rows and pages. Returns whether any are left.
+    pub fn free(&mut self, count: usize) -> bool {
+        let (rows, pages) = (self.rows.get_mut(), self.pages.get_mut());
+        if rows.len() + pages.len() <= count {
+            return false;
+        }
+        (0..count).all(|_| rows.pop_first().is_some() || pages.pop_first().is_some())
+    }
+
+    /// Returns the result of reading `key`, or `None` if it has not been fetched.
+    pub fn row(&self, key: &RowKey) -> Option<Option<Bytes>> {
+        match self.rows.borrow().get(key)? {
+            Slot::Fetched(row) => Some(row.clone()),
+            _ => None,
+        }
+    }
+
+    /// Consumes a page. Returns `None` if it has not been fetched.
+    pub fn take_page(&self, key: &PageKey) -> Option<Rc<LookupResult>> {
+        let pages = &mut *self.pages.borrow_mut();
+        let PageSlot { slot: Slot::Fetched(page), announced_uses } = pages.get_mut(key)? else {
+            return None;
+        };
+        let page = page.clone();
+        *announced_uses = announced_uses.saturating_sub(1);
+        if *announced_uses == 0 {
+            pages.remove(key);
+        }
+        Some(page)
+    }
+
+    /// Queues the read of a row, whose table must have the definition `version`.
+    pub fn queue_row(&self, version: CatalogVersion, key: RowKey, urgency: Urgency) {
+        self.versions.borrow_mut().insert(key.table, version);
+        if self.rows.borrow_mut().entry(key.clone()).or_default().enqueue(urgency) {
+            let queue = QueueId { group: self.owner(key.bucket), is_unchecked: key.is_unchecked };
+            self.push(queue, QueuedRead::Row(key), urgency);
+        }
+    }
+
+    /// Queues the read of a page, whose table must have the definition `version`. At the start of a
+    /// scan, queues the first pages of all its replica sets.
+    pub fn queue_page(
+        &self,
+        version: CatalogVersion,
+        page: &PageKey,
+        urgency: Urgency,
+    ) -> SqlResult<()> {
+        self.versions.borrow_mut().insert(page.table, version);
+        let groups = self.groups_of(page);
+        let DistributedScanPosition { set: first, after } = &page.position;
+        if *first >= groups.len() {
+            return Err(SqlError::internal("scan position is past the end"));
+        }
+        let count =
+            if page.position == DistributedScanPosition::default() { groups.len() } else { 1 };
+        for (set, group) in groups.into_iter().enumerate().skip(*first).take(count) {
+            let position = DistributedScanPosition { set, after: after.clone() };
+            let key = PageKey { position, ..page.clone() };
+            let pages = &mut *self.pages.borrow_mut();
+            let entry = pages.entry(key.clone()).or_default();
+            entry.announced_uses += usize::from(urgency == Urgency::Announced);
+            if entry.slot.enqueue(urgency) {
+                let queue = QueueId { group, is_unchecked: page.is_unchecked };
+                self.push(queue, QueuedRead::Page(Box::new(key)), urgency);
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&self, queue: QueueId, read: QueuedRead, urgency: Urgency) {
+        let queues = &mut *self.queues.borrow_mut();
+        let empty = || ReadQueue { reads: VecDeque::new(), batch_reads: BATCH_READS_MAX };
+        let reads = &mut queues.entry(queue).or_insert_with(empty).reads;
+        match urgency {
+            Urgency::Needed => reads.push_front(read),
+            Urgency::Announced => reads.push_back(read),
+        }
+    }
+
+    /// Removes the reads for one request from each queue that has any.
+    pub fn take_batches(&self) -> Vec<ReadBatch> {
+        let mut batches = Vec::new();
+        for (id, queue) in self.queues.borrow_mut().iter_mut() {
+            let mut batch = ReadBatch { queue: *id, lookups: Vec::new(), reads: Vec::new() };
+            let mut bytes = 0;
+            while batch.reads.len() < queue.batch_reads && bytes < BATCH_BYTES {
+                let Some(read) = queue.reads.pop_front() else { break };
+                if let Some(lookup) = self.request(&read) {
+                    bytes += read.bytes();
+                    batch.lookups.push(lookup);
+                    batch.reads.push(read);
+                }
+            }
+            batches.extend((!batch.reads.is_empty()).then_some(batch));
+        }
+        batches
+    }
+
+    /// Marks `read` as requested and returns its lookup, or `None` if it is no longer queued.
+    fn request(&self, read: &QueuedRead) -> Option<Lookup> {
+        let (table, kind) = match read {
+            QueuedRead::Row(row) => {
+                self.rows.borrow_mut().get_mut(row)?.request().then_some(())?;
+                (row.table, LookupKind::Key { bucket: row.bucket, key: row.key.clone() })
+            }
+            QueuedRead::Page(page) => {
+                self.pages.borrow_mut().get_mut(&**page)?.slot.request().then_some(())?;
+                let (source, range, filter) =
+                    (page.source, page.range.clone(), page.filter.clone());
+                let after = page.position.after.clone();
+                (page.table, LookupKind::Range { source, range, filter, after })
+            }
+        };
+        Some(Lookup { table, version: self.version(table), kind })
+    }
+
+    fn version(&self, table: TableId) -> CatalogVersion {
+        self.versions.borrow().get(&table).copied().unwrap_or_default()
+    }
+
+    /// Stores `found`, the results of the first reads of `batch`, and queues the others again.
+    pub fn store(&self, batch: ReadBatch, found: Vec<LookupResult>) {
+        let (rows, pages) = (&mut *self.rows.borrow_mut(), &mut *self.pages.borrow_mut());
+        let (mut reads, served) = (batch.reads.into_iter(), found.len());
+        for (found, read) in found.into_iter().zip(reads.by_ref()) {
+            match read {
+                QueuedRead::Row(key) => {
+                    rows.insert(key, Slot::Fetched(found.rows.into_iter().next()));
+                }
+                QueuedRead::Page(key) => {
+                    pages.entry(*key).or_default().slot = Slot::Fetched(Rc::new(found));
+                }
+            }
+        }
+        let queues = &mut *self.queues.borrow_mut();
+        let queue = queues.get_mut(&batch.queue).expect("a batch comes from a queue");
+        let capacity = if reads.len() > 0 { served } else { queue.batch_reads };
+        queue.batch_reads = BATCH_READS_MAX.min(2 * capacity);
+        for read in reads.rev() {
+            match &read {
+                QueuedRead::Row(key) => drop(rows.insert(key.clone(), Slot::Queued)),
+                QueuedRead::Page(key) => {
+                    pages.entry((**key).clone()).or_default().slot = Slot::Queued
+                }
+            }
+            queue.reads.push_front(read);
+        }
+    }
+
+    /// Queues an attempt to lock `row`, whose table must have the definition `version`.
+    pub fn queue_lock(&self, version: CatalogVersion, row: RowLocator) {
+        self.versions.borrow_mut().insert(row.0, version);
+        if self.lock_result(&row).is_none() {
+            self.queued_locks.borrow_mut().insert(row);
+        }
+    }
+
+    pub fn take_queued_locks(&self) -> Vec<RowLocator> {
+        self.queued_locks.take().into_iter().collect()
+    }
+
+    /// Stores whether each row in `tried` was locked, and announces the reads of the locked ones.
+    pub fn store_locks(&self, tried: Vec<(RowLocator, bool)>) {
+        for ((table, (bucket, key)), _) in tried.iter().filter(|(_, is_locked)| *is_locked) {
+            let key = RowKey::checked(*table, *bucket, key);
+            self.queue_row(self.version(*table), key, Urgency::Announced);
+        }
+        self.locks.borrow_mut().extend(tried);
+    }
+
+    /// Returns whether `row` was locked, or `None` if that has not been tried.
+    pub fn lock_result(&self, row: &RowLocator) -> Option<bool> {
+        self.locks.borrow().get(row).copied()
+    }
+
+    /// Records that the statement has read these versions of their rows.
+    pub fn record_seen(&self, rows: &[Bytes]) {
+        if self.skips_locked {
+            self.seen.borrow_mut().extend(rows.iter().map(|row| xxh3_128(row)));
+        }
+    }
+
+    /// Returns whether a `SKIP LOCKED` statement has read this version of a row.
+    pub fn has_seen(&self, row: &[u8]) -> bool {
+        self.seen.borrow().contains(&xxh3_128(row))
     }
 
     /// Returns the replica sets that a scan reads, in scan order.
@@ -114,40 +373,17 @@ impl RemoteRowCache {
         }
     }
 
-    /// Returns the pages to fetch when a scan needs `page`. At the start of a scan, these are the
-    /// first pages of all its replica sets.
-    pub fn pages_to_fetch(&self, page: &PageKey) -> Vec<PageKey> {
-        if page.position != DistributedScanPosition::default() {
-            return vec![page.clone()];
-        }
-        let first = |set| PageKey {
-            position: DistributedScanPosition { set, after: None },
-            ..page.clone()
-        };
-        (0..self.groups_of(page).len()).map(first).collect()
-    }
-
-    /// Returns the replica set that has `page`, and the lookup that fetches it.
-    pub fn lookup_of(&self, page: &PageKey) -> SqlResult<(GroupId, Lookup)> {
-        let DistributedScanPosition { set, after } = page.position.clone();
-        let groups = self.groups_of(page);
-        let group =
-            *groups.get(set).ok_or_else(|| SqlError::internal("scan position is past the end"))?;
-        let (source, range, filter) = (page.source, page.range.clone(), page.filter.clone());
-        let version = self.versions.borrow().get(&page.table).copied().unwrap_or_default();
-        let kind = LookupKind::Range { source, range, filter, after };
-        Ok((group, Lookup { table: page.table, version, kind }))
-    }
-
-    /// Returns the position at which a scan continues after `group` has returned `found` for
-    /// `page`, or `None` if the scan is finished. If a finished full scan did not cover all
-    /// buckets, sets `is_incomplete`.
+    /// Advances the scan at `position` past `page`, whose contents are `found`.
+    ///
+    /// # Errors
+    /// A retryable error if this ends a full scan that has missed a migrating bucket, which no
+    /// replica set serves, or has seen different schema versions.
     pub fn advance_scan(
         &self,
         page: &PageKey,
-        group: GroupId,
         found: &LookupResult,
-    ) -> Option<DistributedScanPosition> {
+        position: &mut ScanPosition,
+    ) -> SqlResult<()> {
         let next = self.next_position(page, found);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) => true,
@@ -156,13 +392,17 @@ impl RemoteRowCache {
         };
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
-            served.insert(group, (found.buckets, found.schema));
+            served.insert(self.groups[page.position.set], (found.buckets, found.schema));
             if next.is_none() && !self.covers_all_buckets(served.values()) {
                 basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
-                self.is_incomplete.set(true);
+                return Err(SqlError::bucket_not_owned());
             }
         }
-        next
+        match next {
+            Some(next) => next.store(position),
+            None => position.done = true,
+        }
+        Ok(())
     }
 
     /// Returns whether a scan has covered every bucket at a single schema version. `served` has the
@@ -191,14 +431,39 @@ impl RemoteRowCache {
         let next = DistributedScanPosition { set: set + 1, after: None };
         (next.set < self.groups_of(page).len()).then_some(next)
     }
+}
 
-    pub fn add_page(&self, key: PageKey, group: GroupId, found: LookupResult) {
-        let next = self.advance_scan(&key, group, &found);
-        self.pages.borrow_mut().insert(key, Page { rows: found.rows, next });
+impl QueuedRead {
+    /// Returns the approximate size of the read in a request, in bytes.
+    fn bytes(&self) -> usize {
+        match self {
+            QueuedRead::Row(row) => row.key.len(),
+            QueuedRead::Page(page) => {
+                2 * page.range.start.len() + page.filter.as_ref().map_or(0, Bytes::len)
+            }
+        }
     }
 }
 
-pub type RowKey = (TableId, BucketId, Vec<u8>);
+/// The identity of a read by primary key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct RowKey {
+    table: TableId,
+    bucket: BucketId,
+    key: Vec<u8>,
+    /// Whether the read bypasses the read set, because the row will be locked.
+    is_unchecked: bool,
+}
+
+impl RowKey {
+    pub fn checked(table: TableId, bucket: BucketId, key: &[u8]) -> RowKey {
+        RowKey { table, bucket, key: key.to_vec(), is_unchecked: false }
+    }
+
+    pub fn unchecked(table: TableId, bucket: BucketId, key: &[u8]) -> RowKey {
+        RowKey { is_unchecked: true, ..RowKey::checked(table, bucket, key) }
+    }
+}
 
 /// The table, bucket and key of a row.
 pub type RowLocator = (TableId, (BucketId, Bytes));
@@ -212,13 +477,28 @@ pub struct PageKey {
     range: KeyRange,
     filter: Option<Bytes>,
     /// Whether the scan bypasses the read set, because its rows will be locked.
-    pub is_unchecked: bool,
-    pub position: DistributedScanPosition,
+    is_unchecked: bool,
+    position: DistributedScanPosition,
+}
+
+impl PageKey {
+    /// Returns the key of the page with which the scan of `request` continues at `position`.
+    pub fn new(request: &ScanRequest<'_>, position: &ScanPosition) -> PageKey {
+        PageKey {
+            table: request.table.id,
+            source: request.source,
+            is_global: request.table.distribution_columns().is_empty(),
+            range: request.range.clone(),
+            filter: request.filter.clone(),
+            is_unchecked: request.skips_validation,
+            position: DistributedScanPosition::load(position),
+        }
+    }
 }
 
 /// The position of a scan over several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct DistributedScanPosition {
+struct DistributedScanPosition {
     /// The replica set that the scan is currently reading, as an index into the ordered list of
     /// replica sets to scan.
     set: usize,
@@ -242,155 +522,5 @@ impl DistributedScanPosition {
     fn store(self, position: &mut ScanPosition) {
         let key = self.after.map(|(bucket, key)| [&bucket.0.to_be_bytes(), &*key].concat());
         position.after = Some((BucketId(self.set as u16), key.unwrap_or_default()));
-    }
-}
-
-struct Page {
-    rows: Vec<Bytes>,
-    next: Option<DistributedScanPosition>,
-}
-
-/// A cache of fetched values that records its misses, each with the metadata `M` needed to fetch
-/// it.
-pub struct FetchCache<K, V, M = ()> {
-    pub values: RefCell<BTreeMap<K, V>>,
-    pub missing: RefCell<BTreeMap<K, M>>,
-}
-
-impl<K, V, M> Default for FetchCache<K, V, M> {
-    fn default() -> FetchCache<K, V, M> {
-        FetchCache { values: RefCell::default(), missing: RefCell::default() }
-    }
-}
-
-impl<K: Ord, V: Clone, M> FetchCache<K, V, M> {
-    /// Returns the cached value of `key`. On a miss, records `key` and `metadata` so that the value
-    /// can be fetched before the next attempt, and returns `None`.
-    fn get(&self, key: K, metadata: M) -> Option<V> {
-        let cached = self.values.borrow().get(&key).cloned();
-        if cached.is_none() {
-            self.missing.borrow_mut().insert(key, metadata);
-        }
-        cached
-    }
-
-    fn has_misses(&self) -> bool {
-        !self.missing.borrow().is_empty()
-    }
-}
-
-/// A [`Reader`] that serves rows from a [`RemoteRowCache`] and records cache misses.
-pub struct DistributedReader<'a> {
-    /// The local reader, used for system tables and bucket counts.
-    pub local: StoreReader<'a>,
-    pub cache: &'a RemoteRowCache,
-}
-
-impl Reader for DistributedReader<'_> {
-    fn is_missing_rows(&self) -> bool {
-        self.cache.has_misses()
-    }
-
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.local.bucket_count(table)
-    }
-
-    fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
-        let key = (table.id, bucket, key.to_vec());
-        Ok(self.cache.rows.get(key, table.version).flatten())
-    }
-
-    fn get_unvalidated(
-        &self,
-        table: &TableDef,
-        bucket: BucketId,
-        key: &[u8],
-    ) -> SqlResult<Option<Bytes>> {
-        let key = (table.id, bucket, key.to_vec());
-        Ok(self.cache.unchecked_rows.get(key, table.version).flatten())
-    }
-
-    fn scan<'s>(
-        &'s self,
-        request: &ScanRequest<'_>,
-        position: &mut ScanPosition,
-        _: usize,
-        rows: &mut dyn ScanSink<'s>,
-    ) -> SqlResult<usize> {
-        let cache = self.cache;
-        let table = request.table;
-        cache.versions.borrow_mut().insert(table.id, table.version);
-        let key = PageKey {
-            table: table.id,
-            source: request.source,
-            is_global: table.distribution_columns().is_empty(),
-            range: request.range.clone(),
-            filter: request.filter.clone(),
-            is_unchecked: request.skips_validation,
-            position: DistributedScanPosition::load(position),
-        };
-        if let Some(all) = cache.ranges.values.borrow().get(&key) {
-            all.iter().for_each(|row| rows.add_shared(row));
-            position.done = true;
-            return Ok(all.len());
-        }
-        if let Some(page) = cache.pages.borrow_mut().remove(&key) {
-            let count = page.rows.len();
-            page.rows.iter().for_each(|row| rows.add_shared(row));
-            match page.next {
-                Some(next) => next.store(position),
-                None => position.done = true,
-            }
-            return Ok(count);
-        }
-        let wanted = cache.pending_page.take();
-        if wanted.as_ref() == Some(&key) {
-            // The same page was requested again, so the operator cannot suspend. Record a miss for
-            // the whole range.
-            cache.ranges.missing.borrow_mut().insert(key, ());
-            position.done = true;
-            return Ok(0);
-        }
-        cache.pending_page.set(Some(key));
-        Ok(ROWS_PENDING)
-    }
-
-    fn supports_filters(&self) -> bool {
-        true
-    }
-
-    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        let cached = self.cache.fragment_results.borrow().get(fragment).cloned();
-        let Some(results) = cached else {
-            self.cache.pending_fragment.set(Some(fragment.clone()));
-            return Ok(None);
-        };
-        let rows: Vec<_> = results.iter().map(|result| result.rows(types)).collect();
-        Ok(Some(Box::new(rows.into_iter().flatten())))
-    }
-
-    fn locks_rows(&self) -> bool {
-        self.cache.locks_rows
-    }
-
-    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        self.cache.rows_to_lock.borrow_mut().push(row);
-    }
-
-    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        *self.cache.conflicting_row.borrow_mut() = Some(row);
-    }
-
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        let row = (table.id, (bucket, Bytes::copy_from_slice(key)));
-        // Assume that an untried row is lockable, so that a `LIMIT` stops the scan and no surplus
-        // rows are locked.
-        Ok(self.cache.locks.get(row, ()).unwrap_or(true))
-    }
-
-    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
-        self.local.virtual_rows(table)
     }
 }

@@ -107,10 +107,10 @@ fn timestamptz_to_char(micros: i64, pattern: &str, context: &EvalContext) -> Sql
     })
 }
 
-/// Implements `timeofday()`: formats the statement time like C's `asctime`, with microseconds and
+/// Implements `timeofday()`: formats the current time like C's `asctime`, with microseconds and
 /// the time zone.
 pub(super) fn time_of_day(context: &EvalContext) -> SqlResult<Datum> {
-    timestamptz_to_char(context.statement_time, "Dy Mon DD HH24:MI:SS.US YYYY TZ", context)
+    timestamptz_to_char(context.clock_time(), "Dy Mon DD HH24:MI:SS.US YYYY TZ", context)
 }
 
 fn to_timestamp(value: &str, pattern: &str, context: &EvalContext) -> SqlResult<Datum> {

@@ -31,8 +31,7 @@ pub(super) static ROWS: &[Function] = &[
     row(1299, "now", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
     row(2647, "transaction_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
     row(2648, "statement_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.statement_time))).stable(),
-    // The clock does not advance within a turn, so this returns the statement time.
-    row(2649, "clock_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.statement_time))).volatile(),
+    row(2649, "clock_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.clock_time()))).volatile(),
     row(274, "timeofday", &[], TEXT, |_, c| super::formatting::time_of_day(c)).volatile(),
     row(16_300, "current_timestamp", &[], TIMESTAMPTZ, |_, c| Ok(Datum::Timestamp(c.transaction_time))).stable(),
     row(16_301, "localtimestamp", &[], TIMESTAMP, |_, c| Ok(Datum::Timestamp(local_now(c)?))).stable(),

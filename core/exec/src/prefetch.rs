@@ -1,0 +1,220 @@
+//! Prefetching, which lets a remote [`Reader`] fetch many rows in one round trip.
+//!
+//! A read of a remote row suspends the statement until the row arrives. An operator that is about
+//! to make many independent reads therefore announces them first. Announcing only queues a read,
+//! and the first read that misses sends the whole queue:
+//!
+//! ```text
+//!   announce keys 1 … 4096     get 1 ──► one request per replica set     get 2 … get 4096: cached
+//! ```
+//!
+//! Announcements are hints. A missing or wrong one costs time, but never changes a result.
+
+use std::collections::VecDeque;
+use std::task::{Poll, ready};
+
+use basalt_base::{BucketId, SqlResult};
+use basalt_expr::context::NoRow;
+use basalt_expr::{EvalContext, Expr};
+use basalt_plan::Physical;
+use basalt_plan::catalog::VirtualTable;
+use basalt_plan::logical::CorrelatedParam;
+use basalt_plan::physical::{Access, TableScan};
+use basalt_types::Datum;
+use basalt_types::schema::TableDef;
+use bytes::Bytes;
+
+use super::{ExecContext, Slice, next_batch};
+use crate::apply::bind_arguments;
+use crate::memory::row_bytes;
+use crate::operator::{BATCH_BYTES, BATCH_ROWS, ExecNode, Row};
+use crate::scan::TableScanExec;
+use crate::storage_reader::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
+
+/// The number of rows that a [`Lookahead`] reads first. It doubles up to [`WINDOW_ROWS_MAX`].
+const WINDOW_ROWS_MIN: usize = 4 * BATCH_ROWS;
+const WINDOW_ROWS_MAX: usize = 16 * BATCH_ROWS;
+
+/// Announces the reads that `probe` makes, if the reader is remote. `probe` finds no rows, so it
+/// must have no side effects, and its result and errors are discarded.
+pub fn announce<T>(
+    context: &ExecContext<'_>,
+    probe: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
+) {
+    if context.reader.is_remote() {
+        drop(probe(&ExecContext { reader: &Announcer(context.reader), ..*context }));
+    }
+}
+
+/// Announces the key lookups that the correlated `subplan` will make for each of the outer `rows`,
+/// from which `arguments` are bound.
+pub fn announce_subplan<'r>(
+    subplan: &Physical,
+    arguments: &[CorrelatedParam],
+    rows: impl Iterator<Item = &'r Row>,
+    context: &ExecContext<'_>,
+) {
+    if !context.reader.is_remote() || arguments.iter().any(|argument| argument.value.is_volatile())
+    {
+        return;
+    }
+    let mut scans = Vec::new();
+    collect_lookups(subplan, &mut scans);
+    if scans.is_empty() {
+        return;
+    }
+    for row in rows {
+        let Ok(params) = bind_arguments(arguments, row, context) else { return };
+        scans.iter().for_each(|scan| announce_scan(scan, &params, context));
+    }
+}
+
+/// Announces the keys or ranges that `scan` reads with the parameters `params`.
+pub fn announce_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) {
+    let eval = EvalContext { params, ..context.eval };
+    // The scan is charged to the statement's slice when it runs.
+    let slice = &Slice::unlimited();
+    announce(&ExecContext { eval, slice, ..*context }, |context| {
+        TableScanExec::new(scan, false).skip_rows(context)
+    });
+}
+
+/// Appends the scans of `plan` that look up keys by equality to `scans`.
+fn collect_lookups<'p>(plan: &'p Physical, scans: &mut Vec<&'p TableScan>) {
+    let Physical::Scan(scan) = plan else {
+        return plan.inputs().into_iter().for_each(|input| collect_lookups(input, scans));
+    };
+    let is_lookup = match &scan.access {
+        Access::Get { .. } => true,
+        Access::KeyRange { range, .. } | Access::Index { range, .. } => range.fixed_columns() > 0,
+        Access::Full => false,
+    };
+    scans.extend(is_lookup.then_some(scan));
+}
+
+/// Announces the `nextval` calls that evaluating each of `exprs` for `rows` rows is certain to
+/// make. Returns whether there are any.
+pub fn announce_nextval<'e>(
+    exprs: impl IntoIterator<Item = &'e Expr>,
+    rows: usize,
+    context: &ExecContext<'_>,
+) -> bool {
+    let announce_one = |expr: &Expr| match expr {
+        Expr::Call { function, args } if function.name.starts_with("nextval") => {
+            let fixed = args.first().filter(|arg| arg.is_row_independent() && !arg.is_volatile());
+            let sequence = fixed.and_then(|arg| arg.eval(&NoRow, &context.eval).ok());
+            let known = context.eval.catalog.zip(sequence);
+            known.map(|(functions, sequence)| functions.expect_nextval(&sequence, rows)).is_some()
+        }
+        // Other nodes, such as CASE, may skip their operands, which would leave values unused.
+        Expr::Call { args, .. } => announce_nextval(args, rows, context),
+        Expr::Cast { input, .. } => announce_nextval([&**input], rows, context),
+        _ => false,
+    };
+    exprs.into_iter().map(announce_one).filter(|has_calls| *has_calls).count() > 0
+}
+
+/// A buffer that reads an operator's input several batches ahead, so that the announcements for all
+/// of them share one round trip.
+#[derive(Default)]
+pub struct Lookahead {
+    batches: VecDeque<Vec<Row>>,
+    /// The number of rows, and their size in bytes, that the current window has read.
+    rows: usize,
+    bytes: usize,
+    /// The size of the previous window, in rows.
+    previous_rows: usize,
+    /// The end of the input or its error, which is returned after the buffered batches.
+    end: Option<SqlResult<()>>,
+}
+
+impl Lookahead {
+    /// Returns whether reading ahead is useful and allowed. It is not allowed if the input must see
+    /// the changes that the statement makes for its earlier rows.
+    pub fn applies(context: &ExecContext<'_>) -> bool {
+        context.reader.is_remote() && context.own_writes.is_none()
+    }
+
+    /// Returns the next batch of `input`, `None` at its end, or `Pending` if the statement must
+    /// yield. Calls `on_read` once with each batch, when it is read ahead.
+    pub fn next(
+        &mut self,
+        input: &mut ExecNode<'_>,
+        context: &ExecContext<'_>,
+        mut on_read: impl FnMut(&[Row]),
+    ) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        if self.batches.is_empty() && self.rows > 0 {
+            (self.previous_rows, self.rows, self.bytes) = (self.rows, 0, 0);
+        }
+        let window = (2 * self.previous_rows).clamp(WINDOW_ROWS_MIN, WINDOW_ROWS_MAX);
+        while self.end.is_none() && self.rows < window && self.bytes < BATCH_BYTES {
+            match ready!(next_batch(input, context)) {
+                Ok(Some(batch)) => {
+                    on_read(&batch);
+                    self.rows += batch.len();
+                    self.bytes += batch.iter().map(|row| row_bytes(row)).sum::<usize>();
+                    self.batches.push_back(batch);
+                }
+                end => self.end = Some(end.map(drop)),
+            }
+        }
+        if self.batches.is_empty() {
+            return Poll::Ready(self.end.clone().unwrap_or(Ok(())).map(|()| None));
+        }
+        if context.slice.is_exhausted() {
+            return Poll::Pending;
+        }
+        let batch = self.batches.pop_front();
+        context.slice.charge_rows(batch.as_ref().map_or(0, Vec::len));
+        Poll::Ready(Ok(batch))
+    }
+}
+
+/// A reader that announces each read to a remote reader, and finds nothing.
+struct Announcer<'a>(&'a dyn Reader);
+
+impl Reader for Announcer<'_> {
+    fn bucket_count(&self, table: &TableDef) -> u16 {
+        self.0.bucket_count(table)
+    }
+
+    fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
+        self.0.prefetch(table, Prefetch::Row(bucket, key));
+        Ok(None)
+    }
+
+    fn get_unvalidated(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<Bytes>> {
+        self.0.prefetch(table, Prefetch::UnvalidatedRow(bucket, key));
+        Ok(None)
+    }
+
+    fn scan<'s>(
+        &'s self,
+        request: &ScanRequest<'_>,
+        position: &mut ScanPosition,
+        _: usize,
+        _: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        self.0.prefetch(request.table, Prefetch::Range(request, position));
+        position.done = true;
+        Ok(0)
+    }
+
+    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
+        self.0.prefetch(table, Prefetch::Lock(bucket, key));
+        Ok(false)
+    }
+
+    fn supports_filters(&self) -> bool {
+        self.0.supports_filters()
+    }
+
+    fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+        Ok(Vec::new())
+    }
+}

@@ -1,0 +1,180 @@
+//! The reader of a distributed statement, which suspends the statement to fetch remote rows.
+
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Timestamp};
+use basalt_cluster::activity;
+use basalt_exec::storage_reader::GatheredRows;
+use basalt_exec::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
+use basalt_plan::catalog::VirtualTable;
+use basalt_shard::reader::StoreReader;
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, SqlType};
+use bytes::Bytes;
+
+use super::fetch::RemoteExecutor;
+use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator, Urgency};
+use crate::query::fiber::StatementFiber;
+use crate::query::statement::Statement;
+
+/// A [`Reader`] that serves rows from a [`RemoteRowCache`]. On a miss, it waits for the missing
+/// rows and for any that were announced.
+pub struct DistributedReader<'a> {
+    pub fiber: &'a StatementFiber<'a>,
+    pub executor: &'a RemoteExecutor<'a>,
+    pub cache: &'a RemoteRowCache,
+    /// The statement and its timestamp, or `None` for reads outside any statement.
+    pub statement: Option<(Statement<'a>, i64)>,
+}
+
+impl DistributedReader<'_> {
+    /// Returns the row with this key in `table`, after fetching it if necessary.
+    fn row(&self, table: &TableDef, key: &RowKey) -> SqlResult<Option<Bytes>> {
+        self.fiber.possible_wait()?;
+        loop {
+            if let Some(row) = self.cache.row(key) {
+                return Ok(row);
+            }
+            self.cache.queue_row(table.version, key.clone(), Urgency::Needed);
+            self.fiber.wait(self.executor.fetch_queued(self.cache))?;
+        }
+    }
+
+    /// Returns the row with this key in `table` to the statement.
+    fn read_row(&self, table: &TableDef, key: &RowKey) -> SqlResult<Option<Bytes>> {
+        let row = self.row(table, key)?;
+        self.cache.record_seen(row.as_slice());
+        Ok(row)
+    }
+}
+
+impl Reader for DistributedReader<'_> {
+    fn bucket_count(&self, table: &TableDef) -> u16 {
+        let state = self.executor.instance.borrow();
+        let ring = match self.statement {
+            Some((statement, _)) => state.ring_for(statement.context).ok(),
+            None => state.ring.as_ref().map(|ring| &ring.state),
+        };
+        ring.map_or(1, |ring| ring.bucket_count(table))
+    }
+
+    fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
+        self.read_row(table, &RowKey::checked(table.id, bucket, key))
+    }
+
+    fn get_unvalidated(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<Bytes>> {
+        self.read_row(table, &RowKey::unchecked(table.id, bucket, key))
+    }
+
+    fn scan<'s>(
+        &'s self,
+        request: &ScanRequest<'_>,
+        position: &mut ScanPosition,
+        _: usize,
+        rows: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        self.fiber.possible_wait()?;
+        let key = PageKey::new(request, position);
+        let page = loop {
+            if let Some(page) = self.cache.take_page(&key) {
+                break page;
+            }
+            self.cache.queue_page(request.table.version, &key, Urgency::Needed)?;
+            self.fiber.wait(self.executor.fetch_queued(self.cache))?;
+        };
+        self.cache.advance_scan(&key, &page, position)?;
+        self.cache.record_seen(&page.rows);
+        page.rows.iter().for_each(|row| rows.add_shared(row));
+        Ok(page.rows.len())
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn prefetch(&self, table: &TableDef, read: Prefetch<'_>) {
+        let queue_row = |key| self.cache.queue_row(table.version, key, Urgency::Announced);
+        match read {
+            Prefetch::Row(bucket, key) => queue_row(RowKey::checked(table.id, bucket, key)),
+            Prefetch::UnvalidatedRow(bucket, key) => {
+                queue_row(RowKey::unchecked(table.id, bucket, key));
+            }
+            Prefetch::Range(request, position) => {
+                let key = PageKey::new(request, position);
+                // The scan itself reports the error.
+                drop(self.cache.queue_page(table.version, &key, Urgency::Announced));
+            }
+            Prefetch::Lock(bucket, key) => {
+                self.cache.queue_lock(table.version, locator(table, bucket, key));
+            }
+        }
+    }
+
+    fn supports_filters(&self) -> bool {
+        true
+    }
+
+    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
+        self.fiber.possible_wait()?;
+        let cached = self.cache.fragment_results.borrow().get(fragment).cloned();
+        let results = match cached {
+            Some(results) => results,
+            None => match self.fiber.wait(self.executor.run_fragment(self.cache, fragment)) {
+                Err(error) if error.state == SqlState::ProgramLimitExceeded => {
+                    basalt_runtime::sometimes!("statement: fragment result too large");
+                    return Ok(None);
+                }
+                results => results?,
+            },
+        };
+        let rows: Vec<_> = results.iter().map(|result| result.rows(types)).collect();
+        Ok(Some(Box::new(rows.into_iter().flatten())))
+    }
+
+    fn locks_rows(&self) -> bool {
+        self.cache.locks_rows
+    }
+
+    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
+        self.cache.rows_to_lock.borrow_mut().push(locator(table, bucket, key));
+    }
+
+    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
+        *self.cache.conflicting_row.borrow_mut() = Some(locator(table, bucket, key));
+    }
+
+    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
+        let row = locator(table, bucket, key);
+        if self.cache.lock_result(&row).is_none() {
+            self.cache.queue_lock(table.version, row.clone());
+            self.fiber.wait(self.executor.try_queued_locks(self.cache))?;
+        }
+        if self.cache.lock_result(&row) != Some(true) {
+            return Ok(false);
+        }
+        // Another transaction may have changed the row between the scan and the lock. The statement
+        // has then evaluated its conditions on an old version, so it must skip the row.
+        let locked = self.row(table, &RowKey::checked(table.id, bucket, key))?;
+        Ok(locked.is_some_and(|locked| self.cache.has_seen(&locked)))
+    }
+
+    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+        let Some((statement, time)) = self.statement else {
+            return Err(SqlError::internal("virtual table read without a session context"));
+        };
+        let (state, context) = (self.executor.instance.borrow(), statement.context);
+        let (settings, snapshot) = (statement.setting_rows(), statement.side_effects.activity());
+        let activity = snapshot.as_ref().map_or(&activity::EMPTY, |known| &known.activity);
+        StoreReader::new(None, state.ring_for(context)?, context.user, &settings, Timestamp::MAX)
+            .with_time(time)
+            .view_context(activity, &context.objects)
+            .virtual_rows(table)
+    }
+}
+
+fn locator(table: &TableDef, bucket: BucketId, key: &[u8]) -> RowLocator {
+    (table.id, (bucket, Bytes::copy_from_slice(key)))
+}

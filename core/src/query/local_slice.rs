@@ -1,0 +1,248 @@
+//! One time slice of a local attempt on a fiber, and the reader that it uses.
+//!
+//! The statement may suspend in the middle of the slice. Around each wait, the attempt takes the
+//! same steps as between two slices. Its reader borrows the store per call, or per batch of a scan.
+
+use std::cell::{Cell, RefCell};
+use std::task::Poll;
+
+use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
+use basalt_exec::storage_reader::GatheredRows;
+use basalt_exec::{
+    ExecOutcome, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
+};
+use basalt_plan::catalog::VirtualTable;
+use basalt_session::Interrupt;
+use basalt_shard::reader::StoreReader;
+use basalt_shard::row_locks::LockKey;
+use basalt_sysviews::virtual_table::SettingRow;
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, SqlType};
+use bytes::Bytes;
+
+use super::attempt::{AttemptOutcome, StatementAttempt};
+use super::call_context::{CallContext, CallMode};
+use super::fiber::{FiberHost, StatementFiber, SuspendHooks};
+use crate::state::{InstanceHandle, State};
+
+/// Runs one time slice of `attempt`, and sends its result rows to `sink`. Returns the outcome if
+/// the attempt has completed or cannot continue, for example after a loss of leadership, and
+/// `Pending` otherwise.
+pub async fn run(
+    instance: &InstanceHandle,
+    attempt: &RefCell<StatementAttempt<'_>>,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> Poll<AttemptOutcome> {
+    if let Some(outcome) = instance.borrow().check_attempt(&attempt.borrow()) {
+        return Poll::Ready(outcome);
+    }
+    let slice = LocalSlice { instance, attempt, outcome: RefCell::default() };
+    let host = FiberHost { instance, interrupt, hooks: Some(&slice) };
+    let advanced = host.run(|fiber| slice.advance(fiber, sink)).await;
+    if let Some(outcome) = slice.outcome.take() {
+        return Poll::Ready(outcome);
+    }
+    let advanced = advanced.unwrap_or_else(|error| Poll::Ready(Err(error)));
+    instance.borrow_mut().end_slice(&mut attempt.borrow_mut(), advanced)
+}
+
+struct LocalSlice<'s, 'a> {
+    instance: &'s InstanceHandle,
+    attempt: &'s RefCell<StatementAttempt<'a>>,
+    /// The outcome of the attempt, if a check around a wait has ended it.
+    outcome: RefCell<Option<AttemptOutcome>>,
+}
+
+impl LocalSlice<'_, '_> {
+    fn advance(
+        &self,
+        fiber: &StatementFiber<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        let (mut execution, statement, time, slice) = {
+            let attempt = &mut *self.attempt.borrow_mut();
+            (
+                attempt.take_execution(),
+                attempt.statement,
+                attempt.time,
+                Slice::new(attempt.slice_rows),
+            )
+        };
+        let (observed, conflicting_row) = (Cell::default(), RefCell::default());
+        let reader = LocalReader { fiber, attempt: self.attempt, observed, conflicting_row };
+        let calls = CallContext::new(CallMode::Local(fiber), statement);
+        let advanced =
+            calls.evaluate(time, &slice, |eval| execution.advance(&reader, eval, &slice, sink));
+        let attempt = &mut *self.attempt.borrow_mut();
+        attempt.execution = Some(execution);
+        attempt.observed = attempt.observed.max(reader.observed.get()).max(calls.observed.get());
+        attempt.conflicting_row = reader.conflicting_row.take();
+        advanced
+    }
+
+    /// Ends the attempt if `check` returns an outcome. Fails if the attempt has ended.
+    fn end_if(
+        &self,
+        check: impl FnOnce(&mut State, &mut StatementAttempt<'_>) -> Option<AttemptOutcome>,
+    ) -> SqlResult<()> {
+        let outcome = &mut *self.outcome.borrow_mut();
+        if outcome.is_none() {
+            *outcome = check(&mut self.instance.borrow_mut(), &mut self.attempt.borrow_mut());
+        }
+        match outcome {
+            None => Ok(()),
+            // The error only unwinds the operators. The client sees the outcome instead.
+            Some(_) => Err(SqlError::new(SqlState::SerializationFailure, "the attempt has ended")),
+        }
+    }
+}
+
+impl SuspendHooks for LocalSlice<'_, '_> {
+    fn before_wait(&self) -> SqlResult<()> {
+        self.end_if(|state, attempt| match state.end_slice(attempt, Poll::Pending) {
+            Poll::Ready(outcome) => Some(outcome),
+            Poll::Pending => None,
+        })
+    }
+
+    fn after_wait(&self) -> SqlResult<()> {
+        self.end_if(|state, attempt| state.check_attempt(attempt))
+    }
+}
+
+/// A [`Reader`] of an attempt's snapshot that holds no borrow of the store between calls.
+struct LocalReader<'s, 'a> {
+    fiber: &'s StatementFiber<'s>,
+    attempt: &'s RefCell<StatementAttempt<'a>>,
+    /// The highest log index of any row version that was read.
+    observed: Cell<LogIndex>,
+    conflicting_row: RefCell<Option<LockKey>>,
+}
+
+impl LocalReader<'_, '_> {
+    /// Calls `read` with a reader that borrows the store. `settings` are the rows of `pg_settings`.
+    fn with_store<T>(
+        &self,
+        settings: &[SettingRow],
+        read: impl FnOnce(&StoreReader<'_>) -> T,
+    ) -> SqlResult<T> {
+        let (state, attempt) = (self.fiber.host.instance.borrow(), self.attempt.borrow());
+        attempt.with_reader(&state, settings, |reader| {
+            let output = read(reader);
+            self.observed.set(self.observed.get().max(reader.observed()));
+            if let Some(row) = reader.take_conflict() {
+                self.conflicting_row.replace(Some(row));
+            }
+            output
+        })
+    }
+
+    /// Calls `read` to read stored rows, at a point where the statement could wait for them.
+    fn read<T>(&self, read: impl FnOnce(&StoreReader<'_>) -> SqlResult<T>) -> SqlResult<T> {
+        self.fiber.possible_wait()?;
+        self.with_store(&[], read)?
+    }
+}
+
+// A default method would silently bypass the store's implementation.
+#[deny(clippy::missing_trait_methods)]
+impl Reader for LocalReader<'_, '_> {
+    fn bucket_count(&self, table: &TableDef) -> u16 {
+        let context = self.attempt.borrow().statement.context;
+        // Without a catalog, the read that follows fails.
+        let state = self.fiber.host.instance.borrow();
+        state.ring_for(context).map_or(1, |ring| ring.bucket_count(table))
+    }
+
+    fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
+        self.read(|reader| reader.get(table, bucket, key))
+    }
+
+    fn has_row(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
+        self.read(|reader| reader.has_row(table, bucket, key))
+    }
+
+    fn get_unvalidated(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> SqlResult<Option<Bytes>> {
+        self.read(|reader| reader.get_unvalidated(table, bucket, key))
+    }
+
+    fn scan<'s>(
+        &'s self,
+        request: &ScanRequest<'_>,
+        position: &mut ScanPosition,
+        limit: usize,
+        rows: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        self.read(|reader| reader.scan(request, position, limit, &mut CopyingSink(rows)))
+    }
+
+    fn lend_rows(&self, read: &mut dyn FnMut(Option<&dyn Reader>)) -> SqlResult<()> {
+        self.fiber.possible_wait()?;
+        self.with_store(&[], |reader| read(Some(reader)))
+    }
+
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    fn prefetch(&self, _: &TableDef, _: Prefetch<'_>) {}
+
+    fn locks_rows(&self) -> bool {
+        self.with_store(&[], |reader| reader.locks_rows()).unwrap_or(false)
+    }
+
+    fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
+        drop(self.with_store(&[], |reader| reader.lock(table, bucket, key)));
+    }
+
+    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
+        self.read(|reader| reader.try_lock(table, bucket, key))
+    }
+
+    fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+        let settings = self.attempt.borrow().statement.setting_rows();
+        self.with_store(&settings, |reader| reader.virtual_rows(table))?
+    }
+
+    fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
+        drop(self.with_store(&[], |reader| reader.note_conflict(table, bucket, key)));
+    }
+
+    fn supports_filters(&self) -> bool {
+        false
+    }
+
+    fn supports_range_narrowing(&self) -> bool {
+        true
+    }
+
+    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
+        self.read(|reader| reader.gather(fragment, types))
+    }
+}
+
+/// A sink that copies borrowed rows into a sink that outlives the borrow.
+struct CopyingSink<'r, 's>(&'r mut dyn ScanSink<'s>);
+
+impl ScanSink<'_> for CopyingSink<'_, '_> {
+    fn add(&mut self, row: &[u8]) {
+        match self.0.counter() {
+            Some(count) => *count += 1,
+            None => self.0.add_shared(&Bytes::copy_from_slice(row)),
+        }
+    }
+
+    fn counter(&mut self) -> Option<&mut usize> {
+        self.0.counter()
+    }
+
+    fn add_shared(&mut self, row: &Bytes) {
+        self.0.add_shared(row);
+    }
+}

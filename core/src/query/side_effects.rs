@@ -1,0 +1,222 @@
+//! The side effects of a statement's function calls, and their rollback before a retry.
+//!
+//! A statement that waits continues where it stopped, so each call runs once per attempt. Only a
+//! conflict, a bucket migration, a schema change or a new leader starts another attempt, and the
+//! client must not be able to tell that the earlier one ran:
+//!
+//! | effect | before the next attempt |
+//! |---|---|
+//! | `set_config`, `pg_notify`, `currval` and `lastval` state, warnings | restored or discarded |
+//! | an acquired advisory lock | released |
+//! | `nextval` | kept, which leaves a gap as a rolled-back transaction does |
+//! | `setval`, a signal, an advisory unlock | irreversible: the statement fails with `40001` |
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_cluster::activity::Activity;
+use basalt_session::settings::SettingOverrides;
+use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
+use basalt_types::lock_tag::AdvisoryLock;
+use basalt_types::sequence::SequenceValue;
+
+use crate::advisory::functions::undo_acquire;
+use crate::advisory::message::LockScope;
+use crate::monitor::activity::collect_activity;
+use crate::state::{InstanceHandle, State};
+
+/// The side effects of one statement, which persist across its attempts.
+#[derive(Debug, Default)]
+pub struct SideEffects {
+    /// The effects of the current attempt. Most statements have none.
+    attempt: RefCell<Option<Box<AttemptEffects>>>,
+    is_irreversible: Cell<bool>,
+    /// The ID that `txid_current()` returned in an autocommit statement.
+    pub transaction_number: Cell<Option<i64>>,
+    /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
+    pub clock_time: Cell<Option<i64>>,
+}
+
+/// The side effects of one attempt, and the state needed to undo them.
+#[derive(Debug, Default)]
+pub struct AttemptEffects {
+    /// The session's `SET` values before the first `set_config`.
+    pub saved_settings: Option<SettingOverrides>,
+    /// The number of the session's pending channel actions before the first `pg_notify`.
+    pub saved_action_count: Option<usize>,
+    /// The session's `currval` and `lastval` state before its first change.
+    saved_sequences: Option<SessionSequences>,
+    /// The state of each local sequence before the first `nextval`. Kept only on the fast path.
+    pub saved_counters: Vec<(TableId, SequenceValue)>,
+    /// The advisory locks acquired, once per acquisition.
+    pub locks: Vec<(AdvisoryLock, LockScope)>,
+    pub warnings: Vec<SqlError>,
+    /// The calls to repeat in the session, if that is on another instance.
+    pub session_changes: SessionChanges,
+    pub remote_sequences: BTreeMap<TableId, RemoteSequence>,
+    activity: Option<Rc<ActivitySnapshot>>,
+}
+
+/// A distributed statement's use of one sequence.
+#[derive(Debug, Default)]
+pub struct RemoteSequence {
+    /// The values that were fetched but not yet returned by `nextval`, in order.
+    pub fetched: VecDeque<i64>,
+    /// The number of announced `nextval` calls for which no value has been fetched.
+    pub expected_calls: usize,
+}
+
+/// A snapshot of the cluster's session activity, shared by all its uses in one attempt.
+#[derive(Debug)]
+pub struct ActivitySnapshot {
+    pub activity: Activity,
+    pub blocking_pids: BTreeMap<i32, Vec<i32>>,
+}
+
+impl SideEffects {
+    /// Returns the effects of the current attempt. The result must not be held across a wait.
+    pub fn current(&self) -> RefMut<'_, AttemptEffects> {
+        RefMut::map(self.attempt.borrow_mut(), |attempt| &mut **attempt.get_or_insert_default())
+    }
+
+    /// Returns the session's `currval` and `lastval` state for modification, after saving it.
+    pub fn change_sequences<'c>(
+        &self,
+        context: &'c SessionContext,
+    ) -> RefMut<'c, SessionSequences> {
+        let sequences = context.sequences.borrow_mut();
+        self.current().saved_sequences.get_or_insert_with(|| sequences.clone());
+        sequences
+    }
+
+    /// Records that the statement is about to do something that cannot be rolled back.
+    pub fn mark_irreversible(&self) {
+        self.is_irreversible.set(true);
+    }
+
+    /// Returns whether another attempt may follow the current one.
+    pub fn is_reversible(&self) -> bool {
+        !self.is_irreversible.get()
+    }
+
+    pub fn take_warnings(&self) -> Vec<SqlError> {
+        let attempt = &mut *self.attempt.borrow_mut();
+        attempt.as_mut().map(|attempt| std::mem::take(&mut attempt.warnings)).unwrap_or_default()
+    }
+
+    /// Returns the calls that a forwarded statement's own instance must repeat.
+    pub fn session_changes(&self) -> SessionChanges {
+        let attempt = self.attempt.borrow();
+        attempt.as_ref().map(|attempt| attempt.session_changes.clone()).unwrap_or_default()
+    }
+
+    /// Returns the cluster's session activity, or `None` if this attempt has not collected it.
+    pub fn activity(&self) -> Option<Rc<ActivitySnapshot>> {
+        self.attempt.borrow().as_ref()?.activity.clone()
+    }
+
+    /// Collects the session activity of all instances, and keeps it for the current attempt.
+    ///
+    /// # Errors
+    /// The error of `interrupt`.
+    pub async fn collect_activity(
+        &self,
+        instance: &InstanceHandle,
+        interrupt: &Interrupt,
+    ) -> SqlResult<Rc<ActivitySnapshot>> {
+        let (activity, warning) = collect_activity(instance, interrupt).await?;
+        let blocking_pids = activity.blocking_pids();
+        let mut current = self.current();
+        current.warnings.extend(warning);
+        Ok(current.activity.insert(Rc::new(ActivitySnapshot { activity, blocking_pids })).clone())
+    }
+
+    /// Undoes the current attempt of a statement of the session `context`.
+    ///
+    /// # Errors
+    /// `40001` if the attempt had an irreversible effect. Its settings are restored even then.
+    pub async fn roll_back(
+        &self,
+        instance: &InstanceHandle,
+        context: &SessionContext,
+    ) -> SqlResult<()> {
+        self.restore_settings(context);
+        self.release_locks(instance, context.values.backend_pid).await?;
+        self.restore_session(context);
+        Ok(())
+    }
+
+    /// Undoes an attempt on the fast path, which has not waited, so that not even a sequence value
+    /// is lost. No other task may have run since the attempt began.
+    pub fn roll_back_fast_path(&self, state: &State, context: &SessionContext) {
+        for (id, previous) in self.attempt.borrow().iter().flat_map(|of| &of.saved_counters) {
+            state.query.sequences.borrow_mut().give_back(*id, *previous);
+        }
+        self.restore_settings(context);
+        self.restore_session(context);
+    }
+
+    /// Releases the advisory locks that the current attempt acquired for the session `pid`. This is
+    /// all that a forwarded statement must undo, because it has changed only a copy of its session.
+    ///
+    /// # Errors
+    /// `40001` if the attempt had an irreversible effect, or a lock could not be released.
+    pub async fn release_locks(&self, instance: &InstanceHandle, pid: i32) -> SqlResult<()> {
+        let last_lock = || self.attempt.borrow_mut().as_mut()?.locks.pop();
+        while self.is_reversible() {
+            let Some((lock, scope)) = last_lock() else { return Ok(()) };
+            if !undo_acquire(instance, pid, lock, scope).await {
+                self.mark_irreversible();
+            }
+        }
+        Err(not_retried())
+    }
+
+    /// Handles the statement's final `error`. If the session will retry the statement because of
+    /// it, rolls the attempt back, or replaces the error if that is impossible. Otherwise undoes
+    /// only `set_config`, as a failed statement does in PostgreSQL.
+    pub async fn after_failure(
+        &self,
+        instance: &InstanceHandle,
+        context: &SessionContext,
+        error: &mut SqlError,
+    ) {
+        if error.retry_reason.is_none() {
+            self.restore_settings(context);
+        } else if let Err(final_error) = self.roll_back(instance, context).await {
+            *error = final_error;
+        }
+    }
+
+    /// Undoes the current attempt's calls of `set_config`.
+    pub fn restore_settings(&self, context: &SessionContext) {
+        let saved = self.attempt.borrow_mut().as_mut().and_then(|of| of.saved_settings.take());
+        if let Some(saved) = saved {
+            context.settings.borrow_mut().rollback_to_savepoint(saved);
+        }
+    }
+
+    /// Discards the current attempt, after undoing its notifications and its sequence state.
+    fn restore_session(&self, context: &SessionContext) {
+        let Some(attempt) = self.attempt.take() else { return };
+        if let Some(count) = attempt.saved_action_count {
+            context.channels.statement_actions.borrow_mut().truncate(count);
+        }
+        if let Some(sequences) = attempt.saved_sequences {
+            *context.sequences.borrow_mut() = sequences;
+        }
+    }
+}
+
+/// Returns the `40001` error for a statement that would have to run again, but has or may have had
+/// an effect that cannot be undone.
+pub fn not_retried() -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, "could not retry a statement with side effects")
+        .with_detail(
+            "The statement changed no rows, but its calls of setval, advisory lock or signal \
+             functions may have taken effect.",
+        )
+        .with_hint("Call such functions in a statement of their own.")
+}

@@ -1,0 +1,64 @@
+//! A statement that is ready to execute, and the catalog that it runs against.
+
+use basalt_base::{SqlResult, TableId};
+use basalt_cluster::RingState;
+use basalt_plan::Prepared;
+use basalt_session::{Interrupt, SessionContext};
+use basalt_sysviews::virtual_table::{ACTIVITY_TABLE_OIDS, PG_SETTINGS, SettingRow};
+use basalt_types::Datum;
+
+use super::side_effects::SideEffects;
+use crate::errors::starting;
+use crate::state::{InstanceHandle, State};
+
+/// A planned statement with its parameters, its session, and the record of its side effects.
+#[derive(Clone, Copy)]
+pub struct Statement<'a> {
+    pub prepared: &'a Prepared,
+    pub params: &'a [Datum],
+    pub context: &'a SessionContext,
+    pub side_effects: &'a SideEffects,
+}
+
+impl Statement<'_> {
+    /// Prepares for an attempt to execute the statement: rolls back the side effects of the
+    /// previous attempt, if any, and collects the cluster's activity if the statement reads it.
+    ///
+    /// # Errors
+    /// `40001` if the previous attempt cannot be rolled back, or the error of `interrupt`.
+    pub async fn begin_attempt(
+        &self,
+        instance: &InstanceHandle,
+        interrupt: &Interrupt,
+    ) -> SqlResult<()> {
+        self.side_effects.roll_back(instance, self.context).await?;
+        if self.reads_activity() {
+            self.side_effects.collect_activity(instance, interrupt).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the statement reads a view of the sessions on all instances.
+    pub fn reads_activity(&self) -> bool {
+        self.prepared.access.reads.iter().any(|table| ACTIVITY_TABLE_OIDS.contains(&table.0))
+    }
+
+    /// Returns the rows of `pg_settings` if the statement reads that view, and no rows otherwise.
+    pub fn setting_rows(&self) -> Vec<SettingRow> {
+        if self.prepared.access.reads.contains(&TableId(PG_SETTINGS)) {
+            return self.context.settings.borrow().rows();
+        }
+        Vec::new()
+    }
+}
+
+impl State {
+    /// Returns the ring state, including the catalog, that a running statement of the session
+    /// `_context` sees.
+    ///
+    /// # Errors
+    /// `57P03` if the instance has no catalog yet.
+    pub fn ring_for<'a>(&'a self, _context: &'a SessionContext) -> SqlResult<&'a RingState> {
+        self.ring.as_ref().map(|ring| &ring.state).ok_or_else(starting)
+    }
+}

@@ -1,0 +1,129 @@
+//! The SQL functions that wait for a timer, another session or another instance: `pg_sleep`, the
+//! advisory lock functions, and the functions that inspect or signal other sessions.
+
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_cluster::activity::WaitEvent;
+use basalt_types::Datum;
+
+use super::call_context::CallContext;
+use crate::advisory::functions::{self, lock_call_result, parse_lock_call};
+use crate::advisory::message::LockCall;
+use crate::monitor::signals;
+use crate::rpc::message::{Signal, WaitingSession};
+use crate::wait::INTERRUPT_POLL_INTERVAL;
+
+/// The longest sleep, in seconds (about 30 years).
+const SLEEP_SECONDS_MAX: f64 = 1e9;
+
+impl CallContext<'_> {
+    /// Evaluates `name(args)`, or returns `None` if it is not a waiting function.
+    pub fn call_waiting_function(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+        if let Some(call) = parse_lock_call(name, args) {
+            return Some(self.call_lock_function(call));
+        }
+        let by = self.statement.context.user;
+        Some(match (name, args) {
+            ("pg_sleep", [Datum::Float8(seconds)]) => self.sleep(*seconds),
+            ("pg_sleep_for", [Datum::Interval(time)]) => self.sleep(time.span() as f64 / 1e6),
+            ("pg_sleep_until", [Datum::Timestamp(until)]) => {
+                let now = self.with_state(|state| state.now.wall.since_2000());
+                self.sleep(until.saturating_sub(now) as f64 / 1e6)
+            }
+            ("pg_blocking_pids", [Datum::Int4(pid)]) => self.blocking_pids(*pid),
+            ("pg_cancel_backend", [Datum::Int4(pid)]) => self.signal(*pid, Signal::Cancel { by }),
+            ("pg_terminate_backend", [Datum::Int4(pid)]) => {
+                self.signal(*pid, Signal::Terminate { by, wait_ms: 0 })
+            }
+            ("pg_terminate_backend", [Datum::Int4(pid), Datum::Int8(wait_ms)]) => {
+                match u64::try_from(*wait_ms) {
+                    Ok(wait_ms) => self.signal(*pid, Signal::Terminate { by, wait_ms }),
+                    Err(_) => Err(negative_timeout()),
+                }
+            }
+            _ => return None,
+        })
+    }
+
+    fn call_lock_function(&self, call: LockCall) -> SqlResult<Datum> {
+        let fiber = match call {
+            LockCall::Acquire { .. } => self.fiber()?,
+            LockCall::Release(_) | LockCall::ReleaseAll => {
+                self.require_all_buckets()?;
+                self.begin_irreversible_call()?
+            }
+        };
+        let waiter = WaitingSession::from_context(self.statement.context);
+        fiber.wait(async {
+            let succeeded = functions::execute(fiber.host.instance, call, waiter).await?;
+            // Record the lock before the wait returns, because the attempt may be found invalid.
+            let mut effects = self.statement.side_effects.current();
+            match call {
+                LockCall::Acquire { lock, scope, .. } if succeeded => {
+                    effects.locks.push((lock, scope));
+                }
+                LockCall::Release(lock) if !succeeded => {
+                    let message = format!("you don't own a lock of type {}", lock.mode());
+                    effects.warnings.push(SqlError::new(SqlState::Warning, message));
+                }
+                _ => {}
+            }
+            Ok(lock_call_result(call, succeeded))
+        })
+    }
+
+    fn signal(&self, pid: i32, signal: Signal) -> SqlResult<Datum> {
+        self.require_all_buckets()?;
+        let fiber = self.begin_irreversible_call()?;
+        let sent = signals::send(fiber.host.instance, pid, signal, fiber.host.interrupt);
+        let (succeeded, warning) = fiber.wait(sent)?;
+        self.statement.side_effects.current().warnings.extend(warning);
+        Ok(Datum::Bool(succeeded))
+    }
+
+    fn blocking_pids(&self, pid: i32) -> SqlResult<Datum> {
+        let (fiber, effects) = (self.fiber()?, self.statement.side_effects);
+        let snapshot = match effects.activity() {
+            Some(snapshot) => snapshot,
+            None => {
+                fiber.wait(effects.collect_activity(fiber.host.instance, fiber.host.interrupt))?
+            }
+        };
+        let pids = snapshot.blocking_pids.get(&pid).into_iter().flatten();
+        Ok(Datum::Array(pids.map(|pid| Datum::Int4(*pid)).collect()))
+    }
+
+    /// Sleeps for `seconds`, and returns an empty string as the `void` result.
+    fn sleep(&self, seconds: f64) -> SqlResult<Datum> {
+        if seconds.is_nan() || seconds <= 0.0 {
+            return Ok(Datum::text(""));
+        }
+        let (instance, context) = (self.fiber()?.host.instance, self.statement.context);
+        let pid = context.values.backend_pid;
+        let end = {
+            let state = &mut *instance.borrow_mut();
+            state.begin_wait(pid, WaitEvent::Sleep, None);
+            state.now.mono + Duration::from_secs_f64(seconds.min(SLEEP_SECONDS_MAX))
+        };
+        let slept = self.fiber()?.wait(async {
+            while instance.borrow().now.mono < end {
+                let timer = {
+                    let state = &mut *instance.borrow_mut();
+                    // Poll if the statement was forwarded, because an interrupt does not wake it.
+                    let next_poll = state.now.mono + INTERRUPT_POLL_INTERVAL;
+                    state.deadline(if context.is_remote { next_poll.min(end) } else { end })
+                };
+                timer.await;
+            }
+            Ok(Datum::text(""))
+        });
+        instance.borrow_mut().monitor.wait_events.end(pid);
+        slept
+    }
+}
+
+/// Returns PostgreSQL's `22003` error for a negative timeout.
+fn negative_timeout() -> SqlError {
+    SqlError::new(SqlState::NumericValueOutOfRange, "\"timeout\" must not be negative")
+}
