@@ -34,7 +34,7 @@
 //!   in hash order.
 //! - Nothing blocks. Work that grows with the data runs in time slices, so every turn is short.
 //! - Tasks share the instance's state through a `RefCell`, and never hold a borrow across an
-//!   `await`.
+//!   `await` or a wait on a fiber.
 //! - A write is acknowledged only after it is durable on a quorum of its replica set.
 //! - Only a leader that holds its lease serves reads of table rows.
 //!

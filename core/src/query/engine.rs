@@ -304,10 +304,10 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
     let effects = SideEffects::default();
     let outcome = match &call.prepared.plan {
         Plan::Ddl(ddl, options) => {
-            propose::execute_schema_change(instance, call, ddl, options).await
+            Box::pin(propose::execute_schema_change(instance, call, ddl, options)).await
         }
         Plan::Access(_) | Plan::AlterSystem(_) => {
-            propose::execute_catalog_change(instance, call).await
+            Box::pin(propose::execute_catalog_change(instance, call)).await
         }
         _ => match run_and_finish(instance, call, &effects, rows).await {
             ExecutionResult::Local(local_result) => {
@@ -362,7 +362,7 @@ async fn run_and_finish(
     if let ExecutionResult::Local((Err(error), _))
     | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
     {
-        effects.after_failure(instance, call.context, error).await;
+        Box::pin(effects.after_failure(instance, call.context, error)).await;
     }
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
@@ -413,8 +413,13 @@ async fn execute_on_leader(
             false => instance.borrow().route(&statement_of(call, effects)),
         };
         let Route::One(group) = route else {
-            let done =
-                coordinator::run(instance, statement_of(call, effects), call.interrupt, rows).await;
+            let done = Box::pin(coordinator::run(
+                instance,
+                statement_of(call, effects),
+                call.interrupt,
+                rows,
+            ))
+            .await;
             if matches!(&done, Err(error) if error.is_bucket_not_owned())
                 && instance.borrow().now.mono < deadline
             {

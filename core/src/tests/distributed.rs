@@ -820,7 +820,7 @@ fn a_long_statement_over_replica_sets_takes_many_turns() {
 }
 
 /// Checks that the cost of a distributed `INSERT` is linear in its row count. Each new key is
-/// looked up first, and the lookups must not restart the statement once per time slice.
+/// looked up first, and the lookups must be batched.
 #[test]
 fn cross_shard_insert_takes_linear_time() {
     let mut world = replica_sets(2);

@@ -129,7 +129,7 @@ fn check_in_slices(name: &str, script: &str) {
 
 /// Checks that the constraint scripts give the same results with a time slice of one row, so that
 /// every stage of a statement makes progress. Scripts that show sequence values are excluded,
-/// because a statement that restarts to fetch more values leaves gaps.
+/// because a statement that reserves more values can leave gaps.
 #[test]
 fn short_slices_do_not_change_constraint_results() {
     check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));

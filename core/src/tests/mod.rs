@@ -35,6 +35,7 @@ mod size_limits;
 mod snapshot_files;
 mod spill;
 mod stale_catalog;
+mod suspension;
 mod temporary_tables;
 mod transactions;
 

@@ -287,7 +287,7 @@ async fn run_once(
         (distributed.as_ref().unwrap_or(statement.prepared), instance.borrow().statement_memory());
     let mut execution =
         Execution::new(prepared, statement.params, memory)?.constraint_modes(constraint_modes);
-    let result = execute(&executor, statement, &mut execution, &cache, rows).await;
+    let result = Box::pin(execute(&executor, statement, &mut execution, &cache, rows)).await;
     let deferred_checks = execution.take_deferred_checks();
     drop(execution);
     if cache.is_invalidated_by_migration(&instance.borrow().bucket_map) {
