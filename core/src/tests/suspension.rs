@@ -16,7 +16,7 @@ fn check(world: &mut World, at: usize, sql: &str, expected: &str) {
         if world.response(at, A).is_some() {
             break;
         }
-        world.run(10 * MS);
+        world.run(Duration::from_millis(10));
     }
     assert!(world.received(at, A, expected), "at {at}: {sql}: {:?}", world.response(at, A));
 }
