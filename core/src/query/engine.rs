@@ -148,7 +148,8 @@ impl Engine for InstanceEngine {
         call: &'a Call<'a>,
         rows: &'a mut RowWriter<'_>,
     ) -> impl Future<Output = Outcome> + 'a {
-        execute(&self.instance, call, rows)
+        // The future is large, and would otherwise enlarge every future of the session.
+        Box::pin(execute(&self.instance, call, rows))
     }
 
     fn begin(&self) -> Transaction {
