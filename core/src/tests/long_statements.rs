@@ -254,9 +254,9 @@ fn forwarded_statement_sees_session_settings() {
     );
     assert!(seen.contains("one of mine") && seen.contains("a,b"), "{seen}");
     assert!(seen.ends_with(&pid), "{seen} does not end with {pid}");
-    let refused =
-        run_query("select set_config('my.own', 'c', false) from t where id < 2 and v = 1");
-    assert!(refused.contains("0A000"), "{refused}");
+    run_query("select set_config('my.own', 'changed', false) from t where id < 2 and v = 1");
+    let shown = run_query("show my.own");
+    assert!(shown.contains("changed"), "{shown}");
 }
 
 /// Starts the DDL `change` and then the multi-turn `statement`, with a range of delays, so that the

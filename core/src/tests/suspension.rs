@@ -13,12 +13,17 @@ const B: ConnId = ConnId(2);
 fn check(world: &mut World, at: usize, sql: &str, expected: &str) {
     world.query(at, A, sql);
     for _ in 0..6000 {
-        if world.response(at, A).is_some() {
+        if world.response(at, A).is_some_and(|(output, _)| is_complete(&output)) {
             break;
         }
         world.run(Duration::from_millis(10));
     }
     assert!(world.received(at, A, expected), "at {at}: {sql}: {:?}", world.response(at, A));
+}
+
+/// Returns whether `output` ends with a ReadyForQuery message.
+fn is_complete(output: &str) -> bool {
+    ["ZI", "ZT", "ZE"].iter().any(|ready| output.ends_with(ready))
 }
 
 /// Runs a script of `statement => expected` lines.
@@ -188,8 +193,8 @@ fn clock_timestamp_advances_within_a_statement() {
 fn retried_attempt_rolls_back_its_settings() {
     run_local_and_forwarded(
         "a: set a.n = 0 => SET
-         a: update t set v = v + length(set_config('a.n', current_setting('a.n') || 'x', false) \
-              || pg_sleep(0.45)::text) where id = 1 => ...
+         a: update t set v = v + length(set_config('a.n', current_setting('a.n') || 'x', false)) \
+              + 0 * (pg_sleep(0.45) is null)::int where id = 1 => ...
          b: update t set v = 100 where id = 1 => UPDATE 1
          c: select pg_sleep(0.1) => SELECT 1
          a => UPDATE 1
@@ -201,7 +206,7 @@ fn retried_attempt_rolls_back_its_settings() {
 fn attempt_that_set_a_sequence_is_not_retried() {
     run_local_and_forwarded(
         "a: create sequence s => CREATE SEQUENCE
-         a: update t set v = v + setval('s', 7) + length(pg_sleep(0.45)::text) where id = 1 => ...
+         a: update t set v = v + setval('s', 7) + (pg_sleep(0.45) is null)::int where id = 1 => ...
          b: update t set v = 100 where id = 1 => UPDATE 1
          a => 40001",
     );
@@ -251,7 +256,7 @@ fn bulk_insert_batches_its_remote_reads() {
 #[test]
 fn suspended_statement_unwinds_on_timeout_and_crash() {
     let mut world = replica_sets(3);
-    let sleep = "update account set balance = length(pg_sleep(100)::text)";
+    let sleep = "update account set balance = (pg_sleep(100) is null)::int";
     check(&mut world, 0, "set statement_timeout = 200", "SET");
     check(&mut world, 0, sleep, "57014");
     assert_eq!((fibers(&world, 0), world.usage(0).statement_bytes), (0, 0));
