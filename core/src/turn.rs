@@ -98,6 +98,7 @@ impl State {
     pub fn run_maintenance(&mut self) {
         self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.expire_transactions();
+        self.transactions.locks.continue_releasing();
         self.abort_orphaned_intents();
     }
 
@@ -246,6 +247,7 @@ impl State {
         let has_more = |shard: &ShardReplica| shard.needs_maintenance() || shard.has_backlog();
         let has_background_work = self.shard.as_ref().is_some_and(has_more);
         if has_background_work
+            || self.transactions.locks.is_releasing()
             || self.query.scheduler.has_waiters()
             || self.clients.has_pending_work()
         {

@@ -33,6 +33,11 @@ pub struct TransactionProgress {
     pub has_written: bool,
     /// Whether other replica sets also participate in the transaction.
     pub has_other_participants: bool,
+    /// Whether the transaction runs at READ COMMITTED instead of SERIALIZABLE.
+    pub is_read_committed: bool,
+    /// Whether the transaction reads a global snapshot. At READ COMMITTED, the leader releases its
+    /// part of that snapshot when it receives a request without this flag.
+    pub has_global_snapshot: bool,
 }
 
 impl Wire for TransactionProgress {
@@ -46,6 +51,8 @@ impl Wire for TransactionProgress {
         self.void_attempts.write(w);
         w.bool(self.has_written);
         w.bool(self.has_other_participants);
+        w.bool(self.is_read_committed);
+        w.bool(self.has_global_snapshot);
     }
 
     fn read(r: &mut Reader) -> CodecResult<TransactionProgress> {
@@ -59,6 +66,8 @@ impl Wire for TransactionProgress {
             void_attempts: Wire::read(r)?,
             has_written: r.bool()?,
             has_other_participants: r.bool()?,
+            is_read_committed: r.bool()?,
+            has_global_snapshot: r.bool()?,
         })
     }
 }

@@ -9,6 +9,7 @@ use basalt_plan::ForeignKeyPlan;
 use basalt_types::RowWrite;
 
 use super::{CommandTag, ExecContext, ExecOutcome};
+use crate::constraint_locks::{self, ConstraintLocks};
 use crate::foreign_key::{ConstraintModes, DeferredFkCheck, FkEnforcer};
 use crate::write_set::WriteSet;
 
@@ -20,6 +21,7 @@ pub struct DmlFinisher<'p> {
     /// The write sets of tables that are not involved in any foreign key.
     changes: Vec<WriteSet<'p>>,
     writes: Vec<RowWrite>,
+    locks: ConstraintLocks,
 }
 
 impl<'p> DmlFinisher<'p> {
@@ -32,7 +34,8 @@ impl<'p> DmlFinisher<'p> {
         modes: ConstraintModes,
     ) -> DmlFinisher<'p> {
         let enforcer = references.map(|plan| FkEnforcer::new(plan, &mut changes, modes));
-        DmlFinisher { enforcer, deferred_checks: Vec::new(), changes, writes: Vec::new() }
+        let (writes, locks) = (Vec::new(), ConstraintLocks::new());
+        DmlFinisher { enforcer, deferred_checks: Vec::new(), changes, writes, locks }
     }
 
     /// Frees about `count` buffered row changes, so that an ended statement can be dropped
@@ -62,17 +65,19 @@ impl<'p> DmlFinisher<'p> {
             let outcome = ready!(enforcer.finish(tag, context));
             self.deferred_checks = enforcer.take_deferred_checks();
             self.enforcer = None;
-            self.write(outcome.writes);
+            self.collect(outcome);
         }
         while let Some(changes) = self.changes.last_mut() {
             let outcome = ready!(changes.finish(tag, context.slice));
             self.changes.pop();
-            self.write(outcome.writes);
+            self.collect(outcome);
         }
-        Poll::Ready(Ok(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) }))
+        let (writes, locks) = (std::mem::take(&mut self.writes), std::mem::take(&mut self.locks));
+        Poll::Ready(Ok(ExecOutcome { tag, writes, locks }))
     }
 
-    fn write(&mut self, writes: Vec<RowWrite>) {
+    fn collect(&mut self, ExecOutcome { writes, locks, .. }: ExecOutcome) {
+        constraint_locks::merge(&mut self.locks, locks);
         match self.writes.is_empty() {
             true => self.writes = writes,
             false => self.writes.extend(writes),

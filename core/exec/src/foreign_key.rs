@@ -20,12 +20,13 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
 use basalt_plan::Arbiter;
+use basalt_plan::ColumnsRead;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
 use basalt_types::{Datum, RowWrite};
 
 use super::operator::{ExecNode, Row, open};
-use super::{CommandTag, ExecContext, ExecOutcome};
+use super::{CommandTag, ConstraintLocks, ExecContext, ExecOutcome, constraint_locks};
 use crate::constraint_errors;
 use crate::key_encoding::{KeyCoercion, coerce_key, hash_key};
 use crate::write_set::{RowLocation, WriteSet};
@@ -103,11 +104,21 @@ pub struct DeferredFkCheck {
 }
 
 impl DeferredFkCheck {
-    /// Fails with 23503 if the child row still exists and has no parent.
-    pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<()> {
+    /// Fails with 23503 if the child row still exists and has no parent. Otherwise returns the lock
+    /// on its parent, if any.
+    pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<ConstraintLocks> {
         let now = ConstraintModes::all(ConstraintMode::Immediate);
         let mut now = FkEnforcer::new(&self.references, &mut Vec::new(), now);
-        now.check_child(self.key, &self.location, self.lost_parent, context)
+        now.check_child(self.key, &self.location, self.lost_parent, context)?;
+        Ok(now.changes[self.references.keys[self.key].parent].take_locks())
+    }
+
+    /// Adds the columns that this check depends on to `read`.
+    pub fn add_columns_to(&self, read: &mut ColumnsRead) {
+        let ForeignKeyPlan { tables, keys } = &*self.references;
+        let key = &keys[self.key];
+        read.add(&tables[key.child].table, key.columns.iter().copied());
+        read.add(&tables[key.parent].table, key.referenced.iter().copied());
     }
 
     /// Returns whether any of `names` matches this check's foreign key.
@@ -139,6 +150,7 @@ pub struct FkEnforcer<'p> {
     /// Each is a (foreign key position in the plan, row location) pair.
     no_action_checks: VecDeque<(usize, RowLocation)>,
     writes: Vec<RowWrite>,
+    locks: ConstraintLocks,
 }
 
 impl FkEnforcer<'_> {
@@ -210,6 +222,7 @@ impl<'p> FkEnforcer<'p> {
             search: None,
             no_action_checks: VecDeque::new(),
             writes: Vec::new(),
+            locks: ConstraintLocks::new(),
         }
     }
 
@@ -278,9 +291,11 @@ impl<'p> FkEnforcer<'p> {
         while let Some(changes) = self.changes.last_mut() {
             let outcome = ready!(changes.finish(tag, context.slice));
             self.writes.extend(outcome.writes);
+            constraint_locks::merge(&mut self.locks, outcome.locks);
             self.changes.pop();
         }
-        Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
+        let (writes, locks) = (std::mem::take(&mut self.writes), std::mem::take(&mut self.locks));
+        Poll::Ready(ExecOutcome { tag, writes, locks })
     }
 
     fn next_changed(&mut self) -> Option<(usize, RowLocation)> {
@@ -408,6 +423,14 @@ impl<'p> FkEnforcer<'p> {
         let key = &self.plan.keys[at];
         let removed = std::mem::take(&mut self.keys[at].removed);
         for (bytes, removed) in &removed {
+            let (child, parent) = (&self.changes[key.child], self.changes[key.parent].table());
+            child.require_lock(constraint_locks::removed_key(
+                child.table(),
+                &key.columns,
+                parent,
+                &key.referenced,
+                &removed.values,
+            )?);
             let locations = self.keys[at].written_children.get(bytes).cloned().unwrap_or_default();
             for location in locations {
                 let row = self.changes[key.child].current_row(&location, context)?;
@@ -507,7 +530,10 @@ impl<'p> FkEnforcer<'p> {
                 self.no_action_checks.push_back((at, location));
                 return Ok(());
             }
-            (FkAction::Restrict, _) => return Err(self.still_referenced(key, &row)),
+            (FkAction::Restrict, _) => {
+                self.note_child(key, &location, context);
+                return Err(self.still_referenced(key, &row));
+            }
             (FkAction::Cascade, None) => {
                 self.changes[key.child].delete(location.clone(), context)?;
                 self.cascaded.push_back((key.child, location));
@@ -568,7 +594,14 @@ impl<'p> FkEnforcer<'p> {
             true => self.still_referenced(key, &row),
             false => self.no_parent(key, &row),
         };
-        self.fail_or_defer(at, location, lost_parent, error, context)
+        let checked = self.fail_or_defer(at, location, lost_parent, error, context);
+        checked.inspect_err(|_| self.note_child(key, location, context))
+    }
+
+    /// Reports the child row that violates `key` to the reader, because the violation is not final
+    /// if a concurrent transaction is about to delete or update that row.
+    fn note_child(&self, key: &FkConstraint, location: &RowLocation, context: &ExecContext<'_>) {
+        context.reader.note_conflict(self.changes[key.child].table(), location.0, &location.1);
     }
 
     fn still_referenced(&self, key: &FkConstraint, row: &Row) -> SqlError {

@@ -30,6 +30,7 @@
 //! | `exchange` | gathering the results of fragments |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
 //! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
@@ -47,6 +48,7 @@
 mod aggregate;
 mod apply;
 pub mod constraint_errors;
+pub mod constraint_locks;
 pub mod constraint_queries;
 mod count_star;
 mod distinct;
@@ -80,6 +82,7 @@ mod vectorized_plan;
 mod window;
 mod write_set;
 
+pub use constraint_locks::ConstraintLocks;
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
 pub use sink::{NullSink, RowSink};
@@ -150,6 +153,15 @@ pub struct ExecOutcome {
     pub tag: CommandTag,
     /// At most one write per row. The writes to each table are ordered by bucket and key.
     pub writes: Vec<RowWrite>,
+    /// The locks that the writes need in addition to those on their own rows.
+    pub locks: ConstraintLocks,
+}
+
+impl ExecOutcome {
+    /// Creates the outcome of a statement that wrote nothing.
+    pub fn without_writes(tag: CommandTag) -> ExecOutcome {
+        ExecOutcome { tag, writes: Vec::new(), locks: ConstraintLocks::new() }
+    }
 }
 
 /// The command tag of a statement that the executor runs, with its row count.
@@ -385,7 +397,7 @@ impl<'p> Execution<'p> {
         };
         ready!(self.run_subqueries(true, reader, eval, slice))?;
         if self.changes.is_empty() && self.finisher.is_none() {
-            return Poll::Ready(Ok(ExecOutcome { tag, writes: Vec::new() }));
+            return Poll::Ready(Ok(ExecOutcome::without_writes(tag)));
         }
         let Execution {
             prepared,

@@ -125,11 +125,17 @@ pub trait Reader {
         Err(SqlError::internal("this reader does not support row locks"))
     }
 
+    /// Returns whether the rows may be on several replica sets, in which case a new unique value
+    /// must be locked on all of them.
+    fn spans_replica_sets(&self) -> bool {
+        false
+    }
+
     /// Returns all rows of a virtual table, with all its columns.
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>>;
 
-    /// Reports the existing row that caused a unique violation. The failure is not final if a
-    /// concurrent transaction is about to delete or update that row.
+    /// Reports the existing row that caused a unique or foreign key violation. The failure is not
+    /// final if a concurrent transaction is about to delete or update that row.
     fn note_conflict(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
     /// Returns whether the reader can use a filter condition in a scan request to omit rows early,

@@ -5,6 +5,7 @@
 //! UPDATE of key columns first removes all its old rows and then inserts the new ones, so row order
 //! never matters: `UPDATE t SET id = id + 1` succeeds, as the SQL standard requires.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::task::Poll;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use super::operator::Row;
 use super::{CommandTag, ExecContext, ExecOutcome, Slice};
 use crate::constraint_errors;
+use crate::constraint_locks::{self, ConstraintLock, ConstraintLocks};
 use crate::key_encoding::{bucket, check_length, prefix_range, primary_key, unique_prefix};
 use crate::storage_reader::{ScanPosition, ScanRequest, ScanSource};
 
@@ -47,6 +49,8 @@ pub struct WriteSet<'a> {
     origins: BTreeMap<RowLocation, RowLocation>,
     /// The writes that [`WriteSet::finish`] has drained from `rows` so far.
     writes: Vec<RowWrite>,
+    /// The locks in this table that the constraint checks so far rely on.
+    locks: RefCell<ConstraintLocks>,
 }
 
 impl WriteSet<'_> {
@@ -57,7 +61,8 @@ impl WriteSet<'_> {
             let unique = self.uniques.iter_mut().find_map(BTreeMap::pop_first);
             let row = (self.rows.pop_first(), self.writes.pop());
             let moved = (self.moved.pop_first(), self.origins.pop_first());
-            unique.is_some() || row != (None, None) || moved != (None, None)
+            let lock = self.locks.get_mut().pop_first();
+            unique.is_some() || lock.is_some() || row != (None, None) || moved != (None, None)
         })
     }
 }
@@ -89,6 +94,7 @@ impl<'a> WriteSet<'a> {
             moved: BTreeMap::new(),
             origins: BTreeMap::new(),
             writes: Vec::new(),
+            locks: RefCell::default(),
         }
     }
 
@@ -158,25 +164,42 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Returns whether a row exists, with this statement's changes applied, that equals `row` in
-    /// the columns of the unique `key`.
+    /// the columns of the unique `key`. If so, records that the row must be locked as the parent of
+    /// a foreign key.
     pub fn has_row_with(
         &self,
         key: Arbiter,
         row: &Row,
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        match key {
+        let found = match key {
             Arbiter::PrimaryKey => {
                 let location = self.locate(row, context)?;
-                match self.rows.get(&location) {
-                    Some(changed) => Ok(changed.is_some()),
-                    None => context.reader.has_row(self.table, location.0, &location.1),
-                }
+                let exists = match self.rows.get(&location) {
+                    Some(changed) => changed.is_some(),
+                    None => context.reader.has_row(self.table, location.0, &location.1)?,
+                };
+                exists.then_some(location)
             }
             Arbiter::Index(at) => {
-                Ok(self.conflict_in_index(at, None, row, None, context)?.is_some())
+                self.conflict_in_index(at, None, row, None, context)?.map(|found| found.location)
             }
+        };
+        let Some(location) = found else { return Ok(false) };
+        if !self.is_changed(&location) && !basalt_runtime::canary!(SkipParentLock) {
+            self.require_lock((self.table.id, location.0, location.1));
         }
+        Ok(true)
+    }
+
+    /// Records a lock in this table that a constraint check relies on.
+    pub fn require_lock(&self, lock: ConstraintLock) {
+        self.locks.borrow_mut().insert(lock);
+    }
+
+    /// Takes the locks that the constraint checks so far rely on.
+    pub fn take_locks(&self) -> ConstraintLocks {
+        self.locks.take()
     }
 
     /// Replaces the row at `location` with `new`, checking its constraints immediately. Returns the
@@ -318,7 +341,20 @@ impl<'a> WriteSet<'a> {
             Some(before) => unique_prefix(self.table, index, before)?.as_ref() == Some(&key),
             None => false,
         };
-        if unchanged { Ok(None) } else { self.probe(at, index, key, except, context) }
+        if unchanged {
+            return Ok(None);
+        }
+        // The write itself locks the value on its own replica set, which suffices if equal values
+        // are always in the same bucket.
+        let is_indexed = |column: &ColumnIndex| index.columns.iter().any(|c| c.column == *column);
+        let is_global = context.reader.spans_replica_sets()
+            && !self.table.distribution_columns().iter().all(is_indexed);
+        let lock = is_global.then(|| constraint_locks::unique_value(self.table.id, index.id, &key));
+        let found = self.probe(at, index, key, except, context)?;
+        if let (None, Some(lock)) = (&found, lock) {
+            self.require_lock(lock);
+        }
+        Ok(found)
     }
 
     /// Returns the current row at `location`, if any, as a primary key conflict.
@@ -394,7 +430,8 @@ impl<'a> WriteSet<'a> {
                 return Poll::Pending;
             }
         }
-        Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
+        let writes = std::mem::take(&mut self.writes);
+        Poll::Ready(ExecOutcome { tag, writes, locks: self.take_locks() })
     }
 
     /// Converts a few buffered row changes to writes or, once none remain, frees a few entries of

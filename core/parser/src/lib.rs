@@ -67,7 +67,8 @@ pub use parameterize::{Parameterized, parameterize};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use token_rewrite::{
-    DropColumnProperty, as_drop_action, in_list_elements, split_frame_exclusion, with_ties,
+    DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
+    with_ties,
 };
 
 use basalt_base::{SqlError, SqlResult, SqlState};

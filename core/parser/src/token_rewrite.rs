@@ -10,7 +10,7 @@
 //! | `insert into t (values …)` | `insert into t values …` |
 //! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
-//! | `for no key update`, `for key share` | `for update`, `for share` |
+//! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share`, see [`lock_clauses`] |
 //! | `for update of a, b` | `for update of a for update of b` |
 //! | `delete from t *`, `update only t` | `delete from t`, `update t` (there is no table inheritance) |
 //! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, removed |
@@ -35,7 +35,7 @@
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, OrderByExpr, Value,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LockClause, OrderByExpr, Value,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
@@ -64,6 +64,20 @@ pub fn in_list_elements(list: &[Expr]) -> &[Expr] {
         }
         all => all,
     }
+}
+
+/// The table name in the sentinel clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
+const KEY_LOCK_SENTINEL: &str = "$key";
+
+/// Returns a query's locking clauses as the user wrote them, each with whether it contained the
+/// word `KEY`, which selects the weaker variant of its lock mode.
+pub fn lock_clauses(locks: &[LockClause]) -> impl Iterator<Item = (&LockClause, bool)> {
+    let is_sentinel = |lock: &LockClause| {
+        let name = lock.of.as_ref().and_then(|name| name.0.first()?.as_ident());
+        name.is_some_and(|name| name.value == KEY_LOCK_SENTINEL)
+    };
+    let follows_sentinel = std::iter::once(false).chain(locks.iter().map(is_sentinel));
+    locks.iter().zip(follows_sentinel).filter(move |(lock, _)| !is_sentinel(lock))
 }
 
 /// Applies all rewrites to the tokens of a statement, so that sqlparser can parse them.
@@ -668,16 +682,19 @@ impl<'a> TokenRewriter<'a> {
         if self.follows(at + 3, &[Keyword::READ, Keyword::ONLY]) {
             return (at..at + 3).for_each(|at| self.remove(at));
         }
-        let mut end = at + 1;
-        while matches!(self.keyword(end), Keyword::NO | Keyword::KEY) {
-            end += 1;
-        }
-        let strength = match self.keyword(end) {
-            Keyword::UPDATE => "UPDATE",
-            Keyword::SHARE => "SHARE",
+        let (strength, end) = match [1, 2, 3].map(|offset| self.keyword(at + offset)) {
+            [Keyword::UPDATE, ..] => ("UPDATE", at + 1),
+            [Keyword::SHARE, ..] => ("SHARE", at + 1),
+            [Keyword::KEY, Keyword::SHARE, _] => ("SHARE", at + 2),
+            [Keyword::NO, Keyword::KEY, Keyword::UPDATE] => ("UPDATE", at + 3),
             _ => return,
         };
-        (at + 1..end).for_each(|at| self.remove(at));
+        let mut sentinel = Vec::new();
+        if end > at + 1 {
+            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), name(KEY_LOCK_SENTINEL)];
+            self.insert(at, sentinel.clone());
+            (at + 1..end).for_each(|at| self.remove(at));
+        }
         if self.keyword(end + 1) != Keyword::OF {
             return;
         }
@@ -692,8 +709,8 @@ impl<'a> TokenRewriter<'a> {
             _ => &[],
         };
         for comma in commas {
-            let words = policy.iter().copied().chain(["FOR", strength, "OF"]);
-            self.replace(comma, words.map(word).collect());
+            let ended = policy.iter().copied().map(word).chain(sentinel.clone());
+            self.replace(comma, ended.chain(["FOR", strength, "OF"].map(word)).collect());
         }
     }
 
@@ -915,9 +932,12 @@ mod tests {
                 "select 1 where 1 in ((select 1) union (select 2))",
                 "SELECT 1 WHERE 1 IN ((SELECT 1) UNION (SELECT 2))",
             ),
-            ("select 1 from t for no key update", "SELECT 1 FROM t FOR UPDATE"),
             (
-                "select 1 from a, b for key share of a, b",
+                "select 1 from t for no key update",
+                "SELECT 1 FROM t FOR SHARE OF \"$key\" FOR UPDATE",
+            ),
+            (
+                "select 1 from a, b for share of a, b",
                 "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",
             ),
             ("delete from t * where a = 1", "DELETE FROM t WHERE a = 1"),

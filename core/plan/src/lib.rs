@@ -13,6 +13,7 @@
 //! | `distribute`, [`fragment`] | the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
+//! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -29,6 +30,7 @@
 
 pub mod access_path;
 pub mod catalog;
+mod columns_read;
 pub mod copy;
 pub mod ddl;
 mod distribute;
@@ -39,9 +41,11 @@ pub mod logical;
 mod lower;
 pub mod physical;
 pub mod point_query;
+mod row_lock;
 pub mod window;
 
 pub use access_path::lookup_cost;
+pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
 pub use ddl::{Ddl, OnCommit, Populate};
 pub use foreign_key::ForeignKeyPlan;
@@ -49,6 +53,7 @@ pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
 pub use point_query::PointPlan;
+pub use row_lock::RowLock;
 
 use std::sync::Arc;
 
@@ -179,20 +184,17 @@ pub struct TableAccess {
     /// The name of an unpopulated (`WITH NO DATA`) materialized view that the statement reads. The
     /// statement can be planned but not executed.
     pub unpopulated_view: Option<String>,
-    /// The lock mode of a `FOR UPDATE` or `FOR SHARE` clause, if any.
+    /// The strongest mode among the locking clauses without `SKIP LOCKED`, if there are any.
     pub locks_rows: Option<RowLock>,
     /// `NOWAIT`: whether the statement fails instead of waiting for a row lock.
     pub fails_if_locked: bool,
     /// `SKIP LOCKED`: whether rows are locked as they are returned, skipping those that other
     /// transactions have locked.
     pub skips_locked: bool,
-}
-
-/// The mode in which a query locks the rows that it returns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RowLock {
-    Share,
-    Update,
+    /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
+    pub skip_locked_mode: Option<RowLock>,
+    /// The columns whose concurrent changes invalidate the statement's reads.
+    pub columns_read: ColumnsRead,
 }
 
 impl TableAccess {
@@ -244,9 +246,10 @@ impl TableAccess {
         self.locks_rows.is_some() || self.skips_locked
     }
 
-    /// Returns whether the statement takes only shared row locks.
-    pub fn has_only_shared_locks(&self) -> bool {
-        self.locks_rows == Some(RowLock::Share) && self.writes.is_empty()
+    /// Returns the mode in which the statement locks the rows that it selects, or `None` if it has
+    /// no locking clause.
+    pub fn row_lock_mode(&self) -> Option<RowLock> {
+        self.locks_rows.or(self.skip_locked_mode)
     }
 
     /// Returns the tables that the statement reads or writes. A table may appear twice.

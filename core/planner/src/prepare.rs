@@ -179,6 +179,7 @@ impl<'a> Planner<'a> {
         };
         prepared.plan = plan;
         prepared.columns = columns;
+        prepared.access.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
         prepared.converts_params = self.converts_params.get()
             || self.statement_params > 0
                 && prepared.access.reads.iter().any(|id| self.has_constant_index(*id));

@@ -108,6 +108,11 @@ canaries! {
     UseOldestSavepoint => "serializability sql",
     /// SELECT FOR UPDATE takes no locks.
     LockNothing => "acks",
+    /// A write of a child row does not lock the parent row of its foreign key.
+    SkipParentLock => "invariants",
+    /// A distributed statement at READ COMMITTED keeps its results although the rows that it read
+    /// changed before it had its locks.
+    SkipStatementValidation => "invariants",
     /// Row locks that have waiters are not released when their transaction ends.
     KeepRowLock => "acks liveness answers resources",
     /// An index lookup returns rows that the same transaction has deleted.

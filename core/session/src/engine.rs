@@ -304,6 +304,10 @@ pub struct Transaction {
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
+    is_read_committed: Cell<bool>,
+    /// Whether consecutive statements at READ COMMITTED share one global snapshot, because they
+    /// implement a single statement of the client.
+    shares_snapshot: Cell<bool>,
     /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
     /// Whether the transaction also involves other replica sets. Set only when it is reconstructed
@@ -345,6 +349,9 @@ struct ParticipantState {
     /// The numbers of the statements that the participant executed, each with whether it may have
     /// written.
     statements: Vec<(u64, bool)>,
+    /// Whether the replica set joined before the current statement. Maintained only at READ
+    /// COMMITTED.
+    is_established: bool,
 }
 
 impl ParticipantState {
@@ -367,6 +374,8 @@ impl Transaction {
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
             reads: Cell::default(),
+            is_read_committed: Cell::new(false),
+            shares_snapshot: Cell::new(false),
             written: Cell::default(),
             has_other_participants: Cell::new(false),
             participants: RefCell::default(),
@@ -386,13 +395,17 @@ impl Transaction {
         transaction.attempt.set(progress.attempt);
         transaction.void_attempts.set(progress.void_attempts);
         transaction.has_other_participants.set(progress.has_other_participants);
+        transaction.is_read_committed.set(progress.is_read_committed);
+        if progress.has_global_snapshot {
+            transaction.take_global_snapshot();
+        }
         let last = (progress.last_statement > 0)
             .then_some((progress.last_statement, progress.has_written));
         let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
         transaction
             .participants
             .borrow_mut()
-            .insert(group, ParticipantState { first_answered, statements });
+            .insert(group, ParticipantState { first_answered, statements, is_established: true });
         transaction
     }
 
@@ -432,7 +445,57 @@ impl Transaction {
             has_written: part.is_some_and(ParticipantState::has_written),
             has_other_participants: self.has_other_participants.get()
                 || parts.keys().any(|other| *other != group),
+            is_read_committed: self.is_read_committed.get(),
+            has_global_snapshot: self.has_global_snapshot(),
         }
+    }
+
+    /// Returns whether the transaction runs at READ COMMITTED instead of SERIALIZABLE.
+    pub fn is_read_committed(&self) -> bool {
+        self.is_read_committed.get()
+    }
+
+    /// Sets the isolation level for a statement that is about to run. The level must not change
+    /// after the first query.
+    pub fn enter_statement(&self, is_read_committed: bool) {
+        self.is_read_committed.set(is_read_committed);
+        if is_read_committed {
+            self.participants.borrow_mut().values_mut().for_each(|part| part.is_established = true);
+        }
+    }
+
+    /// Removes the participants that joined during the last statement, which was a query at READ
+    /// COMMITTED that locked nothing. The transaction no longer depends on them, so it survives
+    /// their leader changes and commits without them.
+    pub fn forget_new_participants(&self) {
+        if self.has_global_snapshot() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, part| {
+            if !part.is_established {
+                self.record_request(*group);
+            }
+            part.is_established || part.has_written()
+        });
+    }
+
+    /// Returns the replica sets that may hold state for the transaction but are not participants.
+    pub fn bystanders(&self) -> Vec<GroupId> {
+        let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());
+        contacted.iter().copied().filter(|group| !parts.contains_key(group)).collect()
+    }
+
+    /// Makes the following statements at READ COMMITTED share one global snapshot or, with `false`,
+    /// ends the sharing.
+    pub fn set_shares_snapshot(&self, shares: bool) {
+        self.shares_snapshot.set(shares);
+        self.drop_global_snapshot();
+    }
+
+    /// Returns whether the next statement must take a global snapshot and leave it in place for the
+    /// statements that [share](Transaction::set_shares_snapshot) it.
+    pub fn needs_shared_snapshot(&self) -> bool {
+        self.shares_snapshot.get() && !self.has_global_snapshot()
     }
 
     /// Returns the participating replica sets, each with whether it may have writes.

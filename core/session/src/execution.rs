@@ -6,7 +6,7 @@ use std::time::Duration;
 use basalt_base::SqlResult;
 use basalt_exec::{Memory, RowSink};
 use basalt_pgwire::backend;
-use basalt_plan::{AnalyzeOptions, Prepared};
+use basalt_plan::{AnalyzeOptions, Plan, Prepared};
 use basalt_types::Datum;
 
 use super::client_stream::{ClientStream, drive};
@@ -57,6 +57,13 @@ pub(super) async fn run<E: Engine>(
     // All output after this offset depends on the statement's outcome.
     let mut mark = client.out.bytes.len();
 
+    if let Some(transaction) = &context.transaction {
+        let settings = &mut *context.settings.borrow_mut();
+        transaction.enter_statement(settings.is_read_committed());
+        if !matches!(prepared.plan, Plan::Session(_)) {
+            settings.record_query();
+        }
+    }
     // EXPLAIN ANALYZE must wait, because the clock only advances in the next turn.
     let must_wait = client.is_in_doubt() || prepared.analyze.is_some();
     let (buffer, memory) = rows_to.buffer(&mut client.out);
@@ -91,9 +98,19 @@ pub(super) async fn run<E: Engine>(
         Some(transaction) if outcome.result.is_ok() && prepared.access.locks_any_rows() => {
             transaction.record_row_locks();
         }
+        Some(transaction) if transaction.is_read_committed() && is_plain_query(prepared) => {
+            transaction.forget_new_participants();
+        }
         Some(_) => {}
     }
     apply_outcome(client, outcome, mark)
+}
+
+/// Returns whether `prepared` is a query that neither writes nor locks rows.
+fn is_plain_query(prepared: &Prepared) -> bool {
+    matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
+        && prepared.access.writes.is_empty()
+        && !prepared.access.locks_any_rows()
 }
 
 /// Appends the final line of `EXPLAIN ANALYZE`, which reports the execution `time`, to `rows`.

@@ -62,7 +62,12 @@ pub struct Settings {
     reported: Vec<String>,
     timeouts: Timeouts,
     read_only: bool,
-    requires_snapshot: bool,
+    is_read_committed: bool,
+    /// Whether the current transaction has run a query, which fixes its isolation level.
+    has_queried: bool,
+    /// Whether the current transaction has a savepoint, whose rollback would revert a change of the
+    /// isolation level.
+    has_savepoint: bool,
     style: FormatSettings,
     encoding: Encoding,
     /// A counter that increases with every change.
@@ -125,7 +130,9 @@ impl Settings {
             reported: Vec::new(),
             timeouts: Timeouts::default(),
             read_only: false,
-            requires_snapshot: false,
+            is_read_committed: false,
+            has_queried: false,
+            has_savepoint: false,
             style: FormatSettings::default(),
             encoding: Encoding::UTF8,
             version: 0,
@@ -174,6 +181,7 @@ impl Settings {
         // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
+        self.check_isolation_change(at, &value)?;
         self.change(scope, |overrides| {
             overrides.builtin.insert(at, value.clone());
         });
@@ -190,6 +198,31 @@ impl Settings {
             return Err(SqlError::unsupported("SET ROLE to another role"));
         }
         Ok(value)
+    }
+
+    /// Fails with SQLSTATE 25001 if assigning `value` to the setting at index `at` would change the
+    /// isolation level of a transaction too late.
+    fn check_isolation_change(&self, at: usize, value: &str) -> SqlResult<()> {
+        if SETTINGS[at].name != "transaction_isolation" || self.raw(at) == value {
+            return Ok(());
+        }
+        let rule = match (self.has_queried, self.has_savepoint) {
+            (true, _) => "must be called before any query",
+            (false, true) => "must not be called in a subtransaction",
+            (false, false) => return Ok(()),
+        };
+        let message = format!("SET TRANSACTION ISOLATION LEVEL {rule}");
+        Err(SqlError::new(SqlState::ActiveSqlTransaction, message))
+    }
+
+    /// Records that the current transaction runs a query, which fixes its isolation level.
+    pub fn record_query(&mut self) {
+        self.has_queried = true;
+    }
+
+    /// Records whether the current transaction has a savepoint.
+    pub fn set_has_savepoint(&mut self, has_savepoint: bool) {
+        self.has_savepoint = has_savepoint;
     }
 
     /// Allows `SET ROLE role` until another role is allowed. The caller must have checked that the
@@ -255,6 +288,7 @@ impl Settings {
     }
 
     fn leave_transaction(&mut self, overrides: SettingOverrides) {
+        (self.has_queried, self.has_savepoint) = (false, false);
         let has_other_modes =
             self.at_transaction_start.take().is_some_and(|began| began != overrides.current);
         let changed = self.overrides.current != overrides.current;
@@ -290,6 +324,9 @@ impl Settings {
             return Ok(());
         }
         SETTINGS[at].check_changeable()?;
+        if is_transaction_mode(SETTINGS[at].name) {
+            self.check_isolation_change(at, &self.default_mode(SETTINGS[at].name))?;
+        }
         self.change(scope, |overrides| {
             overrides.builtin.remove(&at);
         });
@@ -388,12 +425,16 @@ impl Settings {
         self.read_only
     }
 
-    /// Returns whether the transaction is `READ ONLY` and either `REPEATABLE READ` or `DEFERRABLE`.
-    ///
-    /// In these modes, which pg_dump uses, PostgreSQL promises one snapshot and no serialization
-    /// failure (PostgreSQL manual, "Transaction Isolation").
+    /// Returns whether the current transaction, or a statement outside of one, runs at READ
+    /// COMMITTED. This includes READ UNCOMMITTED, and the other levels run as SERIALIZABLE.
+    pub fn is_read_committed(&self) -> bool {
+        self.is_read_committed
+    }
+
+    /// Returns whether the transaction is serializable and `READ ONLY`. It then reads one global
+    /// snapshot, so that concurrent writes cannot make it fail.
     pub fn requires_snapshot(&self) -> bool {
-        self.requires_snapshot
+        self.read_only && !self.is_read_committed
     }
 
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
@@ -431,15 +472,17 @@ impl Settings {
             name if is_transaction_mode(name)
                 && !self.overrides.current.builtin.contains_key(&at) =>
             {
-                let default = definitions::position(&format!("default_{name}"));
-                return self.value_in(
-                    self.at_transaction_start.as_ref().unwrap_or(&self.overrides.current),
-                    default,
-                );
+                return self.default_mode(name);
             }
             _ => {}
         }
         self.value_in(&self.overrides.current, at)
+    }
+
+    /// Returns the value that the `transaction_*` setting `name` had when the transaction began.
+    fn default_mode(&self, name: &str) -> Cow<'_, str> {
+        let values = self.at_transaction_start.as_ref().unwrap_or(&self.overrides.current);
+        self.value_in(values, definitions::position(&format!("default_{name}")))
     }
 
     fn value_in<'a>(&'a self, values: &'a SettingValues, at: usize) -> Cow<'a, str> {
@@ -464,16 +507,15 @@ impl Settings {
             idle_session: timeout("idle_session_timeout"),
         };
         let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
-        let requires_snapshot = read_only
-            && (self.raw(definitions::position("transaction_isolation")) == "repeatable read"
-                || self.raw(definitions::position("transaction_deferrable")) == "on");
+        let isolation = self.raw(definitions::position("transaction_isolation"));
+        let is_read_committed = matches!(&*isolation, "read committed" | "read uncommitted");
         let encoding = Encoding::from_name(&self.raw(definitions::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
         let style = value::text_style(|name| self.raw(definitions::position(name)));
         self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;
-        self.requires_snapshot = requires_snapshot;
+        self.is_read_committed = is_read_committed;
         self.style = style;
         self.encoding = encoding;
     }

@@ -12,8 +12,8 @@
 //! If an explicit block does not commit, its undo log reverts them. For changes that cannot be
 //! reverted, the client gets a warning.
 //!
-//! Every isolation level is accepted, and every transaction is strictly serializable, which
-//! satisfies all of PostgreSQL's levels.
+//! A block is strictly serializable unless it requests READ COMMITTED or READ UNCOMMITTED before
+//! its first query.
 //!
 //! Before a block alters a table whose rows it has used, it [commits
 //! early](Session::commit_early) and continues as a new transaction, provided that it has
@@ -522,11 +522,13 @@ impl<E: Engine> Session<E> {
                     channel_actions_len: actions,
                     locks,
                 });
+                self.settings.borrow_mut().set_has_savepoint(true);
                 Ok(tag("SAVEPOINT"))
             }
             SessionStmt::Release { savepoint } => {
                 let (block, at) = self.find_savepoint(savepoint, "RELEASE SAVEPOINT")?;
                 block.savepoints.truncate(at);
+                self.settings.borrow_mut().set_has_savepoint(at > 0);
                 self.cursors.release(at);
                 Ok(tag("RELEASE"))
             }

@@ -138,9 +138,10 @@ pub(super) fn run<E: Engine>(
 /// table locks nothing.
 pub(super) fn locking_command(prepared: &Prepared) -> Option<&'static str> {
     let is_query = matches!(prepared.plan, Plan::Query(_)) && !prepared.access.reads.is_empty();
-    let skipping = prepared.access.skips_locked.then_some(RowLock::Update);
-    prepared.access.locks_rows.or(skipping).filter(|_| is_query).map(|lock| match lock {
+    prepared.access.row_lock_mode().filter(|_| is_query).map(|lock| match lock {
+        RowLock::KeyShare => "SELECT FOR KEY SHARE",
         RowLock::Share => "SELECT FOR SHARE",
+        RowLock::NoKeyUpdate => "SELECT FOR NO KEY UPDATE",
         RowLock::Update => "SELECT FOR UPDATE",
     })
 }

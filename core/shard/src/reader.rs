@@ -17,8 +17,8 @@ use basalt_cluster::activity::Activity;
 use basalt_exec::{
     KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point_query,
 };
-use basalt_plan::PointPlan;
 use basalt_plan::catalog::VirtualTable;
+use basalt_plan::{ColumnSet, ColumnsRead, PointPlan, RowLock, TableAccess};
 use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
     AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
@@ -29,10 +29,10 @@ use basalt_types::schema::TableDef;
 use bytes::Bytes;
 use itertools::Either;
 
-use super::row_locks::{LockKey, RowLocks};
+use super::row_locks::{LockKey, LockRequest, RowLocks};
 use crate::replica::ShardReplica;
-use crate::txn::ReadSet;
 use crate::txn::ledger::Ledger;
+use crate::txn::{ReadSet, ReadSource};
 
 /// One statement's view of the local store and the virtual tables.
 pub struct StoreReader<'a> {
@@ -48,6 +48,10 @@ pub struct StoreReader<'a> {
     observed: Cell<LogIndex>,
     overlay: Option<TxnOverlay<'a>>,
     coverage: BucketCoverage,
+    /// The columns to record with each read. `None` stands for all columns of every table.
+    columns: Option<&'a ColumnsRead>,
+    /// The mode in which `SKIP LOCKED` tries to lock rows.
+    lock_mode: RowLock,
     /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
     conflicting_row: RefCell<Option<LockKey>>,
     /// The cluster activity and session objects that virtual tables expose.
@@ -116,6 +120,8 @@ impl<'a> StoreReader<'a> {
             observed,
             overlay,
             coverage,
+            columns: None,
+            lock_mode: RowLock::Update,
             conflicting_row,
             view_context,
         }
@@ -134,6 +140,22 @@ impl<'a> StoreReader<'a> {
     /// Overlays the writes of a multi-statement transaction and records reads in its read set.
     pub fn with_overlay(self, overlay: Option<TxnOverlay<'a>>) -> StoreReader<'a> {
         StoreReader { overlay, ..self }
+    }
+
+    /// Restricts the recorded reads to `columns`, so that updates of other columns do not invalidate
+    /// them.
+    pub fn with_columns(self, columns: &'a ColumnsRead) -> StoreReader<'a> {
+        StoreReader { columns: Some(columns), ..self }
+    }
+
+    /// Sets the recorded columns and the row lock mode from a statement's `access`.
+    pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
+        let lock_mode = access.row_lock_mode().unwrap_or(self.lock_mode);
+        StoreReader { lock_mode, ..self.with_columns(&access.columns_read) }
+    }
+
+    fn columns_of(&self, table: TableId) -> ColumnSet {
+        self.columns.map_or(ColumnSet::ALL, |columns| columns.of(table))
     }
 
     /// Sets the buckets that scans cover. By default, a full scan fails unless all buckets are
@@ -179,7 +201,7 @@ impl<'a> StoreReader<'a> {
         let store = &self.owner_of(&plan.table, bucket)?.store;
         let (table, key) = (plan.table.id, buffer.key());
         if let Some(own) = self.overlay {
-            own.reads.borrow_mut().add_key(table, bucket, key);
+            own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
                 return point_query::send(plan, seen.row, sink);
             }
@@ -230,7 +252,7 @@ impl Reader for StoreReader<'_> {
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.owner_of(table, bucket)?;
         if let Some(own) = self.overlay {
-            own.reads.borrow_mut().add_key(table.id, bucket, key);
+            own.reads.borrow_mut().add_key(table.id, bucket, key, self.columns_of(table.id));
         }
         self.get_unvalidated(table, bucket, key)
     }
@@ -365,8 +387,8 @@ impl Reader for StoreReader<'_> {
             return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
         let row = (table.id, bucket, Key::new(key));
-        if locking.locks.first_conflict(std::iter::once(row.clone()), locking.transaction).is_some()
-        {
+        let request = LockRequest { key: row.clone(), mode: self.lock_mode };
+        if locking.locks.first_conflict([request], locking.transaction).is_some() {
             basalt_runtime::sometimes!("statement: skips a locked row");
             return Ok(false);
         }
@@ -375,7 +397,7 @@ impl Reader for StoreReader<'_> {
         if newest.is_some_and(|seen| seen.ts > self.snapshot_ts) {
             return Ok(false);
         }
-        reads.borrow_mut().add_key(table.id, bucket, key);
+        reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
         locking.rows.borrow_mut().push(row);
         Ok(true)
     }
@@ -423,14 +445,21 @@ impl StoreReader<'_> {
             return;
         };
         let table = request.table.id;
-        let index = match request.source {
-            ScanSource::Index(index) => Some(index),
-            ScanSource::Bucket(_) => None,
+        let by_key = ReadSource { table, index: None, columns: self.columns_of(table) };
+        let source = match request.source {
+            ScanSource::Index(id) => {
+                let index = request.table.indexes.iter().find(|index| index.id == id);
+                let indexed = index.map_or(ColumnSet::ALL, |index| {
+                    ColumnSet::new(index.columns.iter().map(|indexed| indexed.column))
+                });
+                ReadSource { table, index: Some(id), columns: by_key.columns | indexed }
+            }
+            ScanSource::Bucket(_) => by_key,
             ScanSource::AllBuckets => {
                 // Record the whole range, because the scan restarts at the first key in each
                 // bucket.
                 let (start, end) = (&request.range.start, request.range.end.as_deref());
-                return own.reads.borrow_mut().add_range(table, None, start, end);
+                return own.reads.borrow_mut().add_range(by_key, start, end);
             }
         };
         let successor = |key: &[u8]| [key, &[0]].concat();
@@ -444,7 +473,7 @@ impl StoreReader<'_> {
                 last.map(successor).or_else(|| end.clone()),
             )
         };
-        own.reads.borrow_mut().add_range(table, index, &start, end.as_deref());
+        own.reads.borrow_mut().add_range(source, &start, end.as_deref());
     }
 }
 

@@ -1,23 +1,20 @@
 //! Row locks, which make concurrent writers of a row wait for each other.
 //!
-//! Locks exist only in the leader's memory and are lost when it steps down. Isolation does not
-//! depend on them, because transactions are validated at commit. They only reduce aborts: without
-//! locks, one of several concurrent writers of a row would succeed and the others would have to
-//! retry.
+//! A lock is held in one of PostgreSQL's four [modes](RowLock), and a transaction may upgrade its
+//! own lock to a stronger one. Locks exist only in the leader's memory, so the transactions that
+//! hold them fail when it steps down.
 //!
-//! It is therefore safe that a very large transaction locks only its first rows, which bounds the
-//! leader's work.
+//! A transaction at READ COMMITTED relies on its locks, because its reads are not validated at
+//! commit. A serializable transaction must respect them for that reason, and otherwise uses locks
+//! only to wait instead of failing.
 //!
-//! Waiters acquire a lock in FIFO order. A request that would close a cycle in the local wait-for
-//! graph fails immediately:
+//! A request waits only for conflicting holders, and the waiters of a lock are considered in FIFO
+//! order. A request that would close a cycle in the local wait-for graph fails immediately:
 //!
 //! ```text
 //!   A holds 1, waits for 2      B holds 2, requests 1      1 → A → 2 → B: a deadlock
 //! ```
 //! Cycles that span several leaders are found by the instance's distributed deadlock detector.
-//!
-//! Several transactions may hold a lock in shared mode (`FOR SHARE`). A writer waits until all
-//! other holders have released the lock, and may itself be a holder (a lock upgrade).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,43 +23,59 @@ use basalt_base::{
     wire_struct,
 };
 use basalt_cluster::activity::RequestedRowLock;
+use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
+use basalt_plan::RowLock;
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
-use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
+use basalt_storage::{Store, UniqueKeyChanges};
 use basalt_types::RowWrite;
 
-/// The maximum number of rows that one transaction locks. Further rows stay unlocked.
-const LOCKS_MAX: usize = 10_000;
+/// The maximum number of an ended transaction's locks that are released in one turn.
+const RELEASES_PER_TURN: usize = 10_000;
 
-/// The identity of a lockable row, which need not exist.
+/// The identity of a lockable row, which need not exist, or of a value in a
+/// [pseudo-bucket](basalt_exec::constraint_locks).
 pub type LockKey = (TableId, BucketId, Key);
 
-/// A lock requester: a transaction, its current statement and the lock mode. Rolling back to a
-/// savepoint before that statement releases the lock.
+/// A row and the mode in which it is to be locked.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LockRequest {
+    pub key: LockKey,
+    pub mode: RowLock,
+}
+
+impl LockRequest {
+    /// Returns the request for a lock that a constraint check relies on.
+    pub fn for_constraint((table, bucket, key): &ConstraintLock) -> LockRequest {
+        let mode = if *bucket == UNIQUE_VALUES { RowLock::Update } else { RowLock::KeyShare };
+        LockRequest { key: (*table, *bucket, Key::new(key)), mode }
+    }
+
+    /// Returns a request that conflicts with every writer of the row, for a statement that needs to
+    /// know whether the row will survive.
+    pub fn against_writers(key: LockKey) -> LockRequest {
+        LockRequest { key, mode: RowLock::NoKeyUpdate }
+    }
+}
+
+/// A lock requester: a transaction and its current statement. Rolling back to a savepoint before
+/// that statement releases the lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Locker {
     pub id: TransactionId,
     pub statement: u64,
     /// Whether the transaction may also hold locks on other replica sets.
     pub is_distributed: bool,
-    /// Whether the lock is requested in shared rather than exclusive mode.
-    pub is_shared: bool,
 }
 
 impl Locker {
-    /// Returns an exclusive locker for the transaction's next statement.
+    /// Returns the locker for the transaction's next statement.
     pub fn for_statement(progress: TransactionProgress) -> Locker {
-        let TransactionProgress { id, has_other_participants, .. } = progress;
         Locker {
-            id,
+            id: progress.id,
             statement: progress.completed_statements + 1,
-            is_distributed: has_other_participants,
-            is_shared: false,
+            is_distributed: progress.has_other_participants,
         }
-    }
-
-    pub fn with_shared(self, is_shared: bool) -> Locker {
-        Locker { is_shared, ..self }
     }
 }
 
@@ -75,56 +88,67 @@ pub enum LockWaitOutcome {
     Deadlock,
 }
 
+/// One grant of a lock. An upgrade is a grant of its own, so that it can be rolled back alone.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Grant {
+    id: TransactionId,
+    mode: RowLock,
+}
+
 #[derive(Debug, Default)]
 struct Lock {
-    /// The first holder. `None` only while the lock passes to the next waiter.
-    holder: Option<TransactionId>,
-    /// The additional holders of a shared lock.
-    sharers: Vec<TransactionId>,
-    is_shared: bool,
+    /// The first grant, kept inline because most locks have only one. `None` only while the lock
+    /// passes to its waiters.
+    first: Option<Grant>,
+    others: Vec<Grant>,
+    /// The waiters, each of which conflicts with at least one holder.
     waiting: VecDeque<LockWaiter>,
 }
 
 impl Lock {
-    fn holders(&self) -> impl Iterator<Item = TransactionId> {
-        self.holder.into_iter().chain(self.sharers.iter().copied())
+    fn grants(&self) -> impl Iterator<Item = Grant> {
+        self.first.into_iter().chain(self.others.iter().copied())
     }
 
-    /// Returns whether `transaction` can take this lock without waiting for its holders, in shared
-    /// mode if `shares` is set and exclusively otherwise. `None` stands for a requester that holds
-    /// no locks.
-    fn is_compatible(&self, transaction: Option<TransactionId>, shares: bool) -> bool {
-        self.is_shared && shares || self.holders().all(|holder| Some(holder) == transaction)
+    /// Returns the strongest mode in which `transaction` holds this lock, if it does.
+    fn mode_of(&self, transaction: TransactionId) -> Option<RowLock> {
+        self.grants().filter(|grant| grant.id == transaction).map(|grant| grant.mode).max()
     }
 
-    /// Returns the holders other than `transaction`. Waiters ahead of it in the queue are not
-    /// included.
-    fn other_holders(&self, transaction: TransactionId) -> impl Iterator<Item = TransactionId> {
-        self.holders().filter(move |holder| *holder != transaction)
+    /// Returns the holders that prevent `transaction` from taking this lock in `mode`, possibly
+    /// with duplicates. `None` stands for a requester that holds no locks.
+    fn blockers(
+        &self,
+        transaction: Option<TransactionId>,
+        mode: RowLock,
+    ) -> impl Iterator<Item = TransactionId> {
+        let others = self.grants().filter(move |grant| Some(grant.id) != transaction);
+        others.filter(move |grant| grant.mode.conflicts_with(mode)).map(|grant| grant.id)
     }
 
-    /// Grants the lock to a compatible requester. Returns `false` if it was already a holder.
-    fn grant(&mut self, transaction: Locker) -> bool {
-        self.is_shared = transaction.is_shared && (self.is_shared || self.holder.is_none());
-        let is_new = self.holders().all(|holder| holder != transaction.id);
-        match self.holder {
-            None => self.holder = Some(transaction.id),
-            Some(_) => self.sharers.extend(is_new.then_some(transaction.id)),
+    fn is_available(&self, transaction: Option<TransactionId>, mode: RowLock) -> bool {
+        self.blockers(transaction, mode).next().is_none()
+    }
+
+    /// Grants the lock to a compatible requester. Returns `false` if it already held the lock in
+    /// that mode or a stronger one.
+    fn grant(&mut self, grant: Grant) -> bool {
+        if self.mode_of(grant.id) >= Some(grant.mode) {
+            return false;
         }
-        assert!(
-            self.is_shared || self.sharers.is_empty(),
-            "exclusive row lock has several holders"
-        );
-        is_new
+        match self.first {
+            None => self.first = Some(grant),
+            Some(_) => self.others.push(grant),
+        }
+        true
     }
 
-    fn release(&mut self, transaction: TransactionId) {
-        if self.holder == Some(transaction) {
-            self.holder = self.sharers.pop();
+    fn release(&mut self, grant: Grant) {
+        if self.first == Some(grant) {
+            self.first = self.others.pop();
         } else {
-            let sharers = self.sharers.len();
-            self.sharers.retain(|sharer| *sharer != transaction);
-            assert!(self.sharers.len() < sharers, "{transaction:?} does not hold the row lock");
+            let at = self.others.iter().position(|other| *other == grant);
+            self.others.remove(at.expect("a released row lock is held"));
         }
     }
 }
@@ -132,11 +156,15 @@ impl Lock {
 #[derive(Debug)]
 struct LockWaiter {
     locker: Locker,
+    mode: RowLock,
     /// The sequence number that distinguishes this wait from other waits of the same transaction,
     /// so that deadlock detection aborts only the wait that it observed.
     number: u64,
     resolver: Resolver<LockWaitOutcome>,
 }
+
+/// A granted request, with the number of the statement that made it.
+type HeldLock = (u64, LockRequest);
 
 /// A waiting transaction and its outgoing edges in the wait-for graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +172,8 @@ pub struct RowWait {
     pub transaction: TransactionId,
     /// The sequence number of this wait on its leader.
     pub number: u64,
-    /// The other holders of the lock, followed by the preceding waiter in the queue, if any.
+    /// The conflicting holders of the lock, followed by the preceding waiter in the queue if that
+    /// must go first.
     pub blockers: Vec<TransactionId>,
 }
 
@@ -154,10 +183,12 @@ wire_struct!(RowWait { transaction, number, blockers });
 #[derive(Debug, Default)]
 pub struct RowLocks {
     rows: BTreeMap<LockKey, Lock>,
-    /// The locks held by each transaction, with the number of the statement that acquired them.
-    held: BTreeMap<TransactionId, Vec<(u64, LockKey)>>,
-    /// The row that each waiting transaction waits for.
-    wanted_locks: BTreeMap<TransactionId, LockKey>,
+    /// The locks held by each transaction, in statement order.
+    held: BTreeMap<TransactionId, Vec<HeldLock>>,
+    /// The locks of ended transactions that have yet to be released.
+    releasing: BTreeMap<TransactionId, Vec<HeldLock>>,
+    /// The pending request of each waiting transaction, with the number of its statement.
+    wanted_locks: BTreeMap<TransactionId, HeldLock>,
     /// The number of lock waits started so far, which is also the sequence number of the latest
     /// one.
     waits: u64,
@@ -167,26 +198,23 @@ pub struct RowLocks {
     work: WorkMeter,
 }
 
-/// A pseudo-bucket for locks on unique index values.
-const UNIQUE_VALUES: BucketId = BucketId(u16::MAX);
-
-/// Returns the identity of the row that `write` modifies.
-fn lock_key(write: &RowWrite) -> LockKey {
-    (write.table, write.bucket, Key::new(&write.key))
-}
-
 /// Returns the locks that `write` requires: one on its row and one on each unique index value it
 /// adds.
-pub fn lock_keys(store: &Store, write: &RowWrite) -> impl Iterator<Item = LockKey> {
-    let unique = store.new_unique_keys(write).into_iter();
+pub fn write_locks(store: &Store, write: &RowWrite) -> impl Iterator<Item = LockRequest> + use<> {
     let table = write.table;
-    std::iter::once(lock_key(write))
-        .chain(unique.map(move |key| (table, UNIQUE_VALUES, Key::new(&key))))
+    let keys = match &write.row {
+        Some(row) => store.unique_key_changes(table, || store.replaced_row(write), row),
+        None => UniqueKeyChanges { added: Vec::new(), removes_referenced: true },
+    };
+    let mode = if keys.removes_referenced { RowLock::Update } else { RowLock::NoKeyUpdate };
+    let row = LockRequest { key: (table, write.bucket, Key::new(&write.key)), mode };
+    let value = move |value| LockRequest::for_constraint(&(table, UNIQUE_VALUES, value));
+    std::iter::once(row).chain(keys.added.into_iter().map(value))
 }
 
-/// Returns the bucket of a locked row, or `None` for a lock on a unique index value.
+/// Returns the bucket of a locked row, or `None` for a lock on a value.
 pub fn bucket_of(row: &LockKey) -> Option<BucketId> {
-    Some(row.1).filter(|bucket| *bucket != UNIQUE_VALUES)
+    Some(row.1).filter(|bucket| !is_pseudo_bucket(*bucket))
 }
 
 impl RowLocks {
@@ -195,47 +223,46 @@ impl RowLocks {
         RowLocks { work: work.clone(), ..RowLocks::default() }
     }
 
-    /// Returns the first of `rows` that `transaction` cannot lock exclusively without waiting, if
-    /// any. A `transaction` of `None` conflicts with every holder.
+    /// Returns the first of `requests` that `transaction` would have to wait for, if any. `None`
+    /// stands for a requester that holds no locks.
     pub fn first_conflict(
         &self,
-        rows: impl Iterator<Item = LockKey>,
+        requests: impl IntoIterator<Item = LockRequest>,
         transaction: Option<TransactionId>,
-    ) -> Option<LockKey> {
-        self.first_conflict_in_mode(rows, transaction, false)
-    }
-
-    /// Returns the first of `rows` that `transaction` cannot lock without waiting, in shared mode
-    /// if `shares` is set and exclusively otherwise. `None` stands for a requester that holds no
-    /// locks.
-    pub fn first_conflict_in_mode(
-        &self,
-        mut rows: impl Iterator<Item = LockKey>,
-        transaction: Option<TransactionId>,
-        shares: bool,
-    ) -> Option<LockKey> {
+    ) -> Option<LockRequest> {
         if self.rows.is_empty() {
             return None;
         }
-        rows.find(|row| {
-            self.rows.get(row).is_some_and(|lock| !lock.is_compatible(transaction, shares))
+        requests.into_iter().find(|LockRequest { key, mode }| {
+            self.rows.get(key).is_some_and(|lock| !lock.is_available(transaction, *mode))
         })
     }
 
-    /// Locks `rows`, up to the per-transaction limit. Panics if one has a conflicting holder.
-    pub fn acquire(&mut self, rows: impl Iterator<Item = LockKey>, transaction: Locker) {
-        let capacity = LOCKS_MAX.saturating_sub(self.held_by(transaction.id));
-        for row in rows.take(capacity) {
+    /// Grants `requests` in order, up to the first that conflicts with another holder, and returns
+    /// that one.
+    pub fn acquire_until_conflict(
+        &mut self,
+        requests: impl IntoIterator<Item = LockRequest>,
+        locker: Locker,
+    ) -> Option<LockRequest> {
+        self.finish_release(locker.id);
+        for request in requests {
             self.work.add(WorkKind::Lock, 1);
-            let lock = self.rows.entry(row.clone()).or_default();
-            assert!(
-                lock.is_compatible(Some(transaction.id), transaction.is_shared),
-                "row is locked by another transaction"
-            );
-            if lock.grant(transaction) {
-                self.held.entry(transaction.id).or_default().push((transaction.statement, row));
+            let lock = self.rows.entry(request.key.clone()).or_default();
+            if !lock.is_available(Some(locker.id), request.mode) {
+                return Some(request);
+            }
+            if lock.grant(Grant { id: locker.id, mode: request.mode }) {
+                self.held.entry(locker.id).or_default().push((locker.statement, request));
             }
         }
+        None
+    }
+
+    /// Grants `requests`. Panics if one conflicts with another holder.
+    pub fn acquire(&mut self, requests: impl IntoIterator<Item = LockRequest>, locker: Locker) {
+        let conflict = self.acquire_until_conflict(requests, locker);
+        assert!(conflict.is_none(), "row is locked by another transaction");
     }
 
     /// Returns whether any row in `buckets` is locked.
@@ -243,10 +270,20 @@ impl RowLocks {
         self.rows.keys().any(|(_, bucket, _)| buckets.contains(bucket))
     }
 
-    /// Returns the buckets in which `transaction` holds row locks.
-    pub fn buckets_of(&self, transaction: TransactionId) -> BTreeSet<BucketId> {
+    /// Returns the rows and values that `transaction` locked in its first `done` statements.
+    pub fn keys_of(&self, transaction: TransactionId, done: u64) -> impl Iterator<Item = &LockKey> {
         let held = self.held.get(&transaction).into_iter().flatten();
-        held.filter_map(|(_, row)| bucket_of(row)).collect()
+        held.filter(move |(statement, _)| *statement <= done).map(|(_, request)| &request.key)
+    }
+
+    /// Returns the buckets in which `transaction` locked rows in its first `done` statements.
+    pub fn buckets_of(&self, transaction: TransactionId, done: u64) -> BTreeSet<BucketId> {
+        self.keys_of(transaction, done).filter_map(bucket_of).collect()
+    }
+
+    /// Returns the strongest mode in which `transaction` has locked `key`, if it has.
+    pub fn mode_held(&self, key: &LockKey, transaction: TransactionId) -> Option<RowLock> {
+        self.rows.get(key)?.mode_of(transaction)
     }
 
     /// Returns the number of locks that `transaction` holds.
@@ -254,66 +291,65 @@ impl RowLocks {
         self.held.get(&transaction).map_or(0, Vec::len)
     }
 
-    /// Queues for the lock on `row`. The completion resolves when the lock is granted, or
-    /// immediately if there is no conflict. The caller must call [`RowLocks::stop_waiting`]
-    /// afterward.
+    /// Queues `request`. The completion resolves when the lock is granted, or immediately and
+    /// without the lock if there is no conflict. A caller that gives up must call
+    /// [`RowLocks::stop_waiting`].
     ///
     /// # Errors
     /// SQLSTATE `40P01` if a holder directly or indirectly waits for the requester.
     pub fn wait(
         &mut self,
         spawner: &Spawner,
-        row: LockKey,
-        transaction: Locker,
+        request: LockRequest,
+        locker: Locker,
     ) -> SqlResult<Completion<LockWaitOutcome>> {
+        let (id, mode) = (locker.id, request.mode);
+        self.finish_release(id);
         // A transaction waits for one row at a time. This request replaces the wait of an earlier
         // attempt of the statement, and inherits its queue position.
-        let position = self.wanted_locks.get(&transaction.id).filter(|wanted| **wanted == row);
-        let position = position.and_then(|row| self.queue_position(transaction.id, row));
-        self.stop_waiting(transaction.id);
-        if self.would_deadlock(&row, transaction.id) {
+        let position = self.queue_position(id, &request.key);
+        self.stop_waiting(id);
+        if self.would_deadlock(&request, id) {
             basalt_runtime::sometimes!("transaction: a deadlock");
             return Err(deadlock());
         }
         let (completion, resolver) = spawner.completion();
-        match self
-            .rows
-            .get_mut(&row)
-            .filter(|lock| !lock.is_compatible(Some(transaction.id), transaction.is_shared))
-        {
+        match self.rows.get_mut(&request.key).filter(|lock| !lock.is_available(Some(id), mode)) {
             Some(lock) => {
                 basalt_runtime::sometimes!("transaction: waits for a row lock");
                 self.waits += 1;
-                if transaction.is_distributed {
+                if locker.is_distributed {
                     self.latest_distributed_wait = self.waits;
                 }
-                // A lock upgrade goes first, because the other waiters wait for this holder anyway.
-                let is_holder = lock.holders().any(|holder| holder == transaction.id);
+                // A lock upgrade goes first, because other waiters may be waiting for this holder.
+                let is_holder = lock.mode_of(id).is_some();
                 let position = if is_holder { 0 } else { position.unwrap_or(usize::MAX) };
                 let at = position.min(lock.waiting.len());
-                lock.waiting
-                    .insert(at, LockWaiter { locker: transaction, number: self.waits, resolver });
-                let other = self.wanted_locks.insert(transaction.id, row);
-                assert!(other.is_none(), "{:?} waits for two rows", transaction.id);
+                lock.waiting.insert(at, LockWaiter { locker, mode, number: self.waits, resolver });
+                let other = self.wanted_locks.insert(id, (locker.statement, request));
+                assert!(other.is_none(), "{id:?} waits for two rows");
             }
             None => resolver.resolve(LockWaitOutcome::Granted),
         }
         Ok(completion)
     }
 
-    /// Returns whether a holder of `row` directly or indirectly waits for `transaction`.
-    fn would_deadlock(&self, row: &LockKey, transaction: TransactionId) -> bool {
+    /// Returns whether a holder that blocks `request` directly or indirectly waits for
+    /// `transaction`.
+    fn would_deadlock(&self, request: &LockRequest, transaction: TransactionId) -> bool {
         let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
-        let mut wanted = Some((transaction, row));
+        let mut wanted = Some((transaction, request));
         loop {
-            if let Some((id, row)) = wanted.take() {
-                next.extend(self.rows.get(row).into_iter().flat_map(|lock| lock.other_holders(id)));
+            if let Some((id, request)) = wanted.take()
+                && let Some(lock) = self.rows.get(&request.key)
+            {
+                next.extend(lock.blockers(Some(id), request.mode));
             }
             match next.pop() {
                 None => return false,
                 Some(id) if id == transaction => return true,
                 Some(id) if seen.insert(id) => {
-                    wanted = self.wanted_locks.get(&id).map(|row| (id, row))
+                    wanted = self.wanted_locks.get(&id).map(|(_, request)| (id, request))
                 }
                 Some(_) => {}
             }
@@ -327,26 +363,23 @@ impl RowLocks {
 
     /// Removes `transaction` from the queue it waits in, if any.
     pub fn stop_waiting(&mut self, transaction: TransactionId) {
-        let Some(row) = self.wanted_locks.remove(&transaction) else { return };
-        if let Some(lock) = self.rows.get_mut(&row) {
+        let Some((_, request)) = self.wanted_locks.remove(&transaction) else { return };
+        if let Some(lock) = self.rows.get_mut(&request.key) {
             lock.waiting.retain(|waiting| waiting.locker.id != transaction);
         }
-        // The removed waiter may have been blocking shared requests queued after it.
-        self.grant_waiters(&row);
     }
 
     /// Fails the wait of `transaction` with a deadlock, if it is still the wait with the given
     /// `number`.
     pub fn abort_waiter(&mut self, transaction: TransactionId, number: u64) {
-        let Some(row) = self.wanted_locks.get(&transaction).cloned() else { return };
-        let Some(lock) = self.rows.get_mut(&row) else { return };
+        let Some((_, request)) = self.wanted_locks.get(&transaction) else { return };
+        let Some(lock) = self.rows.get_mut(&request.key) else { return };
         let is_target =
             |waiting: &LockWaiter| (waiting.locker.id, waiting.number) == (transaction, number);
         let at = lock.waiting.iter().position(is_target);
         if let Some(waiting) = at.and_then(|at| lock.waiting.remove(at)) {
             self.wanted_locks.remove(&transaction);
             waiting.resolver.resolve(LockWaitOutcome::Deadlock);
-            self.grant_waiters(&row);
         }
     }
 
@@ -364,62 +397,88 @@ impl RowLocks {
     /// Returns the transactions that block others, as the holder of a contended lock or as an
     /// earlier waiter in its queue.
     pub fn blocking(&self) -> BTreeSet<TransactionId> {
-        let rows: BTreeSet<&LockKey> = self.wanted_locks.values().collect();
-        let locks = rows.into_iter().filter_map(|row| self.rows.get(row));
-        let blocking = |lock: &Lock| {
-            let before_last = lock.waiting.iter().rev().skip(1).map(|waiting| waiting.locker.id);
-            before_last.chain(lock.holders()).collect::<Vec<_>>()
-        };
-        locks.flat_map(blocking).collect()
+        self.waits_with_rows().flat_map(|(_, wait)| wait.blockers).collect()
     }
 
-    /// Releases all locks of `transaction` and cancels its wait.
+    /// Releases all locks of `transaction` and cancels its wait. If there are very many locks, some
+    /// are left for [`RowLocks::continue_releasing`].
     pub fn release(&mut self, transaction: TransactionId) {
         self.stop_waiting(transaction);
-        self.held
-            .remove(&transaction)
-            .into_iter()
-            .flatten()
-            .for_each(|(_, row)| self.release_row(&row, transaction));
+        if let Some(held) = self.held.remove(&transaction) {
+            self.release_some(transaction, held, RELEASES_PER_TURN);
+        }
     }
 
-    /// Releases the locks that `transaction` acquired after its first `done` statements.
+    /// Returns whether locks of ended transactions have yet to be released.
+    pub fn is_releasing(&self) -> bool {
+        !self.releasing.is_empty()
+    }
+
+    /// Releases one turn's share of the locks of ended transactions.
+    pub fn continue_releasing(&mut self) {
+        if let Some((transaction, held)) = self.releasing.pop_first() {
+            self.release_some(transaction, held, RELEASES_PER_TURN);
+        }
+    }
+
+    /// Releases what remains of the old locks of `transaction` before it requests new ones, which
+    /// must not be mistaken for them.
+    fn finish_release(&mut self, transaction: TransactionId) {
+        if let Some(held) = self.releasing.remove(&transaction) {
+            self.release_some(transaction, held, usize::MAX);
+        }
+    }
+
+    /// Releases up to `limit` of the locks `held` by an ended transaction, and queues the others.
+    fn release_some(&mut self, transaction: TransactionId, mut held: Vec<HeldLock>, limit: usize) {
+        for (_, request) in held.drain(held.len().saturating_sub(limit)..) {
+            self.release_row(&request, transaction);
+        }
+        if !held.is_empty() {
+            basalt_runtime::sometimes!("transaction: locks released over several turns");
+            self.releasing.insert(transaction, held);
+        }
+    }
+
+    /// Releases the locks that `transaction` acquired after its first `done` statements, and
+    /// cancels a wait of such a statement.
     pub fn release_above(&mut self, transaction: TransactionId, done: u64) {
-        let Some(held) = self.held.get_mut(&transaction) else { return };
-        let later: Vec<_> = held.extract_if(.., |(statement, _)| *statement > done).collect();
-        later.into_iter().for_each(|(_, row)| self.release_row(&row, transaction));
+        if self.wanted_locks.get(&transaction).is_some_and(|(statement, _)| *statement > done) {
+            self.stop_waiting(transaction);
+        }
+        let is_later = |(statement, _): &mut HeldLock| *statement > done;
+        while let Some((_, request)) =
+            self.held.get_mut(&transaction).and_then(|held| held.pop_if(is_later))
+        {
+            self.release_row(&request, transaction);
+        }
     }
 
-    /// Releases one lock of `transaction` and grants it to the next waiters.
-    fn release_row(&mut self, row: &LockKey, transaction: TransactionId) {
+    /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
+    /// removes it if unused.
+    fn release_row(&mut self, LockRequest { key, mode }: &LockRequest, transaction: TransactionId) {
         self.work.add(WorkKind::Lock, 1);
-        let lock = self.rows.get_mut(row).expect("a held row lock is in the lock table");
+        let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
         if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
             return;
         }
-        lock.release(transaction);
-        self.grant_waiters(row);
-    }
-
-    /// Grants the lock to the longest compatible prefix of its wait queue, or removes it if unused.
-    fn grant_waiters(&mut self, row: &LockKey) {
-        let Some(lock) = self.rows.get_mut(row) else { return };
-        while let Some(LockWaiter { locker: transaction, .. }) = lock.waiting.front()
-            && lock.is_compatible(Some(transaction.id), transaction.is_shared)
-        {
-            let Some(LockWaiter { locker: next, resolver, .. }) = lock.waiting.pop_front() else {
-                break;
-            };
-            if lock.grant(next) {
-                self.held.entry(next.id).or_default().push((next.statement, row.clone()));
+        lock.release(Grant { id: transaction, mode: *mode });
+        for waiter in std::mem::take(&mut lock.waiting) {
+            let id = waiter.locker.id;
+            if !lock.is_available(Some(id), waiter.mode) {
+                lock.waiting.push_back(waiter);
+                continue;
             }
-            let wanted = self.wanted_locks.remove(&next.id);
-            assert!(wanted.as_ref() == Some(row), "{:?} is queued for the wrong row", next.id);
-            resolver.resolve(LockWaitOutcome::Granted);
+            let wanted = self.wanted_locks.remove(&id).expect("a queued transaction has a request");
+            assert!(wanted.1.key == *key, "{id:?} is queued for the wrong row");
+            if lock.grant(Grant { id, mode: waiter.mode }) {
+                self.held.entry(id).or_default().push(wanted);
+            }
+            waiter.resolver.resolve(LockWaitOutcome::Granted);
         }
-        if lock.holder.is_none() {
+        if lock.first.is_none() {
             assert!(lock.waiting.is_empty(), "free row lock has waiters");
-            self.rows.remove(row);
+            self.rows.remove(key);
         }
     }
 
@@ -438,16 +497,23 @@ impl RowLocks {
     }
 
     fn waits_with_rows(&self) -> impl Iterator<Item = (&LockKey, RowWait)> {
-        let rows: BTreeSet<&LockKey> = self.wanted_locks.values().collect();
+        let rows: BTreeSet<&LockKey> =
+            self.wanted_locks.values().map(|(_, request)| &request.key).collect();
         let locks = rows.into_iter().filter_map(|row| Some((row, self.rows.get(row)?)));
         locks.flat_map(|(row, lock)| {
-            let mut before = None;
-            lock.waiting.iter().map(move |LockWaiter { locker: transaction, number, .. }| {
-                let blockers = lock
-                    .other_holders(transaction.id)
-                    .chain(before.replace(transaction.id))
-                    .collect();
-                (row, RowWait { transaction: transaction.id, number: *number, blockers })
+            let mut before: Option<&LockWaiter> = None;
+            lock.waiting.iter().map(move |waiter| {
+                let LockWaiter { locker: Locker { id, .. }, mode, number, .. } = *waiter;
+                // A waiter overtakes its predecessor if it is blocked by fewer holders.
+                let goes_first = |other: &&LockWaiter| {
+                    lock.mode_of(id).is_none()
+                        && other.mode <= mode
+                        && other.mode.conflicts_with(mode)
+                };
+                let first = before.replace(waiter).filter(goes_first).map(|other| other.locker.id);
+                let mut blockers: Vec<_> = lock.blockers(Some(id), mode).chain(first).collect();
+                blockers.dedup();
+                (row, RowWait { transaction: id, number, blockers })
             })
         })
     }
@@ -469,62 +535,105 @@ pub fn deadlock() -> SqlError {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use basalt_base::InstanceId;
 
+    fn locker(number: u64, statement: u64) -> Locker {
+        let id = TransactionId { instance: InstanceId(1), number };
+        Locker { id, statement, is_distributed: false }
+    }
+
+    fn request(key: &str, mode: RowLock) -> LockRequest {
+        LockRequest { key: (TableId(1), BucketId(1), Key::new(key.as_bytes())), mode }
+    }
+
     /// Runs script lines of the form `transaction command row` and returns each line's result and
-    /// the resulting lock table. The commands are `take`, `share`, `wait`, `wait-to-share`,
-    /// `release`, `stop`, `back` (roll back the previous statement) and `refuse` (which takes a
-    /// wait number instead of a row).
+    /// the resulting lock table. The commands are `take`, `change`, `share` and `refer` for the four
+    /// modes from strongest to weakest, `wait` and `wait-to-…` for the same modes, `release`,
+    /// `stop`, `back` (roll back the previous statement) and `refuse` (which takes a wait number
+    /// instead of a row).
     fn run(script: &[&str]) -> Vec<String> {
         let (mut locks, spawner) = (RowLocks::default(), Spawner::default());
         let (mut waits, mut statement) = (Vec::new(), 0);
         let mut one = |line: &&str| {
             statement += 1;
             let words: Vec<&str> = line.split(' ').collect();
-            let id = TransactionId { instance: InstanceId(1), number: words[0].parse().unwrap() };
-            let is_shared = matches!(words[1], "share" | "wait-to-share");
-            let transaction = Locker { id, statement, is_distributed: false, is_shared };
-            let row = |key: &str| RowWrite {
-                table: TableId(1),
-                bucket: BucketId(1),
-                key: Bytes::copy_from_slice(key.as_bytes()),
-                row: None,
+            let locker = locker(words[0].parse().unwrap(), statement);
+            let mode = match words[1].trim_start_matches("wait-to-") {
+                "refer" => RowLock::KeyShare,
+                "share" => RowLock::Share,
+                "change" => RowLock::NoKeyUpdate,
+                _ => RowLock::Update,
             };
             let mut result = String::new();
             match words[1] {
-                "take" | "share" => {
-                    let row = || std::iter::once(lock_key(&row(words[2])));
-                    match locks.first_conflict_in_mode(row(), Some(id), is_shared) {
-                        Some(_) => result = "conflict".to_owned(),
-                        None => locks.acquire(row(), transaction),
+                "take" | "change" | "share" | "refer" => {
+                    if locks.acquire_until_conflict([request(words[2], mode)], locker).is_some() {
+                        result = "conflict".to_owned();
                     }
                 }
-                "wait" | "wait-to-share" => {
-                    match locks.wait(&spawner, lock_key(&row(words[2])), transaction) {
+                wait if wait.starts_with("wait") => {
+                    match locks.wait(&spawner, request(words[2], mode), locker) {
                         Ok(wait) => waits.push(wait),
                         Err(error) => result = error.state.code().to_owned(),
                     }
                 }
-                "release" => locks.release(id),
-                "stop" => locks.stop_waiting(id),
-                "refuse" => locks.abort_waiter(id, words[2].parse().unwrap()),
-                "back" => locks.release_above(id, statement - 2),
+                "release" => locks.release(locker.id),
+                "stop" => locks.stop_waiting(locker.id),
+                "refuse" => locks.abort_waiter(locker.id, words[2].parse().unwrap()),
+                "back" => locks.release_above(locker.id, statement - 2),
                 _ => unreachable!("{line}"),
             }
             let held = locks.rows.iter().map(|((_, _, key), lock)| {
                 let key = String::from_utf8_lossy(key.as_slice());
                 let waiting = lock.waiting.iter().map(|w| format!(" <{}", w.locker.id.number));
-                let holders: Vec<String> =
-                    lock.holders().map(|holder| holder.number.to_string()).collect();
-                format!("{key}:{}{}", holders.join("+"), waiting.collect::<String>())
+                let holders: BTreeSet<String> =
+                    lock.grants().map(|grant| grant.id.number.to_string()).collect();
+                let holders = Vec::from_iter(holders).join("+");
+                format!("{key}:{holders}{}", waiting.collect::<String>())
             });
             let held: Vec<String> = held.collect();
             format!("{result}[{}]", held.join(", "))
         };
         script.iter().map(&mut one).collect()
+    }
+
+    #[test]
+    fn key_share_locks_block_only_the_strongest_mode() {
+        let script = [
+            ("1 refer a", "[a:1]"),
+            ("2 change a", "[a:1+2]"),
+            ("3 share a", "conflict[a:1+2]"),
+            ("3 wait a", "[a:1+2 <3]"),
+            ("4 wait-to-change a", "[a:1+2 <3 <4]"),
+            // Transaction 4 does not conflict with transaction 1, so it overtakes the queue.
+            ("2 release", "[a:1+4 <3]"),
+            ("4 take b", "[a:1+4 <3, b:4]"),
+            ("1 wait b", "[a:1+4 <3, b:4 <1]"),
+            ("4 wait a", "40P01[a:1+4 <3, b:4 <1]"),
+            ("4 release", "[a:1 <3, b:1]"),
+            // Rolling back an upgrade keeps the weaker lock.
+            ("1 take a", "[a:1 <3, b:1]"),
+            ("1 back", "[a:1 <3, b:1]"),
+            ("5 change a", "[a:1+5 <3, b:1]"),
+        ];
+        let (lines, expected): (Vec<&str>, Vec<&str>) = script.into_iter().unzip();
+        assert_eq!(run(&lines), expected);
+    }
+
+    #[test]
+    fn many_locks_are_released_over_several_turns() {
+        let mut locks = RowLocks::default();
+        let all =
+            || (0..2 * RELEASES_PER_TURN + 1).map(|n| request(&n.to_string(), RowLock::Update));
+        locks.acquire(all(), locker(1, 1));
+        locks.release(locker(1, 1).id);
+        locks.continue_releasing();
+        assert_eq!((locks.count(), locks.is_releasing()), (1, true));
+        // The transaction's new lock on the remaining row must outlast its old one.
+        locks.acquire(all().take(1), locker(1, 1));
+        locks.continue_releasing();
+        assert_eq!((locks.count(), locks.is_releasing()), (1, false));
     }
 
     #[test]

@@ -17,7 +17,8 @@
 //! on its old snapshot and succeeds, whereas a transaction that writes fails immediately with
 //! SQLSTATE `40001`.
 //!
-//! Modified rows are locked against other writers ([`RowLocks`]).
+//! Modified rows are locked against other writers ([`RowLocks`]). A transaction at READ COMMITTED
+//! relies on its locks instead of a read set, as the `read_committed` module explains.
 //!
 //! This state exists only in the leader's memory and for one term, so a leader change aborts the
 //! transaction. A transaction whose snapshot falls too far behind is also aborted, because the
@@ -44,7 +45,9 @@
 //! (`TableDef::is_compatible_with`), its next request fails, unless it made the change itself
 //! ([`Transactions::adopt`]).
 
+mod locking;
 mod own_ddl;
+mod read_committed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -61,7 +64,7 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::{RowWrite, row};
 use bytes::Bytes;
 
-use super::row_locks::{Locker, RowLocks, lock_keys};
+use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::txn::ReadSet;
 
@@ -129,7 +132,14 @@ struct OpenTransaction {
     /// The store's table change counter at the snapshot. Tables created or rewritten later have no
     /// rows in the snapshot.
     table_changes: u64,
-    gc_pin: GcPin,
+    /// The pin on the snapshot. At READ COMMITTED, it is `None` between statements.
+    gc_pin: Option<GcPin>,
+    is_read_committed: bool,
+    /// Whether some written rows were not locked, because there are too many.
+    has_unlocked_writes: bool,
+    /// At READ COMMITTED, the number of bucket ownership changes that are known not to have moved
+    /// any locked row.
+    locks_checked_at: u64,
     /// Whether the snapshot is part of a global snapshot, taken while writers were paused on all
     /// replica sets. Such a snapshot is never refreshed.
     is_pinned: bool,
@@ -178,6 +188,12 @@ struct OpenTransaction {
 struct LatestReads {
     attempt: u64,
     reads: ReadSet,
+    /// The number of the attempt's statement. Maintained only at READ COMMITTED, like
+    /// `removed_keys`.
+    statement: u64,
+    /// The parent keys that the attempt removes, which no row may have started to reference since
+    /// the snapshot.
+    removed_keys: BTreeSet<LockKey>,
 }
 
 /// The result of validating a transaction's read set.
@@ -232,9 +248,26 @@ impl OpenTransaction {
     /// Moves the snapshot to the newest commit. All reads must be valid.
     fn advance_snapshot(&mut self, shard: &mut ShardReplica) {
         (self.snapshot_ts, self.bucket_changes) = (shard.clock.last(), shard.ledger.changes());
-        self.gc_pin = shard.store.pin(AsOf::ts(self.snapshot_ts));
+        self.gc_pin = Some(shard.store.pin(AsOf::ts(self.snapshot_ts)));
         self.had_prepared = shard.ledger.has_prepared();
         self.table_changes = shard.store.table_changes();
+    }
+
+    /// Updates the reads for a request that carries `progress`, as the isolation level requires.
+    ///
+    /// # Errors
+    /// Those of [`OpenTransaction::continue_read_committed`].
+    fn continue_at(
+        &mut self,
+        shard: &ShardReplica,
+        locks: &RowLocks,
+        progress: TransactionProgress,
+    ) -> SqlResult<()> {
+        if self.is_read_committed {
+            return self.continue_read_committed(shard, locks, progress);
+        }
+        self.merge_latest_reads(progress);
+        Ok(())
     }
 
     /// Merges the previous attempt's reads into the read set, or discards them if `progress` shows
@@ -243,7 +276,7 @@ impl OpenTransaction {
         if self.latest.attempt == progress.attempt {
             return;
         }
-        let next = LatestReads { attempt: progress.attempt, reads: ReadSet::default() };
+        let next = LatestReads { attempt: progress.attempt, ..LatestReads::default() };
         let before = std::mem::replace(&mut self.latest, next);
         let (first, end) = progress.void_attempts;
         if !(first..end).contains(&before.attempt) {
@@ -497,8 +530,15 @@ impl Transactions {
     /// Aborts the transaction with the oldest snapshot if too many writes follow that snapshot. A
     /// lower limit applies if `is_short_of_memory` is set. A transaction that is still in its first
     /// statement is exempt, like an autocommit statement, because a retry would be no faster.
+    ///
+    /// A transaction at READ COMMITTED only loses the snapshot of its current statement, and only if
+    /// memory is short.
     pub fn abort_oldest_if_lagging(&mut self, shard: &ShardReplica, is_short_of_memory: bool) {
-        let open = self.open.iter().filter(|(_, open)| !open.is_new());
+        if is_short_of_memory {
+            let open = self.open.values_mut().filter(|open| open.is_read_committed);
+            open.for_each(|open| open.revoke_snapshot_if_lagging(shard));
+        }
+        let open = self.open.iter().filter(|(_, open)| !open.is_new() && !open.is_read_committed);
         let last = open.min_by_key(|(_, open)| open.snapshot_ts);
         let Some((id, open)) = last else { return };
         let lag_max = match is_short_of_memory {
@@ -596,7 +636,7 @@ impl Transactions {
             Some(open) => open,
             None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                let gc_pin = shard.store.pin(AsOf::ts(newest));
+                let gc_pin = Some(shard.store.pin(AsOf::ts(newest)));
                 self.open.entry(id).or_insert(OpenTransaction {
                     term,
                     started_by: progress.attempt,
@@ -606,6 +646,9 @@ impl Transactions {
                     had_prepared: shard.ledger.has_prepared(),
                     table_changes: shard.store.table_changes(),
                     gc_pin,
+                    is_read_committed: progress.is_read_committed,
+                    has_unlocked_writes: false,
+                    locks_checked_at: shard.ledger.changes(),
                     is_pinned: false,
                     reads: ReadSet::default(),
                     latest: LatestReads::default(),
@@ -639,13 +682,13 @@ impl Transactions {
         open.attempt = progress.attempt;
         (open.last_contact, open.unanswered) = (now, 0);
         open.is_changing_tables = false;
-        open.merge_latest_reads(progress);
+        open.is_read_committed = progress.is_read_committed;
+        open.continue_at(shard, &self.locks, progress)?;
         // A statement that is retried, because a row changed before it got the lock, keeps its
         // locks. Otherwise other transactions could starve it.
-        if open.roll_back_to(progress.last_statement) && !is_retry {
-            self.locks.release_above(id, progress.completed_statements);
-        }
-        if progress.completed_statements == 0 && open.reads.is_empty() {
+        let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
+        self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
+        if progress.completed_statements == 0 && open.reads.is_empty() && !open.is_read_committed {
             // The client has not seen any result yet.
             open.table_versions.clear();
         }
@@ -680,7 +723,7 @@ impl Transactions {
             };
         }
         let mut validity = ReadValidity::Valid;
-        if open.snapshot_ts < newest || open.bucket_changes != moves {
+        if open.snapshot_ts < newest || open.bucket_changes != moves || open.gc_pin.is_none() {
             validity = open.validity(shard);
             if validity == ReadValidity::Valid || basalt_runtime::canary!(RefreshBlindly) {
                 open.advance_snapshot(shard);
@@ -787,7 +830,10 @@ impl Transactions {
         reads: ReadSet,
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        open.latest.reads.absorb(reads);
+        // At READ COMMITTED, reads from a global snapshot are never validated.
+        if !(open.is_read_committed && open.is_pinned) {
+            open.latest.reads.absorb(reads);
+        }
         self.record_batch(shard, progress, 0, &[])
     }
 
@@ -806,7 +852,9 @@ impl Transactions {
         deferred_checks: Vec<DeferredFkCheck>,
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        if writes.is_some() || !basalt_runtime::canary!(ForgetFailedReads) {
+        if !open.is_read_committed
+            && (writes.is_some() || !basalt_runtime::canary!(ForgetFailedReads))
+        {
             open.reads.absorb(reads);
         }
         if open.deferred_checks.len() + deferred_checks.len() > DEFERRED_CHECKS_MAX {
@@ -817,6 +865,9 @@ impl Transactions {
         self.record_batch(shard, progress, 0, writes.unwrap_or_default())?;
         if writes.is_some() {
             self.end_statement(progress);
+        }
+        if progress.is_read_committed {
+            self.open.entry(progress.id).and_modify(OpenTransaction::forget_statement);
         }
         Ok(())
     }
@@ -835,7 +886,7 @@ impl Transactions {
         writes: &[RowWrite],
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
-        let locks = self.locks.held_by(progress.id) + writes.len();
+        let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
         let more = writes.iter().map(Store::write_bytes).sum::<u64>() as usize;
@@ -854,8 +905,7 @@ impl Transactions {
         let number = progress.completed_statements + 1;
         let position = write_position(number, part);
         open.writes.apply(position, Timestamp(position.0), writes);
-        let rows = writes.iter().flat_map(|write| lock_keys(&shard.store, write));
-        self.locks.acquire(rows, Locker::for_statement(progress));
+        open.lock_writes(&mut self.locks, &shard.store, progress, writes);
         Ok(())
     }
 
@@ -915,6 +965,10 @@ impl Transactions {
             // Release by `completed_statements`, because a retained statement after
             // `last_statement` may have locked rows on this leader without writing any.
             self.locks.release_above(progress.id, progress.completed_statements);
+            if open.is_read_committed {
+                open.is_pinned &= progress.has_global_snapshot;
+                open.forget_statement();
+            }
         }
     }
 
@@ -930,12 +984,7 @@ impl Transactions {
         progress: TransactionProgress,
     ) -> SqlResult<()> {
         let moves = self.resume(shard, progress)?.bucket_changes;
-        if moves != shard.ledger.changes()
-            && shard.ledger.changed_since(moves, Some(&self.locks.buckets_of(progress.id)))
-        {
-            return Err(conflict("rows that it had locked have moved to another replica set"));
-        }
-        Ok(())
+        check_not_moved(shard, &self.locks, progress, moves)
     }
 
     /// Returns the transaction's state after applying the rollbacks implied by `progress`. Fails
@@ -951,7 +1000,7 @@ impl Transactions {
             return Err(transaction_lost());
         }
         open.roll_back_to(progress.last_statement);
-        open.merge_latest_reads(progress);
+        open.continue_at(shard, &self.locks, progress)?;
         Ok(open)
     }
 
@@ -991,16 +1040,6 @@ impl Transactions {
 }
 
 impl ShardReplica {
-    /// Checks that this replica set owns the buckets of `writes` and that no prepared transaction
-    /// other than `id` writes the same keys. Fails with SQLSTATE `40001` otherwise.
-    pub fn check_writes(&self, writes: &[RowWrite], id: TransactionId) -> SqlResult<()> {
-        let is_owned = writes.iter().all(|write| self.ledger.owns(write.bucket));
-        match self.ledger.conflicting_writer(writes, Some(id)) {
-            None if is_owned => Ok(()),
-            _ => Err(read_conflict()),
-        }
-    }
-
     /// Returns whether a row was encoded with this replica's version of its table. The versions can
     /// differ, because statements are planned from the catalog, which is updated only after every
     /// replica set has applied a schema change.
@@ -1021,6 +1060,21 @@ impl ShardReplica {
         });
         writes
     }
+}
+
+/// Checks that no row that the transaction's completed statements have locked has migrated since
+/// the ledger had counted `changes` ownership changes. Fails with SQLSTATE `40001` otherwise.
+fn check_not_moved(
+    shard: &ShardReplica,
+    locks: &RowLocks,
+    progress: TransactionProgress,
+    changes: u64,
+) -> SqlResult<()> {
+    let buckets = || locks.buckets_of(progress.id, progress.completed_statements);
+    if changes != shard.ledger.changes() && shard.ledger.changed_since(changes, Some(&buckets())) {
+        return Err(conflict("rows that it had locked have moved to another replica set"));
+    }
+    Ok(())
 }
 
 /// Returns the serialization failure (`40001`) for an invalidated read set.

@@ -257,7 +257,8 @@ async fn remote_lookup(
         state.now.mono + state.config.times.leader_wait_timeout
     };
     transaction.record_request(group);
-    let request = ShardRequest::Read { transaction: transaction.progress(group), lookups };
+    let (progress, columns) = (transaction.progress(group), Default::default());
+    let request = ShardRequest::Read { transaction: progress, columns, lookups };
     match client::call_shard(instance, group, request, deadline).await {
         RpcOutcome::Response(ResponseKind::LookupResults(mut found)) => {
             transaction.record_response(group);

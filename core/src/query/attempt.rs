@@ -10,7 +10,7 @@ use basalt_cluster::activity;
 use basalt_exec::{CommandTag, ConstraintModes, ExecOutcome, Execution, RowSink, Slice};
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::{LockKey, LockRequest};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 
@@ -74,7 +74,7 @@ pub enum AttemptOutcome {
     /// and its tables were modified concurrently.
     Outdated,
     /// The statement needs a row that another transaction has locked.
-    Blocked(LockKey),
+    Blocked(LockRequest),
     /// The statement read rows that this prepared transaction may change, so it must wait for the
     /// transaction's outcome.
     InDoubt(TransactionId),
@@ -160,7 +160,7 @@ impl State {
         // Track the read set even in autocommit mode, to check it against prepared transactions.
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &attempt.statement.prepared.access;
-        let needs_overlay = has_prepared || touches.skips_locked || touches.fails_if_locked;
+        let needs_overlay = has_prepared || touches.locks_any_rows();
         let writes = writes.or(needs_overlay.then_some(&self.query.empty_write_buffer));
         let locks_all = touches.locks_rows.is_some();
         let locking = (locks_all || touches.skips_locked).then_some(LockContext {
@@ -174,6 +174,7 @@ impl State {
         let reader = reader
             .with_time(attempt.time)
             .with_overlay(overlay)
+            .with_access(touches)
             .view_context(known, &context.objects);
         let slice = Slice::new(attempt.slice_rows);
         let (statement, time, execution) =
@@ -217,13 +218,15 @@ impl State {
     /// redefined or closed to writers, or a bucket migrated away.
     ///
     /// Concurrent writes are ignored on a [global snapshot](State::reads_fixed_snapshot), because
-    /// the commit validates the reads.
+    /// the commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
+    /// rows that it locks.
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &attempt.statement.prepared.access;
         let mut tables = touches.reads.iter().chain(&touches.writes);
         let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
-        let changed = is_written && !self.reads_fixed_snapshot(attempt)
+        let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
+        let changed = is_written && !self.reads_fixed_snapshot(attempt) && !is_read_committed
             || attempt
                 .snapshot_pin
                 .as_ref()

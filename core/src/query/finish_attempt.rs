@@ -2,28 +2,44 @@
 //! committing or buffering its writes.
 
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
-use basalt_exec::ExecOutcome;
+use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome};
 use basalt_parser::SessionStmt;
-use basalt_plan::Plan;
+use basalt_plan::{Plan, RowLock};
 use basalt_session::Interrupt;
-use basalt_shard::ShardReplica;
-use basalt_shard::row_locks::{LockKey, Locker, lock_keys};
+use basalt_shard::row_locks::{LockRequest, Locker, write_locks};
 use basalt_shard::transactions::read_conflict;
+use basalt_shard::{ShardReplica, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
+use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome, is_large};
+use crate::txn::lock_wait::wait_for_row;
 use crate::txn::write_admission::WriteDelay;
 use crate::wait::next_turn;
 
-impl State {
-    /// Returns the lock keys that `write` needs: its row and any unique index keys.
-    pub fn lock_keys_of(&self, write: &RowWrite) -> impl Iterator<Item = LockKey> {
-        self.shard.as_ref().into_iter().flat_map(move |shard| lock_keys(&shard.store, write))
+impl StatementAttempt<'_> {
+    /// Returns whether the statement has selected more rows for locking than one turn can lock.
+    pub fn locks_many_rows(&self) -> bool {
+        self.transaction.is_some() && self.rows_to_lock.borrow().len() > TURN_ROWS
     }
 
+    /// Takes the requests for the rows that the statement has selected for locking, followed by
+    /// those for its `constraints`.
+    fn take_lock_requests(
+        &self,
+        constraints: ConstraintLocks,
+    ) -> impl Iterator<Item = LockRequest> + use<> {
+        let mode = self.statement.prepared.access.row_lock_mode().unwrap_or(RowLock::Update);
+        let selected = self.rows_to_lock.take().into_iter();
+        let constraints = constraints.into_iter().map(|lock| LockRequest::for_constraint(&lock));
+        selected.map(move |key| LockRequest { key, mode }).chain(constraints)
+    }
+}
+
+impl State {
     /// Returns a prepared transaction whose outcome could change the rows that the statement has
     /// read. If `has_more_slices` is set, also considers the rows that it may still read.
     pub fn in_doubt_conflict(
@@ -50,51 +66,88 @@ impl State {
         shard.conflicting_prepared(within, earlier.chain([(&*reads, attempt.read_ts)]))
     }
 
-    /// Locks the rows returned by a `SELECT … FOR UPDATE` or `FOR SHARE`. Returns `None` on
+    /// Locks the rows that a statement without writes has selected for locking. Returns `None` on
     /// success, and otherwise the outcome that ends the attempt.
     pub fn lock_result_rows(
         &mut self,
         attempt: &StatementAttempt<'_>,
         wait: Option<LogIndex>,
     ) -> Option<AttemptOutcome> {
-        let touches = &attempt.statement.prepared.access;
-        let shares = touches.has_only_shared_locks();
-        if attempt.transaction.is_none() && touches.fails_if_locked {
-            // An autocommit statement takes no locks, but `NOWAIT` must still fail on rows that
-            // others have locked.
-            let (rows, locks) = (attempt.rows_to_lock.take(), &self.transactions.locks);
-            return locks
-                .first_conflict_in_mode(rows.into_iter(), None, shares)
-                .map(AttemptOutcome::Blocked);
+        if attempt.rows_to_lock.borrow().is_empty() {
+            return None;
         }
-        let progress = attempt.transaction.filter(|_| !attempt.rows_to_lock.borrow().is_empty())?;
-        if !self.may_write(progress.id) {
+        if attempt.transaction.is_some_and(|progress| !self.may_write(progress.id)) {
             return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
         }
-        let shard = self.shard.as_ref().filter(|_| attempt.snapshot_pin.is_some());
-        if shard.is_some_and(|shard| {
-            !attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
-        }) {
-            basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
-            return Some(match self.reads_fixed_snapshot(attempt) {
-                true => AttemptOutcome::Finished((Err(read_conflict()), wait)),
-                false => AttemptOutcome::Outdated,
-            });
+        let requests: Vec<_> = attempt.take_lock_requests(ConstraintLocks::new()).collect();
+        if let Some(blocked) = self.lock_rows(attempt, &requests, &[]) {
+            return Some(AttemptOutcome::Blocked(blocked));
         }
-        let locks = &mut self.transactions.locks;
-        let conflict = locks.first_conflict_in_mode(
-            attempt.rows_to_lock.borrow().iter().cloned(),
-            attempt.lock_owner,
-            shares,
-        );
-        if let Some(row) = conflict {
-            return Some(AttemptOutcome::Blocked(row));
+        self.recheck_locked_rows(attempt, wait)
+    }
+
+    /// Grants `requests` to the statement's transaction, provided that it can also lock the rows of
+    /// `writes`. Otherwise returns the request to wait for. An autocommit statement ends in this
+    /// turn, so it only checks for conflicts.
+    fn lock_rows(
+        &mut self,
+        attempt: &StatementAttempt<'_>,
+        requests: &[LockRequest],
+        writes: &[RowWrite],
+    ) -> Option<LockRequest> {
+        let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
+        let written = writes.iter().flat_map(|write| write_locks(store, write));
+        let all = requests.iter().cloned().chain(written);
+        let Some(progress) = attempt.transaction else {
+            return transactions.locks.first_conflict(all, attempt.lock_owner);
+        };
+        let blocked = transactions.first_blocked(progress, all);
+        match blocked {
+            None => transactions.lock(progress, requests.iter().cloned()),
+            Some(_) => self.release_skipped_rows(attempt),
         }
-        locks.acquire(
-            attempt.rows_to_lock.take().into_iter(),
-            Locker::for_statement(progress).with_shared(shares),
+        blocked
+    }
+
+    /// Releases the locks of a `SKIP LOCKED` statement that must restart. It may then select other
+    /// rows, and other transactions would skip these in vain.
+    fn release_skipped_rows(&mut self, attempt: &StatementAttempt<'_>) {
+        let skips_locked = attempt.statement.prepared.access.skips_locked;
+        if let Some(progress) = attempt.transaction.filter(|_| skips_locked) {
+            self.transactions.locks.release_above(progress.id, progress.completed_statements);
+        }
+    }
+
+    /// Checks that the rows that a transaction's statement has locked did not change since its
+    /// snapshot, which is possible if it ran for several turns. Returns `None` if they are current,
+    /// and otherwise the outcome that ends the attempt.
+    fn recheck_locked_rows(
+        &mut self,
+        attempt: &StatementAttempt<'_>,
+        wait: Option<LogIndex>,
+    ) -> Option<AttemptOutcome> {
+        let progress = attempt.transaction.filter(|_| attempt.snapshot_pin.is_some())?;
+        let (shard, prepared) = (self.shard.as_ref()?, attempt.statement.prepared);
+        let has_changed = match progress.is_read_committed {
+            true => self.transactions.locked_rows_changed(shard, progress.id),
+            // Validation at commit covers written rows, but not those that are only locked.
+            false if !prepared.access.locks_any_rows() => return None,
+            false => !attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts),
+        };
+        // A large commit that checked the row locks earlier may be about to change the rows.
+        let is_delayed = matches!(
+            self.write_delay(prepared),
+            Some(WriteDelay::LargeTransaction | WriteDelay::UniqueIndex)
         );
-        None
+        if !has_changed && !is_delayed {
+            return None;
+        }
+        basalt_runtime::sometimes!("transaction: rows changed before they could be locked");
+        if has_changed && self.reads_fixed_snapshot(attempt) {
+            return Some(AttemptOutcome::Finished((Err(read_conflict()), wait)));
+        }
+        self.release_skipped_rows(attempt);
+        Some(AttemptOutcome::Outdated)
     }
 
     /// Records the reads of `attempt` and the writes in `result` in the statement's explicit
@@ -134,7 +187,7 @@ impl State {
     pub fn finish_writes(
         &mut self,
         attempt: &mut StatementAttempt<'_>,
-        outcome: ExecOutcome,
+        mut outcome: ExecOutcome,
     ) -> AttemptOutcome {
         match self.write_delay(attempt.statement.prepared) {
             Some(WriteDelay::UniqueIndex) => {
@@ -170,18 +223,19 @@ impl State {
         if let Some(transaction) = prepared {
             return AttemptOutcome::InDoubt(transaction);
         }
-        let rows = outcome.writes.iter().flat_map(|write| self.lock_keys_of(write));
-        if let Some(row) = self.transactions.locks.first_conflict(rows, attempt.lock_owner) {
-            return AttemptOutcome::Blocked(row);
-        }
         if !self.owns_all_of(&outcome.writes) {
             return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
         }
-        if let Some(end) = self.lock_result_rows(attempt, wait) {
-            return end;
-        }
-        if is_large(&outcome.writes) {
+        if attempt.locks_many_rows() || is_large(&outcome.writes) {
             return AttemptOutcome::Large(outcome);
+        }
+        let requests: Vec<_> =
+            attempt.take_lock_requests(std::mem::take(&mut outcome.locks)).collect();
+        if let Some(blocked) = self.lock_rows(attempt, &requests, &outcome.writes) {
+            return AttemptOutcome::Blocked(blocked);
+        }
+        if let Some(end) = self.recheck_locked_rows(attempt, wait) {
+            return end;
         }
         if attempt.transaction.is_some() {
             let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
@@ -197,9 +251,9 @@ impl State {
     }
 }
 
-/// Buffers the writes in `outcome`, which are too many for one turn, in the transaction that
-/// `progress` identifies, one batch per turn. Returns the statement's result, or the reason that
-/// the attempt ended early, such as a loss of leadership.
+/// Takes the locks of a statement and buffers the writes in its `outcome`, which are too many for
+/// one turn, in the transaction that `progress` identifies, one batch per turn. Returns the
+/// statement's result, or the reason that the attempt ended early, such as a loss of leadership.
 pub async fn buffer_large_writes(
     instance: &InstanceHandle,
     mut attempt: StatementAttempt<'_>,
@@ -208,44 +262,101 @@ pub async fn buffer_large_writes(
     interrupt: &Interrupt,
 ) -> AttemptOutcome {
     basalt_runtime::sometimes!("transaction: large write buffered over several turns");
-    let ExecOutcome { tag, writes } = outcome;
-    let mut writes = writes.into_iter();
-    let mut batch_number = 0;
-    while !writes.as_slice().is_empty() {
+    if attempt.snapshot_pin.is_none() {
+        attempt.snapshot_pin = instance.borrow_mut().pin_snapshot(&attempt);
+    }
+    let ExecOutcome { tag, writes, locks } = outcome;
+    let has_writes = !writes.is_empty();
+    let (mut requests, mut writes) = (attempt.take_lock_requests(locks), writes.into_iter());
+    for number in 0.. {
+        let batch = WriteBatch {
+            number,
+            requests: requests.by_ref().take(TURN_ROWS).collect(),
+            writes: writes.by_ref().take(TURN_ROWS).collect(),
+        };
+        if batch.requests.is_empty() && batch.writes.is_empty() {
+            break;
+        }
+        if let Some(end) = buffer_batch(instance, &attempt, progress, &batch, interrupt).await {
+            return end;
+        }
+    }
+    instance.borrow_mut().finish_large_writes(&mut attempt, progress, tag, has_writes)
+}
+
+/// One turn's share of the lock requests and writes of a large statement.
+struct WriteBatch {
+    number: u64,
+    requests: Vec<LockRequest>,
+    writes: Vec<RowWrite>,
+}
+
+/// Locks and buffers `batch` in a later turn. Returns `None` on success, and otherwise the outcome
+/// that ends the attempt.
+async fn buffer_batch(
+    instance: &InstanceHandle,
+    attempt: &StatementAttempt<'_>,
+    progress: TransactionProgress,
+    batch: &WriteBatch,
+    interrupt: &Interrupt,
+) -> Option<AttemptOutcome> {
+    let access = &attempt.statement.prepared.access;
+    let buffered = loop {
         next_turn(instance).await;
-        let state = &mut *instance.borrow_mut();
-        if state.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term
-            || !state.transactions.is_latest_attempt(progress)
-        {
-            return AttemptOutcome::LeadershipLost;
+        let blocked = {
+            let state = &mut *instance.borrow_mut();
+            if state.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term
+                || !state.transactions.is_latest_attempt(progress)
+            {
+                return Some(AttemptOutcome::LeadershipLost);
+            }
+            match state.lock_rows(attempt, &batch.requests, &batch.writes) {
+                Some(blocked) => blocked,
+                None => {
+                    break interrupt.check().and_then(|()| {
+                        let (transactions, shard) = state.transactions_and_shard()?;
+                        transactions.record_batch(shard, progress, batch.number, &batch.writes)
+                    });
+                }
+            }
+        };
+        if !progress.is_read_committed || access.fails_if_locked || access.skips_locked {
+            return Some(AttemptOutcome::Blocked(blocked));
         }
-        let batch: Vec<RowWrite> = writes.by_ref().take(basalt_shard::TURN_ROWS).collect();
-        let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
-        if let Some(row) = state.transactions.locks.first_conflict(rows, attempt.lock_owner) {
-            return AttemptOutcome::Blocked(row);
+        // Collect all locks before restarting, so that one restart is enough.
+        let waiter = WaitingSession::from_context(attempt.statement.context);
+        let locker = Locker::for_statement(progress);
+        if let Err(error) = wait_for_row(instance, blocked, locker, waiter, interrupt).await {
+            break Err(error);
         }
-        let recorded = interrupt.check().and_then(|()| {
-            let (transactions, shard) = state.transactions_and_shard()?;
-            transactions.record_batch(shard, progress, batch_number, &batch)
+    };
+    let error = buffered.err()?;
+    let wait = instance.borrow().uncommitted_index(attempt.observed);
+    Some(AttemptOutcome::Finished((Err(error), wait)))
+}
+
+impl State {
+    /// Completes a statement whose locks and writes were recorded in batches.
+    fn finish_large_writes(
+        &mut self,
+        attempt: &mut StatementAttempt<'_>,
+        progress: TransactionProgress,
+        tag: CommandTag,
+        has_writes: bool,
+    ) -> AttemptOutcome {
+        let wait = self.uncommitted_index(attempt.observed);
+        if let Some(end) = self.recheck_locked_rows(attempt, wait) {
+            return end;
+        }
+        let recorded = self.transactions_and_shard().and_then(|(transactions, shard)| {
+            let deferred_checks = attempt.execution.take_deferred_checks();
+            transactions.record(shard, progress, attempt.reads.take(), Some(&[]), deferred_checks)
         });
-        if let Err(error) = recorded {
-            return AttemptOutcome::Finished((
-                Err(error),
-                state.uncommitted_index(attempt.observed),
-            ));
+        if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
+            transaction.advance(self.own_group(), has_writes);
         }
-        batch_number += 1;
+        AttemptOutcome::Finished((recorded.map(|()| tag), wait))
     }
-    let state = &mut *instance.borrow_mut();
-    let wait = state.uncommitted_index(attempt.observed);
-    let recorded = state.transactions_and_shard().and_then(|(transactions, shard)| {
-        let deferred_checks = attempt.execution.take_deferred_checks();
-        transactions.record(shard, progress, attempt.reads.take(), Some(&[]), deferred_checks)
-    });
-    if let (Ok(()), Some(transaction)) = (&recorded, &attempt.statement.context.transaction) {
-        transaction.advance(state.own_group(), true);
-    }
-    AttemptOutcome::Finished((recorded.map(|()| tag), wait))
 }
 
 /// Commits the writes in `outcome`, which an autocommit statement has produced, in several log
@@ -267,9 +378,10 @@ pub async fn commit_large(
         }
         Ok(commit) => {
             let (locker, observed) = (attempt.lock_owner, attempt.observed);
+            let requests = attempt.take_lock_requests(outcome.locks);
             // Release the statement's snapshot and memory, which are no longer needed.
             drop(attempt);
-            let ended = match commit.check_locks(&outcome.writes, locker).await {
+            let ended = match commit.check_locks(requests, &outcome.writes, locker).await {
                 Ok(()) => commit.commit(outcome.writes).await,
                 Err(ended) => ended,
             };

@@ -28,7 +28,7 @@ use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, RowSink};
 use basalt_plan::{Physical, Prepared};
 use basalt_session::{Interrupt, SessionContext};
-use basalt_shard::row_locks::Locker;
+use basalt_shard::row_locks::{LockRequest, Locker};
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions;
 
@@ -175,7 +175,7 @@ pub async fn run(
                 }
             }
             AttemptOutcome::Blocked(row) if statement.prepared.access.fails_if_locked => {
-                return Some((Err(instance.borrow().row_locked_error(row.0)), None));
+                return Some((Err(instance.borrow().row_locked_error(row.key.0)), None));
             }
             // The row was locked between two slices. Restart to skip it and find other rows.
             AttemptOutcome::Blocked(_) if statement.prepared.access.skips_locked && !writes => {
@@ -185,9 +185,7 @@ pub async fn run(
                 let held =
                     locks.get_or_insert_with(|| StatementLocks::new(instance, statement.context));
                 let waiter = WaitingSession::from_context(statement.context);
-                let locker =
-                    held.locker.with_shared(statement.prepared.access.has_only_shared_locks());
-                let waited = wait_for_row(instance, row, locker, waiter, interrupt).await;
+                let waited = wait_for_row(instance, row, held.locker, waiter, interrupt).await;
                 if let Err(error) = waited {
                     let is_deadlock = error.state == SqlState::DeadlockDetected;
                     if !is_deadlock || !held.release_on_drop || deadlocks >= DEADLOCKS_MAX {
@@ -235,7 +233,7 @@ impl<'a> StatementLocks<'a> {
             }
             None => {
                 let id = state.transactions.next_id(instance);
-                let locker = Locker { id, statement: 0, is_distributed: false, is_shared: false };
+                let locker = Locker { id, statement: 0, is_distributed: false };
                 StatementLocks { instance: shared, locker, release_on_drop: true }
             }
         }
@@ -403,17 +401,17 @@ impl State {
                 }
                 Poll::Pending
             }
-            Poll::Ready(Ok(outcome)) if !outcome.writes.is_empty() => {
+            Poll::Ready(Ok(outcome)) if !outcome.writes.is_empty() || attempt.locks_many_rows() => {
                 Poll::Ready(self.finish_writes(attempt, outcome))
             }
             Poll::Ready(result) => {
                 // The holder of the lock on the conflicting row may still delete it, so wait before
                 // reporting the error.
                 let conflicting_row = attempt.conflicting_row.take().filter(|_| result.is_err());
-                let locked = self
-                    .transactions
-                    .locks
-                    .first_conflict(conflicting_row.into_iter(), attempt.lock_owner);
+                let locked = self.transactions.locks.first_conflict(
+                    conflicting_row.map(LockRequest::against_writers),
+                    attempt.lock_owner,
+                );
                 if let Some(row) = locked {
                     return Poll::Ready(AttemptOutcome::Blocked(row));
                 }

@@ -79,6 +79,7 @@ impl State {
         let own = writes.map(|writes| TxnOverlay { writes, reads: &reads, locking: None });
         let reader =
             StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at).with_overlay(own);
+        let reader = reader.with_columns(&call.prepared.access.columns_read);
         let sent = reader.point(plan, call.params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
         let written = sent.is_ok().then_some(&[][..]);

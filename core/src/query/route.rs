@@ -36,6 +36,9 @@ pub enum Route {
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
+        if statement.context.transaction.as_ref().is_some_and(|own| own.needs_shared_snapshot()) {
+            return Route::Several;
+        }
         if let Some(only) = self.bucket_map.sole_owner() {
             return Route::One(only);
         }

@@ -338,6 +338,8 @@ mod tests {
             void_attempts: (1, 2),
             has_written: false,
             has_other_participants: true,
+            is_read_committed: true,
+            has_global_snapshot: false,
         }
     }
 

@@ -154,8 +154,10 @@ fn cross_shard_transaction_is_atomic() {
         assert!(world.returns(at, A, "rollback", "ROLLBACK"));
         assert!(world.returns(at, A, "begin", "BEGIN"));
         assert!(world.returns(at, A, &both, &format!("n200{after}")));
-        let touch = format!("update account set owner = 'x' where id = {b}");
-        assert!(world.returns(1 - at, B, &touch, "UPDATE 1"), "{:?}", world.response(1 - at, B));
+        let touch = format!("update account set balance = balance + 1 where id = {b}");
+        for sql in [touch.clone(), touch.replace('+', "-")] {
+            assert!(world.returns(1 - at, B, &sql, "UPDATE 1"), "{:?}", world.response(1 - at, B));
+        }
         assert!(world.returns(at, A, &debit, "40001"), "{:?}", world.response(at, A));
         assert!(world.returns(at, A, "commit", "ROLLBACK"), "{:?}", world.response(at, A));
         assert!(
@@ -369,6 +371,7 @@ fn a_read_only_transaction_reads_one_snapshot_and_commits() {
     let total = ("select 'n', sum(balance) from account", "n100000");
     for at in 0..2 {
         for begin in [
+            "begin read only",
             "begin isolation level repeatable read, read only",
             "begin; set transaction isolation level serializable, read only, deferrable",
         ] {
@@ -392,20 +395,6 @@ fn global_snapshot_does_not_see_a_later_truncate() {
     let insert = format!("insert into archive values ({a})");
     world.expect(0, B, &[(&insert, "INSERT 0 1"), ("truncate account", "TRUNCATE TABLE")]);
     world.expect(0, A, &[(&format!("select balance from account where id = {b}"), "40001")]);
-}
-
-#[test]
-fn a_plain_read_only_transaction_takes_a_snapshot_only_for_a_distributed_statement() {
-    let mut world = replica_sets(2);
-    world.connect(0, B);
-    let [a, b] = one_account_per_set(&world, 2)[..] else { unreachable!() };
-    let balance = |id| format!("select 'n', balance, 'n' from account where id = {id}");
-    let total = ("select 'n', sum(balance) from account", "n100000");
-    world.expect(0, A, &[("begin read only", "BEGIN"), (&balance(a), "n100n")]);
-    assert_eq!(world.state(1, |s| s.transactions.count()), 0);
-    world.expect(0, A, &[total]);
-    world.expect(0, B, &[(&transfer(a, b), "UPDATE 2")]);
-    world.expect(0, A, &[(&balance(b), "n100n"), total, ("commit", "COMMIT")]);
 }
 
 /// Checks that a client never sees an error caused by a state that never existed. Such a state can
@@ -874,7 +863,11 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
                 .unwrap();
                 for group in groups {
                     let progress = transaction.progress(group);
-                    let request = ShardRequest::Read { transaction: progress, lookups: Vec::new() };
+                    let request = ShardRequest::Read {
+                        transaction: progress,
+                        columns: Default::default(),
+                        lookups: Vec::new(),
+                    };
                     let answer =
                         crate::rpc::client::call_shard(&shared, group, request, deadline).await;
                     answers.borrow_mut().push(answer);
@@ -935,7 +928,7 @@ fn global_snapshot_is_current_despite_earlier_reads() {
             }
             for group in groups {
                 let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
-                let kind = ShardRequest::Read { transaction, lookups };
+                let kind = ShardRequest::Read { transaction, columns: Default::default(), lookups };
                 let answer = crate::rpc::client::call_shard(&shared, group, kind, deadline).await;
                 answers.borrow_mut().push(format!("{answer:?}"));
             }

@@ -19,6 +19,8 @@ mod failover;
 mod forwarding;
 mod golden;
 mod idle_turns;
+mod isolation;
+mod isolation_under_load;
 mod large_commit;
 mod long_statements;
 mod membership;

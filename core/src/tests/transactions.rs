@@ -427,7 +427,7 @@ fn share_locks_are_compatible_and_block_writers() {
         "a: begin => BEGIN
          a: select v from t where id = 1 for share => 10
          b: begin => BEGIN
-         b: select v from t where id = 1 for key share => 10
+         b: select v from t where id = 1 for share => 10
          c: update t set v = 11 where id = 1 => ...
          b: commit => COMMIT
          a: update t set v = v + 2 where id = 1 => UPDATE 1
@@ -547,8 +547,9 @@ fn child_insert_tolerates_non_key_parent_update() {
          a: commit => COMMIT
          a: begin => BEGIN
          a: insert into child values (2, 2) => INSERT 0 1
-         b: delete from t where id = 2 => DELETE 1
-         a: commit => 40001
+         b: delete from t where id = 2 => ...
+         a: rollback => ROLLBACK
+         b => DELETE 1
          a: begin => BEGIN
          a: insert into child values (3, 3) => INSERT 0 1
          b: begin => BEGIN

@@ -1,8 +1,8 @@
 //! `COMMIT` and `ROLLBACK` of explicit transactions, either locally or on the leader that holds the
 //! transaction's state.
 //!
-//! A transaction that neither wrote nor locked rows commits immediately, and the leader is only
-//! notified. A transaction that wrote is committed by the leader that buffers its writes, and a new
+//! A transaction that neither wrote nor locked rows commits immediately, because its results were
+//! consistent when they were sent, and the leaders are only notified. A transaction that wrote is committed by the leader that buffers its writes, and a new
 //! leader that does not have them reports a retryable failure. If the leader does not respond to
 //! the commit request, the outcome is unknown. A transaction that only locked rows also commits
 //! through the leader, because its client relies on the locks having been held until the commit.
@@ -13,12 +13,14 @@ use basalt_base::{
     GroupId, LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress,
 };
 use basalt_consensus::group::commit_waiters::EntryOutcome;
+use basalt_plan::RowLock;
 use basalt_session::{
     CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
 
 use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
+use super::lock_wait::lock_deferred_parents;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk};
 use crate::errors::{failed, no_leader, outcome_unknown};
@@ -43,10 +45,15 @@ fn committing_group(transaction: &Transaction) -> Option<GroupId> {
     (has_written || transaction.has_locked()).then_some(group)
 }
 
+fn has_only_read(transaction: &Transaction) -> bool {
+    !transaction.has_written() && !transaction.has_locked()
+}
+
 /// Commits a transaction synchronously if possible, and otherwise returns
 /// `FastPathResult::MustWait` without side effects.
 pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
-    if transaction.participants().len() > 1 || transaction.has_deferred_checks() {
+    let is_distributed = transaction.participants().len() > 1 && !has_only_read(transaction);
+    if is_distributed || transaction.has_deferred_checks() {
         return FastPathResult::MustWait;
     }
     let Some(group) = committing_group(transaction) else {
@@ -60,9 +67,11 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
     let progress = transaction.progress(group);
     let may_commit = state.is_shard_leader() && !state.is_log_full();
     let is_large = state.transactions.is_large(progress.id);
-    if !may_commit || is_large || state.is_commit_delayed(progress.id) {
+    let has_checks = !state.transactions.deferred_checks(progress.id).is_empty();
+    if !may_commit || is_large || has_checks || state.is_commit_delayed(progress.id) {
         return FastPathResult::MustWait;
     }
+    notify_rollback(instance, state, transaction, transaction.bystanders());
     state.transactions.ended(progress.id);
     FastPathResult::Done(state.commit_locally(progress))
 }
@@ -94,7 +103,7 @@ async fn route_commit(
         roll_back(instance, transaction);
         return failed(error);
     }
-    if transaction.participants().len() > 1 {
+    if transaction.participants().len() > 1 && !has_only_read(transaction) {
         let done = coordinator::commit(instance, transaction, interrupt).await;
         return Outcome { result: done.and_then(|()| committed()), barrier: None };
     }
@@ -103,14 +112,17 @@ async fn route_commit(
         return Outcome { result: committed(), barrier: None };
     };
     let progress = transaction.progress(group);
-    let deadline = {
-        let state = instance.borrow();
-        state.now.mono + state.config.times.leader_wait_timeout
-    };
     let abort = |error: SqlError| {
         roll_back(instance, transaction);
         failed(error)
     };
+    if instance.borrow().own_group() == group
+        && let Err(error) = lock_deferred_parents(instance, progress, interrupt).await
+    {
+        return abort(error);
+    }
+    notify_rollback(instance, &instance.borrow(), transaction, transaction.bystanders());
+    let deadline = instance.borrow().leader_wait_deadline();
     loop {
         if let Err(error) = interrupt.check() {
             return abort(error);
@@ -188,27 +200,37 @@ async fn finish_large(
 /// Rolls back a transaction without waiting. A leader that misses the notification finds out
 /// through its idle transaction check ([`advance`]).
 pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
-    let (leads, spawner) = {
-        let state = &mut *instance.borrow_mut();
-        state.transactions.ended(transaction.id());
+    {
+        let transactions = &mut instance.borrow_mut().transactions;
+        transactions.ended(transaction.id());
         // A failed statement may have created local state without making this replica set a
         // participant.
-        state.transactions.close(transaction.id());
-        (state.is_shard_leader().then(|| state.own_group()), state.spawner.clone())
-    };
+        transactions.close(transaction.id());
+    }
     let parts = transaction.participants();
     if parts.len() > 1 {
         return coordinator::roll_back(instance, transaction);
     }
-    let Some((group, _)) = parts.first().copied().filter(|(group, _)| leads != Some(*group)) else {
-        return;
-    };
-    let (instance, transaction) = (instance.clone(), transaction.progress(group));
-    spawner.spawn(async move {
-        let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
-        let request = RequestKind::EndTransaction { group, transaction, commit: false };
-        client::call_leader_once(&instance, group, request, deadline).await;
-    });
+    let groups = parts.into_iter().map(|(group, _)| group).chain(transaction.bystanders());
+    notify_rollback(instance, &instance.borrow(), transaction, groups);
+}
+
+/// Tells the remote leaders of `groups` to discard their state of `transaction`, without waiting.
+fn notify_rollback(
+    instance: &InstanceHandle,
+    state: &State,
+    transaction: &Transaction,
+    groups: impl IntoIterator<Item = GroupId>,
+) {
+    let is_local = |group: &GroupId| state.is_shard_leader() && state.own_group() == *group;
+    for group in groups.into_iter().filter(|group| !is_local(group)) {
+        let (instance, transaction) = (instance.clone(), transaction.progress(group));
+        state.spawner.spawn(async move {
+            let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
+            let request = RequestKind::EndTransaction { group, transaction, commit: false };
+            client::call_leader_once(&instance, group, request, deadline).await;
+        });
+    }
 }
 
 /// Notifies a transaction's participants of a rollback to a savepoint, without waiting. A
@@ -229,7 +251,7 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
         spawner.spawn(async move {
             let deadline = instance.borrow().now.mono + IDLE_PROBE_INTERVAL;
             let (waiter, rows) = (WaitingSession { pid: 0, timeout_ms: None }, Vec::new());
-            let request = ShardRequest::Lock { transaction, waiter, shares: false, rows };
+            let request = ShardRequest::Lock { transaction, waiter, mode: RowLock::Update, rows };
             client::call_leader_once(
                 &instance,
                 group,
@@ -307,15 +329,21 @@ pub async fn handle_end_transaction(
         instance.borrow_mut().transactions.close(progress.id);
         return ResponseKind::Done;
     }
+    let abort = |error| {
+        // Keep the transaction after a link failure, because the caller will retry the commit.
+        if interrupt.reason() != Some(InterruptReason::Disconnected) {
+            instance.borrow_mut().transactions.close(progress.id);
+        }
+        ResponseKind::Failed(error)
+    };
+    if let Err(error) = lock_deferred_parents(instance, progress, interrupt).await {
+        return abort(error);
+    }
     let deadline = instance.borrow().leader_wait_deadline();
     while instance.borrow().is_commit_delayed(progress.id) {
         let checked = instance.borrow().check_large_in_doubt(deadline);
         if let Err(error) = interrupt.check().and(checked) {
-            // Keep the transaction after a link failure, because the caller will retry the commit.
-            if interrupt.reason() != Some(InterruptReason::Disconnected) {
-                instance.borrow_mut().transactions.close(progress.id);
-            }
-            return ResponseKind::Failed(error);
+            return abort(error);
         }
         write_admission::pause(instance).await;
     }

@@ -25,6 +25,9 @@
 //! snapshot, [`validate_reads`] therefore checks its reads after every statement, once they span
 //! replica sets.
 //!
+//! A transaction at READ COMMITTED has no reads to validate. The same step confirms that it still
+//! holds its locks on the rows that it has not written.
+//!
 //! # Failures
 //!
 //! A prepared participant that times out asks the primary for the outcome. If no decision is
@@ -186,13 +189,31 @@ pub async fn validate_reads(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let parts = transaction.participants();
-    if parts.len() < 2
+    if transaction.participants().len() < 2
         || transaction.has_consistent_reads()
         || basalt_runtime::canary!(TornSnapshot)
     {
         return Ok(());
     }
+    validate_participants(instance, transaction, interrupt).await
+}
+
+/// Returns whether a statement's `result` may be sent only if its reads are valid, because it is a
+/// success or an error that the rows caused.
+pub fn depends_on_reads<T>(result: &SqlResult<T>) -> bool {
+    result.as_ref().err().is_none_or(|error| error.state.is_data_error())
+}
+
+/// Validates a transaction on all of its participants, and records that its reads are consistent.
+///
+/// # Errors
+/// As [`validate`], or the error of `interrupt`.
+pub async fn validate_participants(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let parts = transaction.participants();
     let deadline = instance.borrow().leader_wait_deadline();
     match unless_interrupted(interrupt, validate(instance, transaction, &parts, deadline)).await {
         Some(valid) => valid.map(|()| transaction.mark_reads_consistent()),

@@ -2,15 +2,19 @@
 //!
 //! A row's parent may be on any replica set. The coordinator therefore collects the rows with
 //! pending checks and looks up their parents like a final distributed statement of the transaction,
-//! whose reads are validated at commit. If one replica set owns all data, its leader runs the
-//! checks locally instead.
+//! and locks them. If one replica set owns all data, its leader runs the checks locally instead.
 
 use basalt_base::{SqlError, SqlResult, Timestamp, UserId};
-use basalt_exec::{ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice};
+use basalt_exec::{
+    ConstraintLocks, ConstraintMode, ConstraintName, DeferredFkCheck, Memory, Slice,
+};
 use basalt_parser::identifiers::QualifiedName;
+use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::reader::StoreReader;
+use itertools::Itertools;
 
+use super::coordinator;
 use crate::errors::starting;
 use crate::query::distributed::fetch::RemoteExecutor;
 use crate::query::distributed::row_cache::{DistributedReader, RemoteRowCache};
@@ -53,7 +57,11 @@ pub async fn check(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    check_named(instance, transaction, &[], interrupt).await
+    if transaction.has_deferred_checks() {
+        check_named(instance, transaction, &[], interrupt).await?;
+        transaction.next_statement();
+    }
+    Ok(())
 }
 
 /// Runs the deferred checks of `transaction` for the foreign keys in `names`, or for all foreign
@@ -73,16 +81,25 @@ async fn check_named(
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let deadline = instance.borrow().leader_wait_deadline();
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
+    let mut access = TableAccess::default();
+    checks.iter().for_each(|pending| pending.add_columns_to(&mut access.columns_read));
+    let executor = RemoteExecutor { instance, transaction, access: &access, waiter, interrupt };
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
-        match executor.check_deferred_keys(&checks).await {
+        let mut checked = executor.check_deferred_keys(&checks).await;
+        if transaction.is_read_committed() && coordinator::depends_on_reads(&checked) {
+            let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
+            checked = valid.and(checked);
+        }
+        // Waiting for a lock can take longer than the deadline.
+        let may_retry = |error: &SqlError| match error.is_statement_outdated() {
+            true => transaction.is_read_committed() || instance.borrow().now.mono < deadline,
+            false => error.is_bucket_not_owned() && instance.borrow().now.mono < deadline,
+        };
+        match checked {
             // A bucket is migrating, or a parent row was concurrently inserted or deleted.
-            Err(error)
-                if (error.is_bucket_not_owned() || error.is_statement_outdated())
-                    && instance.borrow().now.mono < deadline =>
-            {
+            Err(error) if may_retry(&error) => {
                 transaction.restart_statement();
                 wait::pause(instance).await;
             }
@@ -106,7 +123,7 @@ impl RemoteExecutor<'_> {
                     return Err(SqlError::bucket_not_owned());
                 }
                 match result {
-                    Ok(()) => break,
+                    Ok(parents) => break self.lock_constraints(&cache, parents).await?,
                     Err(error) => return Err(self.confirm_error(&cache, error).await),
                 }
             }
@@ -118,21 +135,21 @@ impl RemoteExecutor<'_> {
 
 impl State {
     /// Runs the deferred foreign key `checks` against the remote rows in `cache`, and fails with
-    /// the first error. Rows that are not cached are recorded as misses, for the caller to fetch
+    /// the first error. Returns the locks on the parents. Rows that are not cached are recorded as misses, for the caller to fetch
     /// before it tries again.
     fn check_against_cache(
         &self,
         cache: &RemoteRowCache,
         checks: &[DeferredFkCheck],
-    ) -> SqlResult<()> {
+    ) -> SqlResult<ConstraintLocks> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let local_reader = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
         let reader = DistributedReader { local: local_reader, cache };
         let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         self.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
             // Run every check before failing, so that all cache misses are fetched in one round.
-            let result: Vec<SqlResult<()>> = checks.iter().map(|row| row.check(context)).collect();
-            result.into_iter().collect()
+            let results: Vec<_> = checks.iter().map(|row| row.check(context)).collect();
+            results.into_iter().flatten_ok().collect()
         })
     }
 }

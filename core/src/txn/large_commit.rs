@@ -26,7 +26,7 @@ use basalt_consensus::raft::ProposeError;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_runtime::{Completion, Now};
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::{LockRequest, write_locks};
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
@@ -74,7 +74,7 @@ pub enum LargeCommitOutcome {
     /// This instance lost leadership.
     LeadershipLost,
     /// Another transaction holds the lock on this row.
-    Blocked(LockKey),
+    Blocked(LockRequest),
     /// The commit failed with this error.
     Failed(SqlError),
 }
@@ -124,24 +124,32 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Checks that no transaction other than `lock_owner` has locked any of the rows in `writes`.
+    /// Checks that no transaction other than `lock_owner` holds a lock that conflicts with
+    /// `requests` or `writes`.
     ///
     /// # Errors
     /// [`LargeCommitOutcome::Blocked`], or the errors of [`LargeCommit::begin`].
     pub async fn check_locks(
         &self,
+        mut requests: impl Iterator<Item = LockRequest>,
         writes: &[RowWrite],
         lock_owner: Option<TransactionId>,
     ) -> Result<(), LargeCommitOutcome> {
-        for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
+        let mut batches = writes.chunks(ROWS_CHECKED_PER_TURN);
+        loop {
+            let others: Vec<_> = requests.by_ref().take(ROWS_CHECKED_PER_TURN).collect();
+            let batch = batches.next().unwrap_or_default();
+            if others.is_empty() && batch.is_empty() {
+                return Ok(());
+            }
             self.next_turn().await?;
             let state = self.instance.borrow();
-            let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
+            let store = &state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?.store;
+            let rows = batch.iter().flat_map(|write| write_locks(store, write)).chain(others);
             if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
                 return Err(LargeCommitOutcome::Blocked(row));
             }
         }
-        Ok(())
     }
 
     /// Commits `writes`, which must contain at most one write per row.
@@ -273,7 +281,7 @@ pub async fn lock_and_collect_writes<'a>(
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
         let validated = transactions.validate(shard, progress).map(drop);
-        validated.and_then(|()| state.check_deferred_fks(progress.id, &[]))
+        validated.and_then(|()| state.check_deferred_fks(progress.id, &[])).map(drop)
     };
     may_commit.map_err(LargeCommitOutcome::Failed)?;
     let mut writes = Vec::new();
@@ -290,7 +298,8 @@ pub async fn lock_and_collect_writes<'a>(
         }
         let shard = state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?;
         let batch = shard.without_noop_deletes(batch);
-        shard.check_writes(&batch, progress.id).map_err(LargeCommitOutcome::Failed)?;
+        let checked = state.transactions.check_writes(shard, &batch, progress.id);
+        checked.map_err(LargeCommitOutcome::Failed)?;
         writes.extend(batch);
     }
     Ok((commit, writes))

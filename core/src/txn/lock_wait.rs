@@ -9,17 +9,118 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
 use basalt_cluster::activity::WaitEvent;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::{LockKey, LockWaitOutcome, Locker, deadlock};
+use basalt_shard::row_locks::{LockRequest, LockWaitOutcome, Locker, deadlock};
 use basalt_shard::transactions::transaction_lost;
 
 use super::deadlocks;
+use super::write_admission::wait_for_resolution;
 use crate::rpc::message::WaitingSession;
-use crate::state::InstanceHandle;
-use crate::wait::INTERRUPT_POLL_INTERVAL;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, INTERRUPT_POLL_INTERVAL, yield_if_slice_spent};
+
+/// The interval at which a blocked request checks whether its tables are writable.
+pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The conflict that prevents a transaction from locking rows.
+pub enum LockConflict {
+    /// Another transaction holds a lock that conflicts with this request.
+    Row(LockRequest),
+    /// This prepared transaction has written one of the rows.
+    Prepared(TransactionId),
+    /// Write admission currently blocks one of the tables.
+    Table,
+}
+
+/// A transaction that must lock rows on this replica set, and may wait for them.
+pub struct LockAcquirer<'a> {
+    pub instance: &'a InstanceHandle,
+    pub locker: Locker,
+    pub waiter: WaitingSession,
+    pub interrupt: &'a Interrupt,
+}
+
+impl LockAcquirer<'_> {
+    /// Acquires row locks by calling `acquire`, which either takes them or returns the conflict
+    /// that prevents it. Waits for each conflict to clear and then calls `acquire` again.
+    pub async fn acquire_waiting(
+        &self,
+        mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
+    ) -> SqlResult<()> {
+        let LockAcquirer { instance, locker, waiter, interrupt } = *self;
+        let mut deadline = instance.borrow().leader_wait_deadline();
+        loop {
+            yield_if_slice_spent(instance).await;
+            interrupt.check()?;
+            let conflict = acquire(&mut instance.borrow_mut())?;
+            match conflict {
+                None => return Ok(()),
+                Some(LockConflict::Row(row)) => {
+                    wait_for_row(instance, row, locker, waiter, interrupt).await?;
+                    deadline = instance.borrow().leader_wait_deadline();
+                }
+                Some(LockConflict::Prepared(id)) => {
+                    wait_for_resolution(instance, id, deadline, interrupt).await?;
+                }
+                Some(LockConflict::Table) => {
+                    instance.borrow().check_large_in_doubt(deadline)?;
+                    wait::pause_for(instance, LOCK_POLL_INTERVAL).await;
+                }
+            }
+        }
+    }
+}
+
+/// Runs the deferred foreign key checks that this leader holds for a committing transaction, and
+/// locks the parent rows, so that no other transaction can be about to remove them.
+///
+/// # Errors
+/// `23503` for a violation, or the errors of [`wait_for_row`].
+pub async fn lock_deferred_parents(
+    instance: &InstanceHandle,
+    progress: TransactionProgress,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    if instance.borrow().transactions.deferred_checks(progress.id).is_empty() {
+        return Ok(());
+    }
+    // The locks belong to the last statement, because no further one will complete.
+    let locker =
+        Locker { statement: progress.completed_statements, ..Locker::for_statement(progress) };
+    let waiter = WaitingSession { pid: 0, timeout_ms: None };
+    let acquirer = LockAcquirer { instance, locker, waiter, interrupt };
+    acquirer.acquire_waiting(|state| state.try_lock_deferred_parents(progress, locker)).await
+}
+
+impl State {
+    fn try_lock_deferred_parents(
+        &mut self,
+        progress: TransactionProgress,
+        locker: Locker,
+    ) -> SqlResult<Option<LockConflict>> {
+        if !self.is_shard_leader() {
+            // Either the lease is renewed, or the transaction is discarded with the term.
+            return Ok(self.transactions.contains(progress.id).then_some(LockConflict::Table));
+        }
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.check_intact(shard, progress)?;
+        transactions.rollback_to_savepoint(progress);
+        let (parents, reads) = self.check_deferred_fks(progress.id, &[])?;
+        if parents.iter().any(|(table, ..)| self.is_table_locked(*table)) {
+            return Ok(Some(LockConflict::Table));
+        }
+        let (transactions, shard) = self.transactions_and_shard()?;
+        let reads = std::iter::once((&reads, Timestamp::MAX));
+        if let Some(id) = shard.conflicting_prepared(Some(progress.id), reads) {
+            return Ok(Some(LockConflict::Prepared(id)));
+        }
+        let requests = parents.iter().map(LockRequest::for_constraint);
+        Ok(transactions.locks.acquire_until_conflict(requests, locker).map(LockConflict::Row))
+    }
+}
 
 /// Waits until `locker` is granted the lock on `row`, or the lock is free.
 ///
@@ -28,7 +129,7 @@ use crate::wait::INTERRUPT_POLL_INTERVAL;
 /// later attempt has replaced this wait, or the error of `interrupt`.
 pub async fn wait_for_row(
     instance: &InstanceHandle,
-    row: LockKey,
+    row: LockRequest,
     locker: Locker,
     waiter: WaitingSession,
     interrupt: &Interrupt,

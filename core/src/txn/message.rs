@@ -7,6 +7,7 @@ use basalt_base::{
     wire_struct,
 };
 use basalt_exec::{KeyRange, ScanSource};
+use basalt_plan::{ColumnsRead, RowLock};
 use basalt_session::SessionContext;
 use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
@@ -16,11 +17,11 @@ use bytes::Bytes;
 /// migration modules describe the order in which these are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardRequest {
-    /// Reads rows at the transaction's snapshot and adds them to its read set.
-    Read { transaction: TransactionProgress, lookups: Vec<Lookup> },
+    /// Reads rows at the transaction's snapshot and adds their `columns` to its read set.
+    Read { transaction: TransactionProgress, columns: ColumnsRead, lookups: Vec<Lookup> },
     /// Like `Read`, but for rows that will be locked afterward: they are not added to the read set,
-    /// and range lookups skip rows locked by other transactions.
-    ReadUnchecked { transaction: TransactionProgress, lookups: Vec<Lookup> },
+    /// and range lookups skip rows that could not be locked in `mode`.
+    ReadUnchecked { transaction: TransactionProgress, mode: RowLock, lookups: Vec<Lookup> },
     /// Executes an encoded plan fragment at the transaction's snapshot.
     RunFragment { transaction: TransactionProgress, part: Bytes },
     /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
@@ -31,18 +32,18 @@ pub enum ShardRequest {
         is_last: bool,
         writes: Vec<RowWrite>,
     },
-    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. `shares`
-    /// selects shared mode. With no rows, only releases the locks of rolled-back statements.
+    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. With no
+    /// rows, only releases the locks of rolled-back statements.
     Lock {
         transaction: TransactionProgress,
         waiter: WaitingSession,
-        shares: bool,
+        mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
     /// Locks each of the given rows that is available immediately, and reports which were locked.
     TryLock {
         transaction: TransactionProgress,
-        shares: bool,
+        mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
     /// Returns the row lock waits at this leader, for deadlock detection.
@@ -53,7 +54,8 @@ pub enum ShardRequest {
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
     /// decides the outcome.
     Prepare { transaction: TransactionProgress, primary: GroupId },
-    /// Checks that the transaction's read set on this replica set is unchanged.
+    /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
+    /// this covers only the current statement, whose snapshot is then released.
     Validate { transaction: TransactionProgress },
     /// Announces that the transaction is about to run DDL on some of these tables, given with their
     /// current versions.
@@ -252,18 +254,20 @@ macro_rules! put {
 impl Wire for ShardRequest {
     fn write(&self, w: &mut Writer) {
         match self {
-            ShardRequest::Read { transaction, lookups } => put!(w, 1, transaction, lookups),
+            ShardRequest::Read { transaction, columns, lookups } => {
+                put!(w, 1, transaction, columns, lookups)
+            }
             ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes } => {
                 put!(w, 2, transaction, waiter, part, is_last, writes);
             }
-            ShardRequest::ReadUnchecked { transaction, lookups } => {
-                put!(w, 20, transaction, lookups)
+            ShardRequest::ReadUnchecked { transaction, mode, lookups } => {
+                put!(w, 20, transaction, mode, lookups)
             }
-            ShardRequest::Lock { transaction, waiter, shares, rows } => {
-                put!(w, 11, transaction, waiter, shares, rows);
+            ShardRequest::Lock { transaction, waiter, mode, rows } => {
+                put!(w, 11, transaction, waiter, mode, rows);
             }
-            ShardRequest::TryLock { transaction, shares, rows } => {
-                put!(w, 21, transaction, shares, rows);
+            ShardRequest::TryLock { transaction, mode, rows } => {
+                put!(w, 21, transaction, mode, rows);
             }
             ShardRequest::RunFragment { transaction, part } => put!(w, 16, transaction, part),
             ShardRequest::ListWaits => put!(w, 18),
@@ -290,7 +294,11 @@ impl Wire for ShardRequest {
 
     fn read(r: &mut Reader) -> CodecResult<ShardRequest> {
         Ok(match r.u8()? {
-            1 => ShardRequest::Read { transaction: Wire::read(r)?, lookups: Wire::read(r)? },
+            1 => ShardRequest::Read {
+                transaction: Wire::read(r)?,
+                columns: Wire::read(r)?,
+                lookups: Wire::read(r)?,
+            },
             2 => ShardRequest::BufferWrites {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
@@ -301,15 +309,17 @@ impl Wire for ShardRequest {
             11 => ShardRequest::Lock {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
-                shares: Wire::read(r)?,
+                mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
-            20 => {
-                ShardRequest::ReadUnchecked { transaction: Wire::read(r)?, lookups: Wire::read(r)? }
-            }
+            20 => ShardRequest::ReadUnchecked {
+                transaction: Wire::read(r)?,
+                mode: Wire::read(r)?,
+                lookups: Wire::read(r)?,
+            },
             21 => ShardRequest::TryLock {
                 transaction: Wire::read(r)?,
-                shares: Wire::read(r)?,
+                mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
             3 => ShardRequest::Prepare { transaction: Wire::read(r)?, primary: Wire::read(r)? },
@@ -369,11 +379,15 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         rows: writes.clone(),
     };
     vec![
-        ShardRequest::Read { transaction, lookups: lookups.clone() },
-        ShardRequest::ReadUnchecked { transaction, lookups },
+        ShardRequest::Read {
+            transaction,
+            columns: ColumnsRead::default(),
+            lookups: lookups.clone(),
+        },
+        ShardRequest::ReadUnchecked { transaction, mode: RowLock::NoKeyUpdate, lookups },
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
-        ShardRequest::Lock { transaction, waiter, shares: true, rows: rows.clone() },
-        ShardRequest::TryLock { transaction, shares: false, rows },
+        ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
+        ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
         ShardRequest::ListWaits,
         ShardRequest::AbortWaiter { transaction: id, wait: 3 },
         ShardRequest::Prepare { transaction, primary: other },

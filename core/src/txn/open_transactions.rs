@@ -8,12 +8,13 @@ use std::cell::RefCell;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId, TransactionProgress,
 };
-use basalt_exec::{ConstraintMode, ConstraintName, Memory};
+use basalt_exec::{ConstraintLocks, ConstraintMode, ConstraintName, Memory};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_runtime::WorkKind;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, TxnOverlay};
 use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::txn::ReadSet;
 use basalt_sysviews::pg_catalog::visible_indexes;
 use basalt_types::schema::{Deferral, TableRef};
 
@@ -104,7 +105,7 @@ impl State {
     ) -> (SqlResult<()>, Option<LogIndex>) {
         self.transactions.rollback_to_savepoint(progress);
         let done = self.check_deferred_fks(progress.id, &[]);
-        let done = done.and_then(|()| self.validate_and_commit(progress));
+        let done = done.and_then(|_| self.validate_and_commit(progress));
         self.transactions.close(progress.id);
         match done {
             Ok(index) => (Ok(()), index),
@@ -126,7 +127,7 @@ impl State {
         if writes.is_empty() {
             return Ok(None);
         }
-        shard.check_writes(&writes, progress.id)?;
+        transactions.check_writes(shard, &writes, progress.id)?;
         basalt_runtime::sometimes!("transaction: multi-statement commit");
         self.commit(&writes).map(Some)
     }
@@ -203,19 +204,26 @@ impl State {
     }
 
     /// Runs a transaction's deferred checks for the foreign keys in `names`, or for all if it is
-    /// empty. The checks remain pending, because the transaction may roll back to a savepoint.
-    pub fn check_deferred_fks(&self, id: TransactionId, names: &[ConstraintName]) -> SqlResult<()> {
+    /// empty. Returns the locks on the parents that were found, and the rows that were read. The
+    /// checks remain pending, because the transaction may roll back to a savepoint.
+    pub fn check_deferred_fks(
+        &self,
+        id: TransactionId,
+        names: &[ConstraintName],
+    ) -> SqlResult<(ConstraintLocks, ReadSet)> {
         let checks = self.transactions.deferred_checks(id);
         let Some(writes) = self.transactions.writes_of(id).filter(|_| !checks.is_empty()) else {
-            return Ok(());
+            return Ok(Default::default());
         };
         basalt_runtime::sometimes!("transaction: deferred foreign key check");
         let reads = RefCell::default();
         let overlay = TxnOverlay { writes, reads: &reads, locking: None };
+        let mut locks = ConstraintLocks::new();
         self.with_latest_rows(Some(overlay), BucketCoverage::Owned, |context| {
             let checks = checks.iter().map(|(_, pending)| pending);
             let mut selected = checks.filter(|o| names.is_empty() || o.matches_any(names));
-            selected.try_for_each(|pending| pending.check(context))
-        })
+            selected.try_for_each(|pending| pending.check(context).map(|found| locks.extend(found)))
+        })?;
+        Ok((locks, reads.into_inner()))
     }
 }

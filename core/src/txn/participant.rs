@@ -8,8 +8,9 @@ use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId,
     TransactionProgress, limits,
 };
+use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::{LockKey, Locker, bucket_of};
+use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::{ReadValidity, read_conflict, size_of_write, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
@@ -20,15 +21,15 @@ use bytes::Bytes;
 
 use super::global_snapshot;
 use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
-use super::lock_wait::wait_for_row;
+use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
 use super::remote_read::{ReadMode, read};
-use super::write_admission::{self, WriteDelay, wait_for_resolution};
+use super::write_admission::{self, WriteDelay};
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::migration;
 use crate::rpc::message::{ResponseKind, ShardRequest, WaitingSession};
 use crate::state::{InstanceHandle, State};
-use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
+use crate::wait::{self, respond_when_committed};
 
 /// How long a prepare waits for write admission, such as a large transaction's table locks. The
 /// wait is bounded because the lock holder may be waiting for this transaction on another replica
@@ -37,8 +38,6 @@ const PREPARE_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long prepares are paused for a schema change, which needs a moment with no prepared
 /// transactions. It is also the minimum interval between pauses.
 const PREPARE_PAUSE: Duration = Duration::from_millis(100);
-/// The interval at which a blocked request checks whether its tables are writable.
-const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The cost of buffering one write, in units of scanned rows.
 const WRITE_COST_ROWS: usize = 4;
 
@@ -48,35 +47,38 @@ pub async fn handle_request(
     request: ShardRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let acquirer = |progress, waiter| {
+        let locker = Locker::for_statement(progress);
+        LockAcquirer { instance, locker, waiter, interrupt }
+    };
     let done = match request {
-        ShardRequest::Read { transaction, lookups } => {
-            return read(instance, transaction, lookups, ReadMode::Checked, interrupt).await;
+        ShardRequest::Read { transaction, columns, lookups } => {
+            let mode = ReadMode::Checked(&columns);
+            return read(instance, transaction, lookups, mode, interrupt).await;
         }
-        ShardRequest::ReadUnchecked { transaction, lookups } => {
-            return read(instance, transaction, lookups, ReadMode::Unchecked, interrupt).await;
+        ShardRequest::ReadUnchecked { transaction, mode, lookups } => {
+            let mode = ReadMode::Unchecked(mode);
+            return read(instance, transaction, lookups, mode, interrupt).await;
         }
         ShardRequest::RunFragment { transaction, part: batch_number } => {
             return fragment::run(instance, transaction, &batch_number, interrupt).await;
         }
         ShardRequest::BufferWrites { transaction, waiter, part: batch_number, is_last, writes } => {
-            let pending = LockRequest { instance, transaction, waiter, shares: false, interrupt };
             let buffer = |state: &mut State| {
                 state.try_buffer_writes(transaction, batch_number, is_last, &writes)
             };
-            pending.acquire_waiting(buffer).await.map(|()| None)
+            acquirer(transaction, waiter).acquire_waiting(buffer).await.map(|()| None)
         }
-        ShardRequest::Lock { transaction, waiter, shares, rows } => {
-            let pending = LockRequest { instance, transaction, waiter, shares, interrupt };
-            let rows = lock_keys(&rows);
-            let lock = |state: &mut State| state.try_lock(transaction, &rows, shares);
-            pending.acquire_waiting(lock).await.map(|()| None)
+        ShardRequest::Lock { transaction, waiter, mode, rows } => {
+            let rows = lock_requests(&rows, mode);
+            let lock = |state: &mut State| state.try_lock(transaction, &rows);
+            acquirer(transaction, waiter).acquire_waiting(lock).await.map(|()| None)
         }
-        ShardRequest::TryLock { transaction, shares, rows } => {
+        ShardRequest::TryLock { transaction, mode, rows } => {
             let waiter = WaitingSession { pid: 0, timeout_ms: None };
-            let pending = LockRequest { instance, transaction, waiter, shares, interrupt };
-            let (rows, mut locked) = (lock_keys(&rows), Vec::new());
+            let (rows, mut locked) = (lock_requests(&rows, mode), Vec::new());
             let lock = |state: &mut State| {
-                state.lock_available_rows(transaction, &rows, shares).map(|free| match free {
+                state.lock_available_rows(transaction, &rows).map(|free| match free {
                     Ok(free) => {
                         locked = free;
                         None
@@ -84,7 +86,7 @@ pub async fn handle_request(
                     Err(conflict) => Some(conflict),
                 })
             };
-            match pending.acquire_waiting(lock).await {
+            match acquirer(transaction, waiter).acquire_waiting(lock).await {
                 Ok(()) => return ResponseKind::RowsLocked(locked),
                 Err(error) => Err(error),
             }
@@ -173,58 +175,9 @@ pub async fn handle_request(
     }
 }
 
-fn lock_keys(rows: &[(TableId, (BucketId, Bytes))]) -> Vec<LockKey> {
-    rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key))).collect()
-}
-
-/// A request that must lock rows on this replica set, and may wait for them.
-struct LockRequest<'a> {
-    instance: &'a InstanceHandle,
-    transaction: TransactionProgress,
-    waiter: WaitingSession,
-    shares: bool,
-    interrupt: &'a Interrupt,
-}
-
-impl LockRequest<'_> {
-    /// Acquires row locks by calling `acquire`, which either takes them or returns the conflict
-    /// that prevents it. Waits for each conflict to clear and then calls `acquire` again.
-    async fn acquire_waiting(
-        &self,
-        mut acquire: impl FnMut(&mut State) -> SqlResult<Option<LockConflict>>,
-    ) -> SqlResult<()> {
-        let mut deadline = self.instance.borrow().leader_wait_deadline();
-        loop {
-            yield_if_slice_spent(self.instance).await;
-            self.interrupt.check()?;
-            let conflict = acquire(&mut self.instance.borrow_mut())?;
-            match conflict {
-                None => return Ok(()),
-                Some(LockConflict::Row(row)) => {
-                    let locker = Locker::for_statement(self.transaction).with_shared(self.shares);
-                    wait_for_row(self.instance, row, locker, self.waiter, self.interrupt).await?;
-                    deadline = self.instance.borrow().leader_wait_deadline();
-                }
-                Some(LockConflict::Prepared(id)) => {
-                    wait_for_resolution(self.instance, id, deadline, self.interrupt).await?;
-                }
-                Some(LockConflict::Table) => {
-                    self.instance.borrow().check_large_in_doubt(deadline)?;
-                    wait::pause_for(self.instance, LOCK_POLL_INTERVAL).await;
-                }
-            }
-        }
-    }
-}
-
-/// The conflict that prevents a transaction from locking rows.
-enum LockConflict {
-    /// Another transaction holds the lock on this row.
-    Row(LockKey),
-    /// This prepared transaction has written one of the rows.
-    Prepared(TransactionId),
-    /// Write admission currently blocks one of the tables.
-    Table,
+fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<LockRequest> {
+    let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
+    keys.map(|key| LockRequest { key, mode }).collect()
 }
 
 /// Prepares a transaction, and responds with a yes vote only once the prepare entry is committed.
@@ -238,6 +191,9 @@ async fn prepare(
         let index = instance.borrow().last_uncommitted_index();
         return respond_when_committed(instance, index, ResponseKind::Prepared { has_read: true })
             .await;
+    }
+    if let Err(error) = lock_deferred_parents(instance, progress, interrupt).await {
+        return ResponseKind::Failed(error);
     }
     if instance.borrow().transactions.is_large(progress.id) {
         return prepare_large(instance, progress, primary, interrupt).await;
@@ -375,13 +331,14 @@ impl State {
         writes: &[RowWrite],
     ) -> SqlResult<Option<LockConflict>> {
         let tables: BTreeSet<TableId> = writes.iter().map(|write| write.table).collect();
-        let rows: Vec<LockKey> = writes.iter().flat_map(|write| self.lock_keys_of(write)).collect();
+        let store = &self.shard.as_ref().ok_or_else(transaction_lost)?.store;
+        let rows: Vec<_> = writes.iter().flat_map(|write| write_locks(store, write)).collect();
         if batch_number == 0 {
             self.begin_statement(progress, tables.iter().copied())?;
         } else if !self.transactions.is_latest_attempt(progress) {
             return Err(transaction_lost());
         }
-        if let Some(conflict) = self.find_conflict(progress, &tables, &rows, false)? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, &rows)? {
             return Ok(Some(conflict));
         }
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
@@ -392,7 +349,7 @@ impl State {
         if let Some(id) = shard.ledger.conflicting_writer(writes, Some(progress.id)) {
             return Ok(Some(LockConflict::Prepared(id)));
         }
-        self.check_valid(progress.id)?;
+        self.check_valid(progress)?;
         self.charge_rows(WRITE_COST_ROWS * writes.len());
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_batch(shard, progress, batch_number, writes)?;
@@ -402,29 +359,29 @@ impl State {
         Ok(None)
     }
 
-    /// Locks `rows` for the transaction that `progress` identifies, in shared mode if `shares` is
-    /// set. Returns `None` on success, and otherwise the conflict to wait for. With no rows, only
-    /// releases the locks of rolled-back statements.
+    /// Locks `rows` for the transaction that `progress` identifies. Returns `None` on success, and
+    /// otherwise the conflict to wait for. With no rows, only releases the locks of rolled-back
+    /// statements.
     fn try_lock(
         &mut self,
         progress: TransactionProgress,
-        rows: &[LockKey],
-        shares: bool,
+        rows: &[LockRequest],
     ) -> SqlResult<Option<LockConflict>> {
         if rows.is_empty() {
             self.transactions.rollback_to_savepoint(progress);
             return Ok(None);
         }
-        let tables: BTreeSet<TableId> = rows.iter().map(|(table, ..)| *table).collect();
+        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
         self.begin_statement(progress, tables.iter().copied())?;
-        if let Some(conflict) = self.find_conflict(progress, &tables, rows, shares)? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, rows)? {
             return Ok(Some(conflict));
         }
-        self.check_valid(progress.id)?;
+        self.check_valid(progress)?;
         self.charge_rows(rows.len());
-        let locker = Locker::for_statement(progress).with_shared(shares);
-        self.transactions.locks.acquire(rows.iter().cloned(), locker);
-        Ok(None)
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.lock(progress, rows.iter().cloned());
+        // An empty batch accounts for the memory of the locks.
+        transactions.record_batch(shard, progress, 0, &[]).map(|()| None)
     }
 
     /// Locks each of `rows` that is available, adds it to the read set, and returns which were
@@ -432,27 +389,26 @@ impl State {
     fn lock_available_rows(
         &mut self,
         progress: TransactionProgress,
-        rows: &[LockKey],
-        shares: bool,
+        rows: &[LockRequest],
     ) -> SqlResult<Result<Vec<bool>, LockConflict>> {
-        let tables: BTreeSet<TableId> = rows.iter().map(|(table, ..)| *table).collect();
+        let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
         self.begin_statement(progress, tables.iter().copied())?;
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        if !rows.iter().all(|(_, bucket, _)| shard.ledger.owns(*bucket)) {
+        if !rows.iter().all(|row| shard.ledger.owns(row.key.1)) {
             return Err(SqlError::bucket_not_owned());
         }
-        if let Some(conflict) = self.find_conflict(progress, &tables, &[], shares)? {
+        if let Some(conflict) = self.find_conflict(progress, &tables, &[])? {
             return Ok(Err(conflict));
         }
-        self.check_valid(progress.id)?;
+        self.check_valid(progress)?;
         self.charge_rows(rows.len());
-        let locker = Locker::for_statement(progress).with_shared(shares);
         let (mut locked, mut reads) = (Vec::with_capacity(rows.len()), ReadSet::default());
         for row in rows {
-            let is_free = self.is_row_available(row, locker);
+            let is_free = self.is_row_available(row, progress.id);
             if is_free {
-                reads.add_key(row.0, row.1, row.2.as_slice());
-                self.transactions.locks.acquire(std::iter::once(row.clone()), locker);
+                let (table, bucket, key) = &row.key;
+                reads.add_key(*table, *bucket, key.as_slice(), ColumnSet::ALL);
+                self.transactions.lock(progress, [row.clone()]);
             }
             locked.push(is_free);
         }
@@ -461,40 +417,31 @@ impl State {
         Ok(Ok(locked))
     }
 
-    /// Returns whether `locker` could lock `row` now: no other transaction holds a conflicting lock
-    /// or has prepared a write to it.
-    pub fn is_row_available(&self, row: &LockKey, locker: Locker) -> bool {
-        let (table, bucket, key) = row;
+    /// Returns whether the transaction `id` could lock `row` now: no other transaction holds a
+    /// conflicting lock or has prepared a write to it.
+    pub fn is_row_available(&self, row: &LockRequest, id: TransactionId) -> bool {
+        let (table, bucket, key) = &row.key;
         let is_prepared = self.shard.as_ref().is_some_and(|shard| {
             let key = Bytes::copy_from_slice(key.as_slice());
             let write = RowWrite { table: *table, bucket: *bucket, key, row: None };
-            shard.ledger.conflicting_writer(&[write], Some(locker.id)).is_some()
+            shard.ledger.conflicting_writer(&[write], Some(id)).is_some()
         });
-        let locks = &self.transactions.locks;
-        let locked = locks.first_conflict_in_mode(
-            std::iter::once(row.clone()),
-            Some(locker.id),
-            locker.is_shared,
-        );
-        !is_prepared && locked.is_none()
+        !is_prepared && self.transactions.locks.first_conflict([row.clone()], Some(id)).is_none()
     }
 
     /// Returns the conflict that prevents a transaction from locking `rows` in `tables`, if any.
     /// Fails if a row's bucket is not owned by this replica set.
     fn find_conflict(
-        &self,
+        &mut self,
         progress: TransactionProgress,
         tables: &BTreeSet<TableId>,
-        rows: &[LockKey],
-        shares: bool,
+        rows: &[LockRequest],
     ) -> SqlResult<Option<LockConflict>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        if !rows.iter().filter_map(bucket_of).all(|bucket| shard.ledger.owns(bucket)) {
+        if !rows.iter().filter_map(|row| bucket_of(&row.key)).all(|at| shard.ledger.owns(at)) {
             return Err(SqlError::bucket_not_owned());
         }
-        let (locks, locker) = (&self.transactions.locks, Some(progress.id));
-        let row = locks.first_conflict_in_mode(rows.iter().cloned(), locker, shares);
-        if let Some(row) = row {
+        if let Some(row) = self.transactions.first_blocked(progress, rows.iter().cloned()) {
             return Ok(Some(LockConflict::Row(row)));
         }
         let tables: Vec<TableId> = tables.iter().copied().collect();
@@ -515,6 +462,9 @@ impl State {
     /// The errors of [`State::check_valid`].
     fn validate(&mut self, progress: TransactionProgress) -> SqlResult<()> {
         let (transactions, shard) = self.transactions_and_shard()?;
+        if progress.is_read_committed {
+            return transactions.validate_statement(shard, progress);
+        }
         // A prepared transaction needs no check, because its buckets cannot migrate until it is
         // resolved.
         let is_prepared = shard.ledger.transaction(progress.id).is_some();
@@ -534,14 +484,18 @@ impl State {
         })
     }
 
-    /// Checks that none of a transaction's reads has been overwritten.
+    /// Checks that none of a serializable transaction's reads has been overwritten. A statement at
+    /// READ COMMITTED instead collects all its locks first, and is validated afterward.
     ///
     /// # Errors
     /// [`SqlError::statement_outdated`] if restarting the current statement is enough, and
     /// otherwise `40001`.
-    fn check_valid(&mut self, id: TransactionId) -> SqlResult<()> {
+    fn check_valid(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        if progress.is_read_committed {
+            return Ok(());
+        }
         let (transactions, shard) = self.transactions_and_shard()?;
-        match transactions.validity(shard, id) {
+        match transactions.validity(shard, progress.id) {
             ReadValidity::Valid => Ok(()),
             ReadValidity::StatementOutdated => Err(SqlError::statement_outdated()),
             ReadValidity::Invalidated => Err(read_conflict()),
@@ -572,7 +526,7 @@ impl State {
     }
 
     /// Validates a transaction and appends its prepare entry. Returns the index to wait for, and
-    /// whether the transaction read rows that it did not write.
+    /// whether the transaction read or locked rows that it did not write.
     fn try_prepare(
         &mut self,
         progress: TransactionProgress,
@@ -592,7 +546,7 @@ impl State {
         let (transactions, shard) = self.transactions_and_shard()?;
         let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
         let writes = shard.without_noop_deletes(writes);
-        shard.check_writes(&writes, id)?;
+        transactions.check_writes(shard, &writes, id)?;
         let bytes: usize = writes.iter().map(size_of_write).sum();
         if bytes > limits::WRITE_BYTES_MAX {
             let limit = limits::WRITE_BYTES_MAX;
@@ -604,9 +558,10 @@ impl State {
         }
         self.admit(Store::memory_for(&writes))?;
         let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
-        let mut reads = self.transactions.reads_of(id);
-        let has_read = !reads
-            .all(|(reads, _)| reads.reads_only_keys(|table, key| written.contains(&(table, key))));
+        let is_written = |table, key: &[u8]| written.contains(&(table, key));
+        // The prepare entry protects only the written rows from a leader change.
+        let has_read = self.transactions.has_other_locks(id, is_written)
+            || !self.transactions.reads_of(id).all(|(reads, _)| reads.reads_only_keys(is_written));
         let now = self.now;
         let shard = self
             .shard

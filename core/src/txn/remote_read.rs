@@ -8,10 +8,10 @@ use basalt_exec::{Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
-use basalt_plan::layout_of;
+use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::Locker;
+use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::inline_key::Key;
@@ -36,12 +36,12 @@ const STEP_ROWS: usize = 16;
 
 /// How a transaction protects the rows that it reads from concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReadMode {
-    /// The rows are added to the read set and validated at commit.
-    Checked,
-    /// The rows that the statement needs are locked afterward. Range scans omit rows that are
-    /// locked by others.
-    Unchecked,
+pub enum ReadMode<'a> {
+    /// These columns of the rows are added to the read set and validated later.
+    Checked(&'a ColumnsRead),
+    /// The rows that the statement needs are locked afterward, in this mode. Range scans omit rows
+    /// on which others hold conflicting locks.
+    Unchecked(RowLock),
 }
 
 /// Executes `lookups` on this replica set for the transaction that `progress` describes, and
@@ -54,7 +54,7 @@ pub async fn read(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     mut lookups: Vec<Lookup>,
-    mode: ReadMode,
+    mode: ReadMode<'_>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let mut pages = 0;
@@ -102,9 +102,9 @@ impl State {
         &mut self,
         progress: TransactionProgress,
         lookups: &[Lookup],
-        mode: ReadMode,
+        mode: ReadMode<'_>,
     ) -> SqlResult<LookupOutcome> {
-        let skips_validation = mode == ReadMode::Unchecked;
+        let skips_validation = matches!(mode, ReadMode::Unchecked(_));
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_sequence = |table: &TableId| {
             store.and_then(|store| store.table(*table)).is_some_and(|t| t.sequence().is_some())
@@ -122,6 +122,10 @@ impl State {
         let overlay = TxnOverlay { writes, reads: &reads, locking: None };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
+        let reader = match mode {
+            ReadMode::Checked(columns) => reader.with_columns(columns),
+            ReadMode::Unchecked(_) => reader,
+        };
         let mut found = Vec::with_capacity(lookups.len());
         let mut scanned = 0;
         for lookup in lookups {
@@ -131,8 +135,8 @@ impl State {
                 LookupKind::Key { bucket, key } => {
                     scanned += 1;
                     let row = match mode {
-                        ReadMode::Checked => reader.get(table, *bucket, key)?,
-                        ReadMode::Unchecked => reader.get_unvalidated(table, *bucket, key)?,
+                        ReadMode::Checked(_) => reader.get(table, *bucket, key)?,
+                        ReadMode::Unchecked(_) => reader.get_unvalidated(table, *bucket, key)?,
                     };
                     let rows = row.into_iter().collect();
                     LookupResult { rows, done: true, ..LookupResult::default() }
@@ -145,13 +149,11 @@ impl State {
                     let schema = shard.schema;
                     let (mut found, count) = scan_page(&reader, &request, after.clone())?;
                     scanned += count;
-                    if skips_validation && self.transactions.locks.count() > 0 {
+                    if let ReadMode::Unchecked(mode) = mode
+                        && self.transactions.locks.count() > 0
+                    {
                         scanned += found.rows.len();
-                        self.remove_locked_rows(
-                            &mut found.rows,
-                            table,
-                            Locker::for_statement(progress),
-                        )?;
+                        self.remove_locked_rows(&mut found.rows, table, progress.id, mode)?;
                     }
                     LookupResult { buckets, schema, ..found }
                 }
@@ -174,13 +176,14 @@ impl State {
 }
 
 impl State {
-    /// Removes from `rows`, which are encoded rows of `table`, the ones that `locker` could not
-    /// lock. This spares the coordinator a failed lock request.
+    /// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id`
+    /// could not lock in `mode`. This spares the coordinator a failed lock request.
     fn remove_locked_rows(
         &self,
         rows: &mut Vec<Bytes>,
         table: &TableDef,
-        locker: Locker,
+        id: TransactionId,
+        mode: RowLock,
     ) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Ok(()) };
         let layout = layout_of(table);
@@ -190,7 +193,7 @@ impl State {
             let count = || ring.state.bucket_count(table);
             let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
             let key = Key::new(&key_encoding::primary_key(table, &values)?);
-            if self.is_row_available(&(table.id, bucket, key), locker) {
+            if self.is_row_available(&LockRequest { key: (table.id, bucket, key), mode }, id) {
                 available.push(row);
             }
         }

@@ -65,9 +65,16 @@ impl WriteDelay {
 }
 
 impl State {
-    /// Returns the reason that a statement's writes must wait, or `None` if they may proceed.
+    /// Returns the reason that a statement's writes or row locks must wait, or `None` if they may
+    /// proceed.
     pub fn write_delay(&self, prepared: &Prepared) -> Option<WriteDelay> {
-        self.write_delay_for_tables(&prepared.access.writes)
+        let access = &prepared.access;
+        // A large commit checks for row locks only once, so it would overwrite rows locked later.
+        if access.locks_any_rows() && access.reads.iter().any(|table| self.is_table_locked(*table))
+        {
+            return Some(WriteDelay::LargeTransaction);
+        }
+        self.write_delay_for_tables(&access.writes)
     }
 
     /// Returns the reason that writes to the tables `writes` must wait, or `None` if they may

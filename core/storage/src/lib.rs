@@ -15,6 +15,7 @@
 //! | [`spill`] | temporary files for operators that exceed their memory budget |
 //! | [`disk`], `read_ahead` | submission of disk operations |
 //! | `deque`, [`ordered_map`], `sorted_runs` | supporting data structures |
+//! | `row_changes` | comparison of row versions, for validation and locking |
 //! | `verify`, `model_disk` | consistency checks and a crash model, for tests |
 //!
 //! # Invariants
@@ -44,6 +45,7 @@ pub mod model_disk;
 mod mvcc_tree;
 pub mod ordered_map;
 mod read_ahead;
+mod row_changes;
 mod scan;
 pub mod secondary;
 pub mod snapshot;
@@ -60,6 +62,7 @@ pub mod wal;
 pub use btree::AllVisibleRows;
 pub use disk::DiskHandle;
 pub use ordered_map::{ALL_KEYS, KeyRange};
+pub use row_changes::UniqueKeyChanges;
 pub use scan::BucketScan;
 pub use spill::{SpillFile, SpillSpace};
 pub use store::{GcPin, Store};

@@ -143,7 +143,7 @@ impl GcPin {
 /// The MVCC store that holds all tables of one Raft group.
 #[derive(Debug, Default)]
 pub struct Store {
-    tables: BTreeMap<TableId, Table>,
+    pub(super) tables: BTreeMap<TableId, Table>,
     /// For each table, the store's table change count when it was last created, truncated or
     /// altered. A running statement compares it to detect such a change.
     definition_epochs: BTreeMap<TableId, u64>,
@@ -525,26 +525,6 @@ impl Store {
     ) -> Option<Vec<u8>> {
         let table = self.tables.get(&table)?;
         table.index(index)?.key_of(table.layout(), row, primary_key)
-    }
-
-    /// Returns the [unique keys](SecondaryIndex::unique_key) that `write` adds, that is, those that
-    /// the row's current version does not have.
-    pub fn new_unique_keys(&self, write: &RowWrite) -> Vec<Vec<u8>> {
-        let (Some(table), Some(row)) = (self.tables.get(&write.table), &write.row) else {
-            return Vec::new();
-        };
-        let mut unique = table.indexes().iter().filter(|index| index.def().unique).peekable();
-        if unique.peek().is_none() {
-            return Vec::new();
-        }
-        let before = self.get(write.table, write.bucket, &write.key, Timestamp::MAX);
-        let before = before.and_then(|seen| seen.row);
-        let new = |index: &SecondaryIndex| {
-            let key = index.unique_key(table.layout(), row)?;
-            let known = before.and_then(|before| index.unique_key(table.layout(), before));
-            (known.as_ref() != Some(&key)).then_some(key)
-        };
-        unique.filter_map(new).collect()
     }
 
     /// Returns the approximate number of row writes after the timestamp `at` that the store still

@@ -239,7 +239,7 @@ impl TestDb {
         let row = point_query::execute(plan, params, self, &mut point_query::KeyBuffer::default())?;
         let mut rows: Vec<Vec<Datum>> = Vec::new();
         let sent = point_query::send(plan, row.as_deref(), &mut rows)?;
-        Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
+        Ok((rows, ExecOutcome::without_writes(CommandTag::Select(sent))))
     }
 
     /// Returns the number of time slices that the statement `text` takes when each slice may

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
-use basalt_parser::{Exclusion, fold, with_ties};
+use basalt_parser::{Exclusion, fold, lock_clauses, with_ties};
 use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
 use basalt_plan::{Logical, ResultColumn, RowLock, SubqueryKind};
@@ -78,16 +78,20 @@ impl Binder<'_> {
 
     fn query_with(&mut self, query: &Query) -> SqlResult<BoundQuery> {
         self.with_clause(query)?;
-        for lock in &query.locks {
+        for (lock, has_key) in lock_clauses(&query.locks) {
+            let mode = Some(match (lock.lock_type, has_key) {
+                (LockType::Share, true) => RowLock::KeyShare,
+                (LockType::Share, false) => RowLock::Share,
+                (LockType::Update, true) => RowLock::NoKeyUpdate,
+                (LockType::Update, false) => RowLock::Update,
+            });
             if lock.nonblock == Some(NonBlock::SkipLocked) {
                 self.access.skips_locked = true;
+                self.access.skip_locked_mode = self.access.skip_locked_mode.max(mode);
                 continue;
             }
             self.access.fails_if_locked |= lock.nonblock.is_some();
-            self.access.locks_rows = Some(match lock.lock_type {
-                LockType::Share => RowLock::Share,
-                LockType::Update => RowLock::Update,
-            });
+            self.access.locks_rows = self.access.locks_rows.max(mode);
         }
         if self.access.skips_locked && self.access.locks_rows.is_some() {
             return Err(SqlError::unsupported("SKIP LOCKED combined with another locking clause"));

@@ -54,6 +54,26 @@ impl<E: Engine> Session<E> {
         wire: WireFormat,
     ) -> SqlResult<u64> {
         self.begin_implicit();
+        // At READ COMMITTED, each page would otherwise get a snapshot of its own.
+        let is_read_committed = self.settings.borrow().is_read_committed();
+        let transaction = self.context.transaction.clone().filter(|_| is_read_committed);
+        transaction.iter().for_each(|transaction| transaction.set_shares_snapshot(true));
+        let sent = self.send_pages(pages, output, wire).await;
+        if let Some(transaction) = transaction {
+            transaction.set_shares_snapshot(false);
+            // This notifies the participants, which then release the snapshot.
+            self.roll_back_statement();
+            self.engine.rollback_to_savepoint(&transaction);
+        }
+        sent
+    }
+
+    async fn send_pages(
+        &mut self,
+        pages: &CopyPages,
+        output: &CopyWriter<'_>,
+        wire: WireFormat,
+    ) -> SqlResult<u64> {
         let (mut after, mut types): (Vec<Datum>, Vec<SqlType>) = (Vec::new(), Vec::new());
         let (mut rows_per_page, mut sent) = (FIRST_PAGE_ROWS, 0);
         let mut end = None;

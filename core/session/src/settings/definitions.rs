@@ -167,7 +167,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "default_transaction_isolation",
         "serializable",
         ISOLATION,
-        "Default isolation level; every level is strictly serializable.",
+        "Isolation level of new transactions.",
     ),
     reported(
         "default_transaction_read_only",

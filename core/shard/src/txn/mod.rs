@@ -9,4 +9,4 @@ pub mod read_set;
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;
 pub use ledger::Ledger;
-pub use read_set::ReadSet;
+pub use read_set::{ReadSet, ReadSource};

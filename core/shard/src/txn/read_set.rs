@@ -10,8 +10,9 @@
 //!                                        keys of row 7 since then: 4, 9; 4 conflicts
 //! ```
 //!
-//! Some reads only check that a row exists, such as the lookup of a foreign key's parent. An update
-//! of that row is not a conflict.
+//! Each range also has the set of [columns](basalt_plan::ColumnsRead) that the read used. An update
+//! of a row in the range is a conflict only if it changes one of them. Some reads only check that a
+//! row exists, such as the lookup of a foreign key's parent, and conflict with no update.
 //!
 //! The cost of validation is proportional to the concurrent writes, not to the size of the read
 //! set. The buckets that were read are also recorded, because migrating a bucket invalidates its
@@ -21,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use basalt_base::{BucketId, IndexId, TableId, Timestamp};
+use basalt_plan::ColumnSet;
 use basalt_storage::Store;
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
@@ -35,12 +37,22 @@ const WRITES_MAX: usize = 250_000;
 /// The keys, key ranges and buckets that a transaction has read.
 #[derive(Debug, Default)]
 pub struct ReadSet {
-    /// The key ranges read from each table, by index. `None` stands for the primary key.
-    ranges: BTreeMap<(TableId, Option<IndexId>), RangeSet>,
+    ranges: BTreeMap<ReadSource, RangeSet>,
     /// The primary keys for which only the existence of a row was read.
     presences: BTreeSet<(TableId, BucketId, Key)>,
     buckets: BTreeSet<BucketId>,
     has_read_all_buckets: bool,
+}
+
+/// The table and index that ranges belong to, and the columns that were used of their rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReadSource {
+    pub table: TableId,
+    /// The scanned index, or `None` for the primary key.
+    pub index: Option<IndexId>,
+    /// The columns used. They must include those of `index`, which determine the range and order of
+    /// the rows.
+    pub columns: ColumnSet,
 }
 
 /// A set of disjoint key ranges, ordered by start key.
@@ -61,10 +73,11 @@ enum RangeEnd {
 }
 
 impl ReadSet {
-    /// Records a point lookup of a primary key.
-    pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8]) {
+    /// Records a point lookup of a primary key that used the given `columns` of the row.
+    pub fn add_key(&mut self, table: TableId, bucket: BucketId, key: &[u8], columns: ColumnSet) {
         self.buckets.insert(bucket);
-        self.ranges.entry((table, None)).or_default().add(Key::new(key), RangeEnd::AtStart);
+        let source = ReadSource { table, index: None, columns };
+        self.ranges.entry(source).or_default().add(Key::new(key), RangeEnd::AtStart);
     }
 
     /// Records an existence check for a primary key.
@@ -103,19 +116,13 @@ impl ReadSet {
     }
 
     /// Records a scan of the keys from `start` (inclusive) to `end` (exclusive, unbounded if
-    /// `None`) in `index`, or in the primary key if `index` is `None`.
-    pub fn add_range(
-        &mut self,
-        table: TableId,
-        index: Option<IndexId>,
-        start: &[u8],
-        end: Option<&[u8]>,
-    ) {
+    /// `None`).
+    pub fn add_range(&mut self, source: ReadSource, start: &[u8], end: Option<&[u8]>) {
         if end.is_some_and(|end| end <= start) {
             return;
         }
         let end = end.map_or(RangeEnd::Unbounded, |end| RangeEnd::Before(Key::new(end)));
-        self.ranges.entry((table, index)).or_default().add(Key::new(start), end);
+        self.ranges.entry(source).or_default().add(Key::new(start), end);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -136,9 +143,10 @@ impl ReadSet {
     pub fn widen_dropped_indexes(&mut self, table: &TableDef) {
         let is_dropped = |id: IndexId| table.indexes.iter().all(|index| index.id != id);
         let count = self.ranges.len();
-        self.ranges.retain(|(of, index), _| *of != table.id || !index.is_some_and(is_dropped));
+        self.ranges.retain(|of, _| of.table != table.id || !of.index.is_some_and(is_dropped));
         if self.ranges.len() < count {
-            self.add_range(table.id, None, &[], None);
+            let source = ReadSource { table: table.id, index: None, columns: ColumnSet::ALL };
+            self.add_range(source, &[], None);
         }
     }
 
@@ -176,24 +184,21 @@ impl ReadSet {
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
         self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
             write.row.is_some()
-        }) || self.table_ranges(write.table).any(|((table, index), ranges)| match index {
-            None => ranges.contains(&write.key),
-            Some(index) => {
-                let mut keys = store.index_keys_since(*table, *index, write.bucket, &write.key, at);
-                let new = || {
-                    let row = write.row.as_deref()?;
-                    store.index_key(*table, *index, row, &write.key)
-                };
-                keys.any(|key| ranges.contains(&key))
-                    || new().is_some_and(|key| ranges.contains(&key))
-            }
+        }) || self.table_ranges(write.table).any(|(source, ranges)| {
+            let (row, new) = ((write.bucket, &write.key[..]), write.row.as_deref());
+            let enters_range = || {
+                let key = store.index_key(write.table, source.index?, new?, &write.key)?;
+                Some(ranges.contains(&key))
+            };
+            (source.covers(ranges, store, row, at) || enters_range() == Some(true))
+                && source.is_changed_by(store, row, at, std::iter::once(new))
         })
     }
 
     /// Returns whether every read is a lookup of a single primary key for which `is_written`
     /// returns `true`, meaning that the transaction also writes that key.
     pub fn reads_only_keys(&self, is_written: impl Fn(TableId, &[u8]) -> bool) -> bool {
-        self.ranges.iter().all(|((table, index), ranges)| {
+        self.ranges.iter().all(|(ReadSource { table, index, .. }, ranges)| {
             let is_one = |(key, end): (&Key, &RangeEnd)| {
                 *end == RangeEnd::AtStart && is_written(*table, key.as_slice())
             };
@@ -206,28 +211,65 @@ impl ReadSet {
     /// have kept that snapshot pinned against garbage collection.
     pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
         let mut written = store.written_after(at, |table| self.has_read(table));
+        // Each comparison covers all of a row's versions, so a frequently updated row needs only one.
+        let mut unchanged = BTreeSet::new();
         let has_conflict = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
             let exists = || {
                 store.get(table, bucket, key, Timestamp::MAX).is_some_and(|seen| seen.row.is_some())
             };
+            let row = (bucket, key);
             self.presence_changed(store, table, bucket, key, at, exists)
-                || self.table_ranges(table).any(|((_, index), ranges)| match index {
-                    None => ranges.contains(key),
-                    Some(index) => {
-                        let mut keys = store.index_keys_since(table, *index, bucket, key, at);
-                        keys.any(|key| ranges.contains(&key))
-                    }
+                || self.table_ranges(table).any(|(source, ranges)| {
+                    let versions = || store.rows_after(table, bucket, key, at);
+                    !unchanged.contains(&(*source, key))
+                        && source.covers(ranges, store, row, at)
+                        && unchanged.insert((*source, key))
+                        && source.is_changed_by(store, row, at, versions())
                 })
         });
         !has_conflict && written.next().is_none()
     }
 
     /// Returns the ranges read from `table`, for the primary key and for each index.
-    fn table_ranges(
-        &self,
-        table: TableId,
-    ) -> impl Iterator<Item = (&(TableId, Option<IndexId>), &RangeSet)> {
-        self.ranges.range((table, None)..=(table, Some(IndexId(u32::MAX))))
+    fn table_ranges(&self, table: TableId) -> impl Iterator<Item = (&ReadSource, &RangeSet)> {
+        let first = ReadSource { table, index: None, columns: ColumnSet::NONE };
+        self.ranges.range(first..).take_while(move |(source, _)| source.table == table)
+    }
+}
+
+/// The bucket and primary key of a row.
+type RowLocation<'a> = (BucketId, &'a [u8]);
+
+impl ReadSource {
+    /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`.
+    fn covers(self, ranges: &RangeSet, store: &Store, row: RowLocation<'_>, at: Timestamp) -> bool {
+        let (bucket, key) = row;
+        let Some(index) = self.index else { return ranges.contains(key) };
+        store.index_keys_since(self.table, index, bucket, key, at).any(|key| ranges.contains(&key))
+    }
+
+    /// Returns whether one of the `versions` of `row` differs from the version at the snapshot `at`
+    /// in a way that the read could observe.
+    ///
+    /// Comparing only the newest version would not do, because validation on several replica sets
+    /// relies on the read having been current during the whole time since the snapshot.
+    fn is_changed_by<'v>(
+        self,
+        store: &Store,
+        row: RowLocation<'_>,
+        at: Timestamp,
+        mut versions: impl Iterator<Item = Option<&'v [u8]>>,
+    ) -> bool {
+        if self.columns == ColumnSet::ALL {
+            return true;
+        }
+        let read = store.get(self.table, row.0, row.1, at).and_then(|seen| seen.row);
+        let is_used = |column| self.columns.contains(column);
+        let is_changed = versions.any(|new| store.rows_differ(self.table, [read, new], is_used));
+        if !is_changed {
+            basalt_runtime::sometimes!("transaction: a write changed no column that was read");
+        }
+        is_changed
     }
 }
 
@@ -333,15 +375,16 @@ mod tests {
             let mut reads = ReadSet::default();
             let mut other = ReadSet::default();
             let table = TableId(1);
+            let source = ReadSource { table, index: None, columns: ColumnSet::ALL };
             for ((start, end), elsewhere) in &added {
                 let reads = if *elsewhere { &mut other } else { &mut reads };
                 match end {
-                    Some(end) if end == start => reads.add_key(table, BucketId(1), &key(*start)),
-                    end => reads.add_range(table, None, &key(*start), end.map(key).as_ref().map(|end| &end[..])),
+                    Some(end) if end == start => reads.add_key(table, BucketId(1), &key(*start), source.columns),
+                    end => reads.add_range(source, &key(*start), end.map(key).as_ref().map(|end| &end[..])),
                 }
             }
             reads.absorb(other);
-            let ranges = reads.ranges.remove(&(table, None)).unwrap_or_default();
+            let ranges = reads.ranges.remove(&source).unwrap_or_default();
             for at in 0..45u8 {
                 let was_read = added.iter().any(|((start, end), _)| match end {
                     Some(end) if end == start => at == *start,

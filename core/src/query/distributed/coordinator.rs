@@ -72,7 +72,14 @@ pub async fn run(
         }
         transaction.begin_statement();
         let had_snapshot = transaction.has_global_snapshot();
-        let result = run_in_transaction(instance, statement, transaction, interrupt, rows).await;
+        let result = if transaction.is_read_committed() && !had_snapshot {
+            let result =
+                run_read_committed(instance, statement, transaction, interrupt, rows).await;
+            // Release the snapshots of a failed statement, because the transaction may stay open.
+            result.inspect_err(|_| commit::rollback_to_savepoint(instance, transaction))
+        } else {
+            run_in_transaction(instance, statement, transaction, interrupt, rows).await
+        };
         if result.as_ref().is_err_and(SqlError::is_bucket_not_owned) {
             // Discard its writes, which some replica sets may have buffered already, because it is
             // retried after the migration.
@@ -94,13 +101,20 @@ pub async fn run(
             Transaction::begin(state.transactions.begin(id), state.now.wall.since_2000())
         };
         transaction.begin_statement();
-        let result = if attempts < OPTIMISTIC_ATTEMPTS {
-            run_until_valid(instance, statement, &transaction, interrupt, rows).await
-        } else if is_read_only(statement.prepared) {
+        let (is_query, is_optimistic) =
+            (is_read_only(statement.prepared), attempts < OPTIMISTIC_ATTEMPTS);
+        if !is_query && !is_optimistic {
+            pin_buckets(instance, &transaction).await;
+        }
+        // A single query is the same at every isolation level.
+        let result = if is_query && !is_optimistic {
             let tables = statement.prepared.access.tables().collect();
             run_on_global_snapshot(instance, statement, &transaction, interrupt, tables, rows).await
+        } else if !is_query && statement.context.settings.borrow().is_read_committed() {
+            transaction.enter_statement(true);
+            run_read_committed(instance, statement, &transaction, interrupt, rows).await
         } else {
-            run_with_pinned_buckets(instance, statement, &transaction, interrupt, rows).await
+            run_until_valid(instance, statement, &transaction, interrupt, rows).await
         };
         let done = match result {
             Ok(outcome) => {
@@ -120,13 +134,18 @@ pub async fn run(
         interrupt.check()?;
         basalt_runtime::sometimes!("statement: distributed retry after a conflict");
         rows.restart();
-        let pause = {
-            let state = &mut *instance.borrow_mut();
-            let max_backoff_us = 1 + 1_000 * u64::from(attempts.min(20));
-            Duration::from_micros(state.rng.next_u64() % max_backoff_us)
-        };
-        wait::pause_for(instance, pause).await;
+        back_off(instance, attempts).await;
     }
+}
+
+/// Sleeps for a random time that grows with the number of failed `attempts`.
+async fn back_off(instance: &InstanceHandle, attempts: u32) {
+    let pause = {
+        let state = &mut *instance.borrow_mut();
+        let max_backoff_us = 1 + 1_000 * u64::from(attempts.min(20));
+        Duration::from_micros(state.rng.next_u64() % max_backoff_us)
+    };
+    wait::pause_for(instance, pause).await;
 }
 
 fn is_read_only(prepared: &Prepared) -> bool {
@@ -195,8 +214,73 @@ async fn run_in_transaction(
     }
 }
 
-/// Executes a read-only statement against a global snapshot of `tables`, or of all tables if that
-/// is empty. Concurrent writes cannot invalidate it.
+/// Runs a statement at READ COMMITTED, as often as it takes to get a result that stands.
+///
+/// Each attempt takes all its locks and is then validated. A retry keeps the locks, so it cannot
+/// lose a race for the same rows again. If rows that the statement only reads keep changing, it
+/// falls back to a global snapshot, on which only the locked rows are validated.
+///
+/// # Errors
+/// `40001` only if the transaction has lost its state on a participant, or after [`RETRIES_MAX`]
+/// failures that are not conflicts.
+async fn run_read_committed(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+    rows: &mut dyn RowSink,
+) -> SqlResult<ExecOutcome> {
+    let is_shared = transaction.needs_shared_snapshot();
+    // A writer may need one attempt just to wait for its locks.
+    let optimistic_attempts = OPTIMISTIC_ATTEMPTS + u32::from(!is_read_only(statement.prepared));
+    let (mut attempts, mut failures) = (0_u32, 0);
+    loop {
+        // Alternate, because only an optimistic attempt waits for the prepared transactions that it
+        // conflicts with.
+        let fallbacks = attempts.checked_sub(optimistic_attempts);
+        let mut result = if is_shared || fallbacks.is_some_and(|count| count % 2 == 0) {
+            basalt_runtime::sometimes!("read committed: statement on a global snapshot");
+            let tables = statement.prepared.access.tables().collect();
+            run_on_global_snapshot(instance, statement, transaction, interrupt, tables, rows).await
+        } else {
+            run_once(instance, statement, transaction, interrupt, rows).await
+        };
+        if is_shared && result.is_ok() {
+            return result;
+        }
+        if coordinator::depends_on_reads(&result) {
+            let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
+            result = valid.and(result);
+        }
+        transaction.drop_global_snapshot();
+        let Err(error) = result else {
+            transaction.mark_reads_consistent();
+            return result;
+        };
+        transaction.restart_statement();
+        if !error.is_statement_outdated() {
+            let is_transient = error.state == SqlState::SerializationFailure
+                && !error.is_table_changed()
+                && !error.is_bucket_not_owned();
+            if !is_transient || failures >= RETRIES_MAX {
+                return Err(error);
+            }
+            failures += 1;
+            // A retry is pointless if the failure has affected earlier statements.
+            coordinator::validate_participants(instance, transaction, interrupt).await?;
+        }
+        basalt_runtime::sometimes!("read committed: distributed statement retried");
+        interrupt.check()?;
+        rows.restart();
+        attempts = attempts.saturating_add(1);
+        if fallbacks.is_some() {
+            back_off(instance, attempts).await;
+        }
+    }
+}
+
+/// Executes a statement against a global snapshot of `tables`, or of all tables if that is empty.
+/// Concurrent writes cannot invalidate its reads.
 async fn run_on_global_snapshot(
     instance: &InstanceHandle,
     statement: Statement<'_>,
@@ -213,15 +297,9 @@ async fn run_on_global_snapshot(
     run_once(instance, statement, transaction, interrupt, rows).await
 }
 
-/// Blocks bucket migrations for a few seconds and then executes a writing statement. A statement
-/// that writes many rows accesses most buckets, and could otherwise starve during a rebalance.
-async fn run_with_pinned_buckets(
-    instance: &InstanceHandle,
-    statement: Statement<'_>,
-    transaction: &Transaction,
-    interrupt: &Interrupt,
-    rows: &mut dyn RowSink,
-) -> SqlResult<ExecOutcome> {
+/// Blocks bucket migrations for a few seconds. A statement that writes many rows accesses most
+/// buckets, and could otherwise starve during a rebalance.
+async fn pin_buckets(instance: &InstanceHandle, transaction: &Transaction) {
     let (routes, deadline) = {
         let state = instance.borrow();
         (state.bucket_map.clone(), state.now.mono + PIN_TIMEOUT)
@@ -229,7 +307,6 @@ async fn run_with_pinned_buckets(
     // Ignore failures, because pinning is only an optimization and an unreachable replica set may
     // be irrelevant to the statement.
     drop(global_snapshot::pin_buckets(instance, transaction.id(), routes.groups(), deadline).await);
-    run_until_valid(instance, statement, transaction, interrupt, rows).await
 }
 
 /// Returns whether `error` is a serialization failure or deadlock that a retry with the same plan
@@ -275,7 +352,13 @@ async fn run_once(
 ) -> SqlResult<ExecOutcome> {
     transaction.next_attempt();
     let waiter = WaitingSession::from_context(statement.context);
-    let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
+    let executor = RemoteExecutor {
+        instance,
+        transaction,
+        access: &statement.prepared.access,
+        waiter,
+        interrupt,
+    };
     let async_calls = {
         let seed = instance.borrow_mut().random();
         statement.async_calls.for_distributed(Rng::from_seed(seed))
@@ -391,6 +474,7 @@ async fn run_once(
     async_calls.run_deferred_work(instance, statement.context, interrupt).await;
     interrupt.check()?;
     executor.lock(&cache, touches).await?;
+    executor.lock_constraints(&cache, std::mem::take(&mut outcome.locks)).await?;
     executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
     free_in_background(instance, cache.rows.values.take());
     transaction.defer(deferred_checks);

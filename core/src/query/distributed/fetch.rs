@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
-use basalt_plan::TableAccess;
+use basalt_exec::ConstraintLocks;
+use basalt_exec::constraint_locks::{REMOVED_KEYS, UNIQUE_VALUES};
+use basalt_plan::{RowLock, TableAccess};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
 use basalt_types::RowWrite;
@@ -31,6 +33,8 @@ const LOOKUPS_MAX: usize = 1_000;
 pub struct RemoteExecutor<'a> {
     pub instance: &'a InstanceHandle,
     pub transaction: &'a Transaction,
+    /// The statement's row lock mode and the columns that it depends on.
+    pub access: &'a TableAccess,
     pub waiter: WaitingSession,
     pub interrupt: &'a Interrupt,
 }
@@ -63,8 +67,11 @@ impl RemoteExecutor<'_> {
         let count = lookups.len();
         let transaction = self.transaction.progress(group);
         let request = match is_unchecked {
-            true => ShardRequest::ReadUnchecked { transaction, lookups },
-            false => ShardRequest::Read { transaction, lookups },
+            true => ShardRequest::ReadUnchecked { transaction, mode: self.lock_mode(), lookups },
+            false => {
+                let columns = self.access.columns_read.clone();
+                ShardRequest::Read { transaction, columns, lookups }
+            }
         };
         match self.call(group, request).await? {
             ResponseKind::LookupResults(found) if found.len() == count => {
@@ -144,7 +151,7 @@ impl RemoteExecutor<'_> {
         if wanted.is_empty() {
             return Ok(());
         }
-        let tried = self.try_lock(cache, wanted.into_keys().collect(), false).await?;
+        let tried = self.try_lock(cache, wanted.into_keys().collect()).await?;
         cache.locks.values.borrow_mut().extend(tried);
         // Discard the unchecked rows, because they may have changed before they were locked.
         cache.unchecked_rows.values.borrow_mut().clear();
@@ -181,34 +188,75 @@ impl RemoteExecutor<'_> {
         wait::join(reads).await.into_iter().collect()
     }
 
-    /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has collected in `cache`, one
-    /// replica set at a time. `touches` gives the lock mode and whether to wait.
+    fn lock_mode(&self) -> RowLock {
+        self.access.row_lock_mode().unwrap_or(RowLock::Update)
+    }
+
+    /// Locks the rows that a locking clause has collected in `cache`, one replica set at a time.
+    /// `touches` tells whether to wait.
     ///
     /// # Errors
     /// `55P03` if a row is locked and the statement specifies `NOWAIT`.
     pub async fn lock(&self, cache: &RemoteRowCache, touches: &TableAccess) -> SqlResult<()> {
-        let (found, shares) = (cache.rows_to_lock.take(), touches.has_only_shared_locks());
+        let found = cache.rows_to_lock.take();
         if touches.fails_if_locked {
-            let tried = self.try_lock(cache, found, shares).await?;
+            let tried = self.try_lock(cache, found).await?;
             let taken = tried.into_iter().find(|(_, is_locked)| !is_locked);
             return taken
                 .map_or(Ok(()), |(row, _)| Err(self.instance.borrow().row_locked_error(row.0)));
         }
-        self.wait_for_locks(cache, found, shares).await
+        self.wait_for_locks(cache, found, self.lock_mode()).await
+    }
+
+    /// Takes the `locks` that a statement's constraint checks rely on, in the order of the replica
+    /// sets, so that writers of the same unique value queue up instead of deadlocking.
+    pub async fn lock_constraints(
+        &self,
+        cache: &RemoteRowCache,
+        locks: ConstraintLocks,
+    ) -> SqlResult<()> {
+        // Otherwise, validating the reads that searched for children detects new ones.
+        let checks_removed_keys =
+            self.transaction.is_read_committed() && self.transaction.has_global_snapshot();
+        let (mut parents, mut values, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        for (count, (table, bucket, key)) in locks.into_iter().enumerate() {
+            if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
+                next_turn(self.instance).await;
+            }
+            let list = match bucket {
+                UNIQUE_VALUES => &mut values,
+                REMOVED_KEYS if checks_removed_keys => &mut removed,
+                REMOVED_KEYS => continue,
+                _ => &mut parents,
+            };
+            list.push((table, (bucket, Bytes::from(key))));
+        }
+        for group in &cache.groups {
+            self.lock_on(*group, &values, RowLock::Update).await?;
+            self.lock_on(*group, &removed, RowLock::KeyShare).await?;
+        }
+        self.wait_for_locks(cache, parents, RowLock::KeyShare).await
     }
 
     async fn wait_for_locks(
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
-        shares: bool,
+        mode: RowLock,
     ) -> SqlResult<()> {
         for (group, found) in group_by_owner(cache, rows) {
-            for rows in found.chunks(LOOKUPS_MAX) {
-                let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-                let rows = rows.to_vec();
-                self.call(group, ShardRequest::Lock { transaction, waiter, shares, rows }).await?;
-            }
+            self.lock_on(group, &found, mode).await?;
+        }
+        Ok(())
+    }
+
+    /// Locks `rows` on the leader of `group`, waiting if necessary.
+    async fn lock_on(&self, group: GroupId, rows: &[RowLocator], mode: RowLock) -> SqlResult<()> {
+        for rows in rows.chunks(LOOKUPS_MAX) {
+            let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
+            let rows = rows.to_vec();
+            self.call(group, ShardRequest::Lock { transaction, waiter, mode, rows }).await?;
+            self.transaction.record_response(group);
         }
         Ok(())
     }
@@ -226,7 +274,7 @@ impl RemoteExecutor<'_> {
         }
         let confirmed = async {
             if let Some(row) = cache.conflicting_row.take() {
-                self.wait_for_locks(cache, vec![row], false).await?;
+                self.wait_for_locks(cache, vec![row], RowLock::NoKeyUpdate).await?;
             }
             let mut parts = self.transaction.participants();
             if self.transaction.has_consistent_reads() || parts.len() == 1 {
@@ -254,14 +302,14 @@ impl RemoteExecutor<'_> {
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
-        shares: bool,
     ) -> SqlResult<Vec<(RowLocator, bool)>> {
+        let mode = self.lock_mode();
         let mut tried = Vec::with_capacity(rows.len());
         for (group, wanted) in group_by_owner(cache, rows) {
             for rows in wanted.chunks(LOOKUPS_MAX) {
                 let (transaction, rows) = (self.transaction.progress(group), rows.to_vec());
                 let count = rows.len();
-                let request = ShardRequest::TryLock { transaction, shares, rows: rows.clone() };
+                let request = ShardRequest::TryLock { transaction, mode, rows: rows.clone() };
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == count => {
                         self.transaction.record_response(group);

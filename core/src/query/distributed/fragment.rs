@@ -13,6 +13,7 @@ use basalt_base::{
 };
 use basalt_exec::operator::{ExecNode, open};
 use basalt_exec::{Memory, RowSink, Slice};
+use basalt_plan::ColumnsRead;
 use basalt_plan::fragment::Fragment;
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
@@ -77,6 +78,7 @@ enum FragmentOutcome {
 struct FragmentSnapshot {
     progress: TransactionProgress,
     table: TableId,
+    columns: ColumnsRead,
     at: Timestamp,
     _hold: GcPin,
     term: Option<Term>,
@@ -147,9 +149,12 @@ impl State {
         let table = fragment.scan.table.id;
         let at = self.begin_statement(progress, [table].into_iter())?;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let mut columns = ColumnsRead::default();
+        columns.add_scan(&fragment.scan);
         let snapshot = FragmentSnapshot {
             progress,
             table,
+            columns,
             at,
             _hold: shard.store.pin(AsOf::ts(at)),
             term: shard.leader_term(),
@@ -191,6 +196,7 @@ impl State {
         let overlay = TxnOverlay { writes, reads, locking: None };
         let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at);
         let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
+        let reader = reader.with_columns(&snapshot.columns);
         let advanced = self.with_reader(&reader, memory, slice, |context| {
             loop {
                 match operator.next(context) {

@@ -369,6 +369,10 @@ impl Reader for DistributedReader<'_> {
         Ok(Some(Box::new(rows.into_iter().flatten())))
     }
 
+    fn spans_replica_sets(&self) -> bool {
+        true
+    }
+
     fn locks_rows(&self) -> bool {
         self.cache.locks_rows
     }

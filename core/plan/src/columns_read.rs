@@ -1,0 +1,136 @@
+//! The columns whose values a statement depends on.
+//!
+//! Read validation ignores a concurrent update that changes only other columns:
+//!
+//! ```text
+//!   A: SELECT tax FROM warehouse WHERE id = 1               depends on tax
+//!   B: UPDATE warehouse SET ytd = ytd + 1 WHERE id = 1      does not invalidate A's read
+//! ```
+//!
+//! A write replaces the whole row, so a statement depends on every column of the tables that it
+//! writes.
+
+use std::collections::BTreeMap;
+use std::ops::BitOr;
+
+use basalt_base::{TableId, wire_struct};
+use basalt_types::schema::{ColumnIndex, TableDef};
+
+use super::physical::{Physical, TableScan};
+use super::{Plan, Prepared, RowLock};
+
+/// A set of column positions. The columns from position 63 on share one bit, so the set contains
+/// either all or none of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ColumnSet {
+    bits: u64,
+}
+
+wire_struct!(ColumnSet { bits });
+
+impl ColumnSet {
+    /// The least set in sort order.
+    pub const NONE: ColumnSet = ColumnSet { bits: 0 };
+    /// The greatest set in sort order. It also covers columns that are added later.
+    pub const ALL: ColumnSet = ColumnSet { bits: u64::MAX };
+
+    pub fn new(columns: impl IntoIterator<Item = ColumnIndex>) -> ColumnSet {
+        let bit = |column: ColumnIndex| ColumnSet::bit(column.into());
+        ColumnSet { bits: columns.into_iter().map(bit).fold(0, u64::bitor) }
+    }
+
+    pub fn contains(self, column: usize) -> bool {
+        self.bits & ColumnSet::bit(column) != 0
+    }
+
+    fn bit(column: usize) -> u64 {
+        1 << column.min(u64::BITS as usize - 1)
+    }
+}
+
+impl BitOr for ColumnSet {
+    type Output = ColumnSet;
+
+    fn bitor(self, other: ColumnSet) -> ColumnSet {
+        ColumnSet { bits: self.bits | other.bits }
+    }
+}
+
+/// The columns that a statement depends on, by table. It depends on all columns of a table that is
+/// not listed, so the default value is always safe.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ColumnsRead {
+    tables: BTreeMap<TableId, ColumnSet>,
+}
+
+wire_struct!(ColumnsRead { tables });
+
+impl ColumnsRead {
+    /// Collects the columns that the plans and foreign key checks of `prepared` use.
+    pub fn for_statement(prepared: &Prepared) -> ColumnsRead {
+        let (mut read, access) = (ColumnsRead::default(), &prepared.access);
+        // A function's reads need not appear in the plan, and most row locks cover the whole row.
+        if !access.calls.is_empty() || access.row_lock_mode() > Some(RowLock::KeyShare) {
+            return read;
+        }
+        let subqueries = prepared.subqueries.iter().map(|subquery| &subquery.plan);
+        for plan in subqueries.chain([&prepared.plan]) {
+            match plan {
+                Plan::Point(point) => read.add(&point.table, point.columns.iter().copied()),
+                plan => plan.source().into_iter().for_each(|source| read.add_scans(source)),
+            }
+        }
+        for plan in prepared.foreign_keys.iter() {
+            for key in &plan.keys {
+                read.add(&plan.tables[key.child].table, key.columns.iter().copied());
+                read.add(&plan.tables[key.parent].table, key.referenced.iter().copied());
+            }
+        }
+        read.tables.retain(|table, _| !access.writes.contains(table));
+        read
+    }
+
+    /// Returns the columns of `table` that the statement depends on.
+    pub fn of(&self, table: TableId) -> ColumnSet {
+        self.tables.get(&table).copied().unwrap_or(ColumnSet::ALL)
+    }
+
+    /// Lists `table`, and adds `columns` to its set.
+    pub fn add(&mut self, table: &TableDef, columns: impl IntoIterator<Item = ColumnIndex>) {
+        let set = self.tables.entry(table.id).or_insert(ColumnSet::NONE);
+        *set = *set | ColumnSet::new(columns);
+        if (0..table.columns.len()).all(|column| set.contains(column)) {
+            *set = ColumnSet::ALL;
+        }
+    }
+
+    /// Adds the columns that `scan` outputs or filters by. The columns of the scanned index are
+    /// added when the read is recorded.
+    pub fn add_scan(&mut self, scan: &TableScan) {
+        let filtered = scan.filter.iter().flat_map(|filter| filter.columns());
+        let filtered = filtered.map(|column| column as ColumnIndex);
+        self.add(&scan.table, scan.columns.iter().copied().chain(filtered));
+    }
+
+    fn add_scans(&mut self, plan: &Physical) {
+        match plan {
+            Physical::Scan(scan) => self.add_scan(scan),
+            Physical::Gather(gather) => self.add_scan(&gather.fragment.scan),
+            plan => plan.inputs().into_iter().for_each(|input| self.add_scans(input)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn columns_beyond_the_bitmap_are_not_distinguished() {
+        let set = ColumnSet::new([2, 700]);
+        assert_eq!(
+            [1, 2, 62, 63, 700].map(|at| set.contains(at)),
+            [false, true, false, true, true]
+        );
+    }
+}

@@ -1,0 +1,36 @@
+//! Row lock modes (PostgreSQL manual, "Row-Level Locks").
+//!
+//! | requested | conflicts with a holder in mode |
+//! |---|---|
+//! | `KeyShare` | `Update` |
+//! | `Share` | `NoKeyUpdate`, `Update` |
+//! | `NoKeyUpdate` | `Share`, `NoKeyUpdate`, `Update` |
+//! | `Update` | any |
+
+use basalt_base::wire_tags;
+
+/// The mode of a row lock. A greater mode conflicts with every mode that a lesser one does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RowLock {
+    /// Taken by `FOR KEY SHARE`, and on the parent row of a foreign key.
+    KeyShare,
+    Share,
+    /// Taken by `FOR NO KEY UPDATE`, and by an update that keeps the row's keys.
+    NoKeyUpdate,
+    /// Taken by `FOR UPDATE`, by a delete, and by an update of a key that a foreign key could
+    /// reference.
+    Update,
+}
+
+wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4 });
+
+impl RowLock {
+    /// Returns whether two different transactions cannot hold a lock in these modes together.
+    pub fn conflicts_with(self, other: RowLock) -> bool {
+        match self.max(other) {
+            RowLock::KeyShare | RowLock::Share => false,
+            RowLock::NoKeyUpdate => self.min(other) != RowLock::KeyShare,
+            RowLock::Update => true,
+        }
+    }
+}

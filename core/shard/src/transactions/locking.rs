@@ -1,0 +1,115 @@
+//! The row locks that an open transaction takes, by isolation level.
+//!
+//! | | SERIALIZABLE | READ COMMITTED |
+//! |---|---|---|
+//! | written rows | the first [`WRITE_LOCKS_MAX`] | all |
+//! | selected rows and constraint locks | all | all |
+//! | while a statement waits | takes no other lock | holds the locks that precede it |
+//!
+//! A serializable transaction can leave written rows unlocked, because validation detects their
+//! changes. It must still not overwrite a row that another transaction has locked, so it checks
+//! them against the lock table when it commits.
+
+use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_storage::Store;
+use basalt_types::RowWrite;
+
+use super::{OpenTransaction, Transactions, conflict, read_conflict};
+use crate::replica::ShardReplica;
+use crate::row_locks::{LockRequest, Locker, RowLocks, bucket_of, write_locks};
+
+/// The number of locks beyond which a serializable transaction stops locking the rows that it
+/// writes. This bounds the memory of a bulk load.
+const WRITE_LOCKS_MAX: usize = 10_000;
+
+fn is_removed_key(request: &LockRequest) -> bool {
+    request.key.1 == REMOVED_KEYS
+}
+
+impl Transactions {
+    /// Returns the first of `requests` that the transaction must wait for, if any.
+    ///
+    /// At READ COMMITTED, the requests before it are granted. Each retry of the statement then gets
+    /// further than the last, and statements that need the same rows cannot deadlock.
+    pub fn first_blocked(
+        &mut self,
+        progress: TransactionProgress,
+        requests: impl IntoIterator<Item = LockRequest>,
+    ) -> Option<LockRequest> {
+        let requests = requests.into_iter().filter(|request| !is_removed_key(request));
+        match progress.is_read_committed {
+            true => self.locks.acquire_until_conflict(requests, Locker::for_statement(progress)),
+            false => self.locks.first_conflict(requests, Some(progress.id)),
+        }
+    }
+
+    /// Grants `requests`, none of which may be [blocked](Transactions::first_blocked). A removed
+    /// parent key is not locked, but kept for [`Transactions::locked_rows_changed`].
+    pub fn lock(
+        &mut self,
+        progress: TransactionProgress,
+        requests: impl IntoIterator<Item = LockRequest>,
+    ) {
+        for request in requests {
+            if !is_removed_key(&request) {
+                self.locks.acquire([request], Locker::for_statement(progress));
+            } else if progress.is_read_committed
+                && let Some(open) = self.open.get_mut(&progress.id)
+            {
+                open.latest.removed_keys.insert(request.key);
+            }
+        }
+    }
+
+    /// Returns whether the transaction has locked a row for which `is_written` returns `false`.
+    pub fn has_other_locks(
+        &self,
+        id: TransactionId,
+        is_written: impl Fn(TableId, &[u8]) -> bool,
+    ) -> bool {
+        let mut rows = self.locks.keys_of(id, u64::MAX).filter(|key| bucket_of(key).is_some());
+        rows.any(|(table, _, key)| !is_written(*table, key.as_slice()))
+    }
+
+    /// Checks that the transaction `id` may commit `writes`: this replica set owns their buckets,
+    /// and no other transaction has locked their rows or prepared writes to them. Fails with
+    /// SQLSTATE `40001` otherwise.
+    pub fn check_writes(
+        &self,
+        shard: &ShardReplica,
+        writes: &[RowWrite],
+        id: TransactionId,
+    ) -> SqlResult<()> {
+        let is_owned = writes.iter().all(|write| shard.ledger.owns(write.bucket));
+        if !is_owned || shard.ledger.conflicting_writer(writes, Some(id)).is_some() {
+            return Err(read_conflict());
+        }
+        let requests = writes.iter().flat_map(|write| write_locks(&shard.store, write));
+        if self.open.get(&id).is_some_and(|open| open.has_unlocked_writes)
+            && self.locks.first_conflict(requests, Some(id)).is_some()
+        {
+            return Err(conflict("another transaction has locked a row that it wrote"));
+        }
+        Ok(())
+    }
+}
+
+impl OpenTransaction {
+    /// Locks the rows of `writes`, none of which may be [blocked](Transactions::first_blocked).
+    pub(super) fn lock_writes(
+        &mut self,
+        locks: &mut RowLocks,
+        store: &Store,
+        progress: TransactionProgress,
+        writes: &[RowWrite],
+    ) {
+        let capacity = match self.is_read_committed {
+            true => usize::MAX,
+            false => WRITE_LOCKS_MAX.saturating_sub(locks.held_by(progress.id)),
+        };
+        let mut requests = writes.iter().flat_map(|write| write_locks(store, write));
+        locks.acquire(requests.by_ref().take(capacity), Locker::for_statement(progress));
+        self.has_unlocked_writes |= requests.next().is_some();
+    }
+}
