@@ -56,6 +56,8 @@ const BEST_SCENARIOS: &[(&str, &[&str])] = &[
             "OwnBeforeHandoff",
             "SendRowsEarly",
             "SkipReadValidation",
+            "SkipStatementValidation",
+            "SkipParentLock",
             "TornSnapshot",
             "ReadPastPrepared",
             "SnapshotWithoutFreeze",

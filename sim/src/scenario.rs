@@ -44,7 +44,8 @@ use crate::plan::{
 use crate::workload::{
     Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
     add_slow_transactions, add_truncations, generate_bank, generate_bulk, generate_clients,
-    generate_fill, generate_hot, generate_sequence_fk_clients, generate_transactions,
+    generate_fill, generate_hot, generate_race_clients, generate_sequence_fk_clients,
+    generate_transactions,
 };
 
 /// A named family of plans, defined by its allowed faults and the shape of its cluster and
@@ -559,6 +560,7 @@ fn generate_extra_clients(
         topology,
         &mut root.fork("visitors"),
     ));
+    others.extend(generate_race_clients(chaos_ms, topology, &mut root.fork("races")));
     others
 }
 

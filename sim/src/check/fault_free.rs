@@ -35,13 +35,14 @@ impl FaultFreeCheck {
     }
 
     /// Returns whether SQLSTATE `code` reports a conflict that `op`, started at `began_ns`, cannot
-    /// have had, because it locked its only row, is read-only, or changes only its own client's
-    /// rows.
+    /// have had, because it locked its only row, is read-only, runs at READ COMMITTED, or
+    /// changes only its own client's rows.
     fn cannot_conflict(self, op: Op, began_ns: u64, code: &str) -> bool {
         let is_conflict_free = match op {
             Op::Transaction(transaction) => {
                 transaction.locks_its_only_row() && began_ns >= self.last_migration_ns
             }
+            Op::Race { race } => race.is_read_committed && began_ns >= self.last_migration_ns,
             Op::BulkBlock | Op::Snapshot => !self.has_several_sets,
             _ => false,
         };

@@ -17,6 +17,7 @@ mod linearizability;
 mod possible_states;
 mod private_rows;
 mod raft;
+mod read_committed;
 mod replicas;
 mod sequences_fk;
 mod transactions;
@@ -260,11 +261,12 @@ pub fn check_history(
     waivers: &Waivers,
     fault_free: Option<FaultFreeCheck>,
 ) -> Option<Failure> {
-    let checkers: [(Check, HistoryChecker); 9] = [
+    let checkers: [(Check, HistoryChecker); 10] = [
         (Check::Acks, acknowledged_writes::check),
         (Check::Linearizability, linearizability::check),
         (Check::Invariants, accounts::check),
         (Check::Invariants, sequences_fk::check),
+        (Check::Invariants, read_committed::check),
         (Check::Sql, private_rows::check),
         (Check::Sql, bulk_statements::check),
         (Check::Sql, indexes::check),

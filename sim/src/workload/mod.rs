@@ -17,6 +17,7 @@ mod multi_statement;
 mod op;
 mod pg;
 mod protocol;
+mod read_committed;
 mod settings;
 mod snapshot_read;
 mod transaction;
@@ -36,6 +37,7 @@ pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
 pub use protocol::{
     ClientProtocol, NoWire, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
 };
+pub use read_committed::{Race, RaceAction, generate_race_clients};
 pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,
     generate_transactions,

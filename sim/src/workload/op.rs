@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::batched_statements::Message;
+use super::read_committed::Race;
 use super::settings::SettingSteps;
 use super::transaction::Transaction;
 
@@ -134,6 +135,10 @@ pub enum Op {
     Orphans,
     /// Reads all accounts twice in a read-only transaction.
     Snapshot,
+    /// Runs a transaction block that competes with those of other clients.
+    Race {
+        race: Race,
+    },
     /// Runs a DDL statement. Only one client in a run does this.
     Schema {
         change: SchemaChange,
@@ -338,6 +343,7 @@ impl Op {
             Op::Transaction(_)
                 | Op::ScratchBlock { .. }
                 | Op::BulkBlock
+                | Op::Race { .. }
                 | Op::Snapshot
                 | Op::Settings { .. }
         )
@@ -425,6 +431,7 @@ impl Op {
             | Op::ItemInsert { .. }
             | Op::ScratchInsert { .. }
             | Op::ScratchBlock { .. }
+            | Op::Race { .. }
             | Op::Family { .. } => 1,
             Op::Message { message, .. } => message.committed_ids(0).len() as u64,
             Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows,
@@ -458,7 +465,7 @@ impl Op {
 
     /// Returns whether the operation needs the sequence or the foreign key tables.
     pub fn uses_sequence_or_fk(self) -> bool {
-        matches!(self, Op::TakeNumber | Op::Family { .. } | Op::Orphans)
+        matches!(self, Op::TakeNumber | Op::Family { .. } | Op::Orphans | Op::Race { .. })
     }
 
     /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
@@ -471,6 +478,7 @@ impl Op {
             Op::Family { change: ForeignKeyChange::AddParent(_) } => code == "23505",
             Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => false,
             Op::Family { .. } => code == "23503",
+            Op::Race { race } => race.may_fail_with(code),
             Op::BulkBlock | Op::Snapshot => matches!(code, "40001" | "40P01"),
             Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,
             Op::Schema { change } => code == change.expected_sqlstate(),

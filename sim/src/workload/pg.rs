@@ -11,6 +11,7 @@
 //! | `batches` | none | many rows inserted by one statement |
 //! | `bulk` | none | thousands of rows per client, updated together; created only if needed |
 //! | `parents`, `children` | none | a foreign key |
+//! | `counters`, `claims` | three counters | races at READ COMMITTED |
 //! | `scratch` | does not exist | a table that is created and dropped during the run |
 //! | `lists` | `id` from 0, `items` empty | list-append transactions, which also add rows |
 //!
@@ -40,6 +41,7 @@ use super::op::{
 use super::protocol::{
     ClientProtocol, Request, Response, ServerEvent, SessionOptions, SetupOption, TightLimit,
 };
+use super::read_committed::{self, RaceScript};
 use super::settings::SettingsOp;
 use super::snapshot_read::SnapshotScript;
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
@@ -381,6 +383,7 @@ fn start_multi_statement(client: u16, op: Op) -> Box<dyn MultiStatementOp> {
             Box::new(ScriptedTransaction::new(ScratchScript::new(id, pause_us)))
         }
         Op::BulkBlock => Box::new(ScriptedTransaction::new(BulkScript::new(client))),
+        Op::Race { race } => Box::new(ScriptedTransaction::new(RaceScript::new(race))),
         Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::default())),
         Op::Settings { steps } => Box::new(SettingsOp::new(steps)),
         other => unreachable!("{other:?} is a single request"),
@@ -457,7 +460,9 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     ];
     let [overrides, some] = [&overrides[..], &some]
         .map(|steps| steps.iter().map(|(extra, step)| (Some(*extra), (*step).to_owned())));
-    overrides.chain(always).chain(some).collect()
+    let races = read_committed::SETUP
+        .map(|step| (Some(SetupOption::SequenceAndForeignKey), step.to_owned()));
+    overrides.chain(always).chain(races).chain(some).collect()
 }
 
 /// Returns the SQL text of the single-statement operation `op`, with `$n` placeholders, and its
@@ -541,6 +546,7 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::Transaction(_)
         | Op::ScratchBlock { .. }
         | Op::BulkBlock
+        | Op::Race { .. }
         | Op::Snapshot
         | Op::Settings { .. }
         | Op::Message { .. } => unreachable!("not a single-statement operation"),

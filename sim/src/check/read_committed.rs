@@ -1,0 +1,106 @@
+//! Checks the guarantees that hold at READ COMMITTED: no update is lost, and a unique value is
+//! stored only once. Foreign keys are checked by counting orphaned rows in `sequences_fk`.
+
+use std::collections::BTreeMap;
+
+use crate::workload::{History, Op, Outcome, RaceAction};
+
+/// A committed increment of a counter, with its positions in the history.
+#[derive(Clone, Copy)]
+struct Increment {
+    value: i64,
+    invoked_at: u64,
+    completed_at: u64,
+}
+
+/// The increments of one counter.
+#[derive(Default)]
+struct Counter {
+    committed: Vec<Increment>,
+    /// The number of increments that did not definitely fail.
+    possible: i64,
+}
+
+impl Counter {
+    fn check(&mut self) -> Result<(), String> {
+        self.committed.sort_by_key(|increment| increment.value);
+        for (at, Increment { value, invoked_at, .. }) in self.committed.iter().enumerate() {
+            if !(1..=self.possible).contains(value) {
+                return Err(format!("reached {value} after at most {} increments", self.possible));
+            }
+            for higher in &self.committed[at + 1..] {
+                if higher.value == *value || higher.completed_at < *invoked_at {
+                    let earlier = higher.value;
+                    return Err(format!("lost an update: it became {earlier} and then {value}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Checks the results of all racing transaction blocks, and returns the first violation.
+pub fn check(history: &History) -> Result<(), String> {
+    let mut counters = BTreeMap::<i64, Counter>::new();
+    let mut claims = BTreeMap::new();
+    for operation in history.operations() {
+        let Op::Race { race } = operation.invocation.op else { continue };
+        let completion = operation.completion.map(|(entry, at)| (&entry.outcome, at));
+        match (race.action, completion) {
+            (_, Some((Outcome::Fail(_), _))) => {}
+            (RaceAction::Increment { upserted, locked }, _) => {
+                for key in [upserted, locked] {
+                    counters.entry(key).or_default().possible += 1;
+                }
+                let Some((Outcome::Ok(rows), completed_at)) = completion else { continue };
+                for (key, value) in rows {
+                    let (value, invoked_at) = (value.unwrap_or_default(), operation.invoked_at);
+                    let increment = Increment { value, invoked_at, completed_at };
+                    counters.entry(*key).or_default().committed.push(increment);
+                }
+            }
+            (RaceAction::Claim { id, u }, Some((Outcome::Ok(_), _))) => {
+                if let Some(other) = claims.insert(u, id) {
+                    return Err(format!("rows {other} and {id} both have the unique value {u}"));
+                }
+            }
+            _ => {}
+        }
+    }
+    counters.iter_mut().try_for_each(|(key, counter)| {
+        counter.check().map_err(|error| format!("counter {key} {error}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::Race;
+
+    fn op(action: RaceAction) -> Op {
+        Op::Race { race: Race { action, is_read_committed: true, pause_us: 0 } }
+    }
+
+    #[test]
+    fn lost_and_invented_increments_are_detected() {
+        let run = |values: &[i64]| {
+            let increment = op(RaceAction::Increment { upserted: 0, locked: 3 });
+            let committed = |value: &i64| (0, increment, Outcome::Ok(vec![(0, Some(*value))]));
+            check(&History::sequential(values.iter().map(committed)))
+        };
+        assert_eq!(run(&[1, 2, 3]), Ok(()));
+        assert!(run(&[1, 2, 2]).is_err(), "lost");
+        assert!(run(&[2, 1]).is_err(), "decreasing");
+        assert!(run(&[1, 3]).is_err(), "invented");
+    }
+
+    #[test]
+    fn a_unique_value_is_committed_once() {
+        let run = |second: Outcome| {
+            let claim = |id| op(RaceAction::Claim { id, u: 7 });
+            check(&History::sequential([(0, claim(1), Outcome::Ok(vec![])), (1, claim(2), second)]))
+        };
+        assert_eq!(run(Outcome::Fail("23505".to_owned())), Ok(()));
+        assert!(run(Outcome::Ok(vec![])).is_err());
+    }
+}
