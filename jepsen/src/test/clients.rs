@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::session::{Failure, Session};
+use super::session::{Failure, Isolation, Session};
 
 /// Delay before a client retries a connection.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -28,9 +28,13 @@ pub type ErrorCounts = BTreeMap<String, usize>;
 /// records their events in real-time order.
 pub struct Run {
     workload: Workload,
+    isolation: Isolation,
     started_at: Instant,
     requests: RefCell<RequestGenerator>,
     history: RefCell<History>,
+    /// The list-append history again, with each transaction that read and then rolled back recorded
+    /// as a successful read-only transaction.
+    observed: RefCell<History>,
     errors: RefCell<ErrorCounts>,
     is_stopping: Cell<bool>,
     next_process: Cell<i64>,
@@ -39,12 +43,14 @@ pub struct Run {
 
 impl Run {
     /// Creates a run whose clock starts now.
-    pub fn new(workload: Workload, seed: u64) -> Rc<Run> {
+    pub fn new(workload: Workload, isolation: Isolation, seed: u64) -> Rc<Run> {
         Rc::new(Run {
             workload,
+            isolation,
             started_at: Instant::now(),
             requests: RefCell::new(RequestGenerator::new(workload, seed)),
             history: RefCell::new(History::new()),
+            observed: RefCell::new(History::new()),
             errors: RefCell::default(),
             is_stopping: Cell::new(false),
             next_process: Cell::new(0),
@@ -101,7 +107,9 @@ impl Run {
     /// the client ID `process`, and returns its outcome.
     async fn perform(&self, session: &Session, process: i64, request: &Request) -> Outcome {
         let id = request.invoke(&mut self.history.borrow_mut(), process, self.now_ns());
-        let (outcome, reply) = match session.request(request).await {
+        let observed_id = (self.workload == Workload::ListAppend)
+            .then(|| request.invoke(&mut self.observed.borrow_mut(), process, self.now_ns()));
+        let (outcome, reply) = match session.request(request, self.isolation).await {
             Ok(reply) => (Outcome::Ok, reply),
             Err(failure) => {
                 let may_have_committed = session.may_have_committed() && !request.is_read();
@@ -109,6 +117,15 @@ impl Run {
             }
         };
         request.complete(&mut self.history.borrow_mut(), id, self.now_ns(), outcome, &reply);
+        if let Some(id) = observed_id {
+            let (observed, now_ns) = (&mut *self.observed.borrow_mut(), self.now_ns());
+            match request.rolled_back_reads(&session.take_lists_read()) {
+                Some((reads, lists)) if outcome == Outcome::Fail => {
+                    reads.complete(observed, id, now_ns, Outcome::Ok, &lists);
+                }
+                _ => request.complete(observed, id, now_ns, outcome, &reply),
+            }
+        }
         outcome
     }
 
@@ -180,5 +197,10 @@ impl Run {
     /// Takes the recorded history and error counts. Call this after the clients have stopped.
     pub fn take_history(&self) -> (History, ErrorCounts) {
         (self.history.take(), self.errors.take())
+    }
+
+    /// Takes the list-append history that includes the reads of transactions that rolled back.
+    pub fn take_observed(&self) -> History {
+        self.observed.take()
     }
 }

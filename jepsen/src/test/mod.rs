@@ -33,6 +33,7 @@ use tokio::task::LocalSet;
 use clients::Run;
 use cluster::{Cluster, ClusterConfig};
 use report::Report;
+use session::Isolation;
 
 /// Command-line options of `basalt-jepsen test`.
 #[derive(Args)]
@@ -41,6 +42,10 @@ pub struct Arguments {
     /// serializability), bank (constant total) or set (no lost elements).
     #[arg(long, value_parser = workload)]
     workload: Workload,
+    /// Isolation level of the workload. With read-committed, list-append is checked against
+    /// strong-read-committed, and the other workloads keep their checks.
+    #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Isolation::Serializable)]
+    isolation: Isolation,
     /// Number of server processes, from 1 to 30, distributed across three simulated data centers.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u8).range(1..=30))]
     nodes: u8,
@@ -187,7 +192,7 @@ async fn run_once(
     let mut cluster = tokio::select! {
         biased;
         () = signals.next() => return Err("interrupted".into()),
-        cluster = prepare(cluster, arguments.workload) => cluster?,
+        cluster = prepare(cluster, arguments) => cluster?,
     };
     eprintln!(
         "cluster is ready; web UI: http://{}/, logs: {}",
@@ -195,7 +200,7 @@ async fn run_once(
         cluster.folder().display()
     );
 
-    let run = Run::new(arguments.workload, seed);
+    let run = Run::new(arguments.workload, arguments.isolation, seed);
     let clients = arguments.clients.map_or(2 * nodes, usize::from);
     run.start_clients(clients, &cluster);
     let node_dirs = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
@@ -220,12 +225,14 @@ async fn run_once(
     episodes.retain(|episode| episode.begins < length);
     Ok(Report {
         workload: arguments.workload,
+        isolation: arguments.isolation,
         seed,
         repeat_command: repeat_command(arguments, seed),
         length,
         is_interrupted,
         episodes,
         history,
+        observed: run.take_observed(),
         errors,
         buckets,
         failures,
@@ -234,11 +241,11 @@ async fn run_once(
     })
 }
 
-/// Starts a cluster with the configuration `plan`, creates the tables that `workload` uses, and
+/// Starts a cluster with the configuration `plan`, creates the tables that the workload uses, and
 /// returns the running cluster.
-async fn prepare(plan: ClusterConfig, workload: Workload) -> Result<Cluster, String> {
+async fn prepare(plan: ClusterConfig, arguments: &Arguments) -> Result<Cluster, String> {
     let cluster = Cluster::start(plan).await?;
-    session::create_tables(&cluster, workload).await?;
+    session::create_tables(&cluster, arguments.workload, arguments.isolation).await?;
     Ok(cluster)
 }
 
@@ -247,6 +254,9 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     let Arguments { workload, nodes, replication_factor, nemesis, seconds, clients, .. } =
         arguments;
     let mut command = format!("basalt-jepsen test --workload {} --nodes {nodes}", workload.name());
+    if arguments.isolation == Isolation::ReadCommitted {
+        command += " --isolation read-committed";
+    }
     if let Some(replicas) = replication_factor {
         command += &format!(" --replication-factor {replicas}");
     }

@@ -16,6 +16,7 @@ use basalt_jepsen::{
 use tempfile::TempDir;
 
 use super::clients::ErrorCounts;
+use super::session::Isolation;
 use crate::check;
 
 /// A run fails if no operation succeeds for this long, not counting time during which a fault is
@@ -25,6 +26,7 @@ const STALL_MAX: Duration = Duration::from_secs(10);
 /// The raw results of one test run, before its history is checked.
 pub struct Report {
     pub workload: Workload,
+    pub isolation: Isolation,
     pub seed: u64,
     /// The command line that repeats the run.
     pub repeat_command: String,
@@ -34,6 +36,9 @@ pub struct Report {
     pub is_interrupted: bool,
     pub episodes: Vec<Episode>,
     pub history: History,
+    /// The list-append history, with the reads of transactions that rolled back as read-only
+    /// transactions. It is empty for other workloads.
+    pub observed: History,
     pub errors: ErrorCounts,
     /// The final bucket count of each replica set, formatted for printing.
     pub buckets: String,
@@ -50,7 +55,7 @@ impl Report {
     /// the HTML report are written to the paths `history` and `html`, if given. The run's logs,
     /// data and history are kept if it failed or `keep_files` is set.
     pub fn finish(
-        self,
+        mut self,
         history: Option<&Path>,
         html: Option<&Path>,
         keep_files: bool,
@@ -59,12 +64,22 @@ impl Report {
             write(path, write_history_file(&self.history, path))?;
         }
         print!("{}", self.format_stats());
-        let (verdict, expected_model) = self.check()?;
+        let stall = self.stall();
+        let (mut verdict, expected_model) = self.check(&self.history)?;
+        if self.workload == Workload::ListAppend
+            && let Some(model) = expected_model.filter(|model| verdict.satisfies(*model))
+        {
+            let (observed, _) = self.check(&self.observed)?;
+            if !observed.satisfies(model) {
+                println!("transactions that rolled back are shown as read-only transactions");
+                std::mem::swap(&mut self.history, &mut self.observed);
+                verdict = observed;
+            }
+        }
         let is_valid = expected_model.map_or(verdict.is_clean(), |model| verdict.satisfies(model));
         if let Some(path) = html {
             write(path, std::fs::write(path, self.html_report(&verdict)))?;
         }
-        let stall = self.stall();
         for failure in self.failures.iter().chain(&stall) {
             println!("{failure}");
         }
@@ -90,18 +105,20 @@ impl Report {
         })
     }
 
-    fn check(&self) -> Result<(Verdict, Option<Model>), String> {
+    fn check(&self, history: &History) -> Result<(Verdict, Option<Model>), String> {
         let options = CheckOptions { threads: check::cores(), ..CheckOptions::default() };
         let bank = BankOptions { total: Some(ACCOUNTS * INITIAL_BALANCE), allow_negative: false };
         let (verdict, expected_model) = match self.workload {
-            Workload::Register => {
-                (check_register(&self.history, &options), Some(Model::Linearizable))
-            }
+            Workload::Register => (check_register(history, &options), Some(Model::Linearizable)),
             Workload::ListAppend => {
-                (check_list_append(&self.history, &options), Some(Model::StrictSerializable))
+                let model = match self.isolation {
+                    Isolation::Serializable => Model::StrictSerializable,
+                    Isolation::ReadCommitted => Model::StrongReadCommitted,
+                };
+                (check_list_append(history, &options), Some(model))
             }
-            Workload::Bank => (check_bank(&self.history, &bank, &options), None),
-            Workload::Set => (check_set(&self.history, &options), None),
+            Workload::Bank => (check_bank(history, &bank, &options), None),
+            Workload::Set => (check_set(history, &options), None),
         };
         Ok((verdict.map_err(|error| error.to_string())?, expected_model))
     }

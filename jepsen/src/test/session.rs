@@ -21,6 +21,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one operation, after which its response is ignored.
 pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The isolation level of the workload's transactions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Isolation {
+    Serializable,
+    ReadCommitted,
+}
+
 /// The reason that an operation did not succeed.
 #[derive(Debug)]
 pub enum Failure {
@@ -47,6 +54,8 @@ pub struct Session {
     may_have_committed: Cell<bool>,
     /// False if an earlier operation may still be in progress on this connection.
     is_usable: Cell<bool>,
+    /// The lists that the current operation has read so far.
+    lists_read: RefCell<Vec<Vec<i64>>>,
 }
 
 impl Session {
@@ -71,7 +80,8 @@ impl Session {
         let connection = spawn_local(async move { connection.await.unwrap_or_default() });
         let prepared = RefCell::default();
         let (may_have_committed, is_usable) = (Cell::new(false), Cell::new(true));
-        Ok(Session { client, connection, prepared, may_have_committed, is_usable })
+        let lists_read = RefCell::default();
+        Ok(Session { client, connection, prepared, may_have_committed, is_usable, lists_read })
     }
 
     /// Returns whether the connection can run another operation.
@@ -82,6 +92,11 @@ impl Session {
     /// Returns whether the last operation may have committed even though it reported an error.
     pub fn may_have_committed(&self) -> bool {
         self.may_have_committed.get()
+    }
+
+    /// Takes the lists that the last operation read, even if it failed.
+    pub fn take_lists_read(&self) -> Vec<Vec<i64>> {
+        self.lists_read.take()
     }
 
     pub async fn execute(&self, statements: &str) -> Result<(), String> {
@@ -98,15 +113,15 @@ impl Session {
     }
 
     /// Executes one request with a timeout. A timeout makes the session unusable.
-    pub async fn request(&self, request: &Request) -> Result<Reply, Failure> {
-        let response = timeout(OPERATION_TIMEOUT, self.run_request(request)).await;
+    pub async fn request(&self, request: &Request, level: Isolation) -> Result<Reply, Failure> {
+        let response = timeout(OPERATION_TIMEOUT, self.run_request(request, level)).await;
         response.unwrap_or_else(|_| {
             self.is_usable.set(false);
             Err(Failure::Timeout)
         })
     }
 
-    async fn run_request(&self, request: &Request) -> Result<Reply, Failure> {
+    async fn run_request(&self, request: &Request, level: Isolation) -> Result<Reply, Failure> {
         self.may_have_committed.set(true);
         match request {
             Request::Read { key } => {
@@ -129,7 +144,7 @@ impl Session {
             Request::Lists(steps) if steps.len() == 1 => self.lists(steps).await,
             Request::Lists(steps) => self.transaction(self.lists(steps)).await,
             Request::Transfer { from, to, amount } => {
-                self.transaction(self.transfer(from, to, amount)).await
+                self.transaction(self.transfer(from, to, amount, level)).await
             }
             Request::ReadBalances => {
                 let rows = self.query("SELECT id, balance FROM account", &[]).await?;
@@ -168,7 +183,6 @@ impl Session {
     }
 
     async fn lists(&self, steps: &[ListStep]) -> Result<Reply, Failure> {
-        let mut lists = Vec::new();
         for step in steps {
             match step {
                 ListStep::Read { key } => {
@@ -178,7 +192,7 @@ impl Session {
                     // Map a non-numeric element to -1, which is never written, so that the checker
                     // reports it.
                     let elements = text.split_whitespace().map(|word| word.parse().unwrap_or(-1));
-                    lists.push(elements.collect());
+                    self.lists_read.borrow_mut().push(elements.collect());
                 }
                 ListStep::Append { key, value } => {
                     const APPEND: &str = "INSERT INTO list VALUES ($1, $2) ON CONFLICT (id) \
@@ -187,11 +201,22 @@ impl Session {
                 }
             }
         }
-        Ok(Reply::Lists(lists))
+        Ok(Reply::Lists(self.lists_read.borrow().clone()))
     }
 
-    async fn transfer(&self, from: &i64, to: &i64, amount: &i64) -> Result<Reply, Failure> {
-        let rows = self.query("SELECT balance FROM account WHERE id = $1", &[from]).await?;
+    async fn transfer(
+        &self,
+        from: &i64,
+        to: &i64,
+        amount: &i64,
+        level: Isolation,
+    ) -> Result<Reply, Failure> {
+        let read = match level {
+            Isolation::Serializable => "SELECT balance FROM account WHERE id = $1",
+            // Without the lock, this level allows two transfers to overdraw an account.
+            Isolation::ReadCommitted => "SELECT balance FROM account WHERE id = $1 FOR UPDATE",
+        };
+        let rows = self.query(read, &[from]).await?;
         if rows.first().is_none_or(|row| row.get::<_, i64>(0) < *amount) {
             return Err(Failure::PreconditionFailed);
         }
@@ -237,11 +262,19 @@ fn format_error(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Creates the workload's user and tables.
-pub async fn create_tables(cluster: &Cluster, workload: Workload) -> Result<(), String> {
+/// Creates the workload's tables, and its user with the default isolation level `level`.
+pub async fn create_tables(
+    cluster: &Cluster,
+    workload: Workload,
+    level: Isolation,
+) -> Result<(), String> {
     let superuser = Session::open_admin(&cluster.nodes[0].folder).await?;
     superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
     superuser.execute(&format!("GRANT CREATE TABLE TO {USER}")).await?;
+    if level == Isolation::ReadCommitted {
+        let setting = "default_transaction_isolation = 'read committed'";
+        superuser.execute(&format!("ALTER USER {USER} SET {setting}")).await?;
+    }
     let tables = match workload {
         Workload::Register => {
             "CREATE TABLE register (id BIGINT PRIMARY KEY, value BIGINT)".to_owned()

@@ -57,6 +57,23 @@ impl Request {
         }
     }
 
+    /// Returns a read-only request and its reply that stand for the reads of this list transaction
+    /// after it rolled back, or `None` if it read nothing. `lists` holds the results of the reads
+    /// that completed. The transaction's own appends are removed from them.
+    pub fn rolled_back_reads(&self, lists: &[Vec<i64>]) -> Option<(Request, Reply)> {
+        let Request::Lists(steps) = self else { return None };
+        let keys = steps.iter().filter_map(|step| match step {
+            ListStep::Read { key } => Some(*key),
+            ListStep::Append { .. } => None,
+        });
+        let external = |(key, list): (i64, &Vec<i64>)| {
+            let is_external = |&value: &i64| !steps.contains(&ListStep::Append { key, value });
+            (ListStep::Read { key }, list.iter().copied().filter(is_external).collect::<Vec<_>>())
+        };
+        let (reads, lists): (Vec<_>, Vec<_>) = keys.zip(lists).map(external).unzip();
+        (!reads.is_empty()).then_some((Request::Lists(reads), Reply::Lists(lists)))
+    }
+
     /// Returns whether the request is read-only, in which case an unknown outcome can be treated as
     /// a failure.
     pub fn is_read(&self) -> bool {
@@ -183,6 +200,18 @@ mod tests {
 :read, :value nil}
 :read, :value [4]}";
         assert_eq!(values.collect::<Vec<_>>().join("\n"), expected);
+    }
+
+    #[test]
+    fn rolled_back_reads_omit_own_appends_and_unfinished_reads() {
+        let read = |key| ListStep::Read { key };
+        let append = ListStep::Append { key: 5, value: 2 };
+        let request = Request::Lists(vec![append, read(5), read(6), read(7)]);
+        assert_eq!(request.rolled_back_reads(&[]), None);
+        assert_eq!(
+            request.rolled_back_reads(&[vec![1, 2], vec![1, 2]]),
+            Some((Request::Lists(vec![read(5), read(6)]), Reply::Lists(vec![vec![1], vec![1, 2]])))
+        );
     }
 
     #[test]
