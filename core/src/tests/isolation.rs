@@ -165,11 +165,15 @@ const ANOMALIES: [&str; 10] = [
      b: commit => COMMIT | 40001 | 40001",
 ];
 
-/// Keeps alternative number `chosen` of each result in `script` that has several.
+/// Keeps alternative number `chosen` of each result in `script` that has several. Omits a line
+/// whose result is `-`.
 fn choose_results(script: &str, chosen: usize) -> String {
     let choose = |line: &str| {
         let (request, results) = line.rsplit_once(" => ").unwrap();
-        format!("{request} => {}\n", results.split(" | ").nth(chosen).unwrap_or(results))
+        match results.split(" | ").nth(chosen).unwrap_or(results) {
+            "-" => String::new(),
+            result => format!("{request} => {result}\n"),
+        }
     };
     script.lines().map(choose).collect()
 }
@@ -366,13 +370,13 @@ const CONSTRAINT_RACES: [&str; 7] = [
      a: commit => COMMIT
      b => DELETE 1",
     // The parent of a deferred key appears after the child, and is being deleted at COMMIT. On
-    // several replica sets, a serializable transaction keeps the snapshot without the parent.
+    // several replica sets, a serializable transaction has read that the parent is missing.
     "b: insert into child values ($2, null, $3) => INSERT 0 1
      c: insert into h values ($3, 30) => INSERT 0 1
      a: delete from h where id = $3 => DELETE 1
-     b: commit => ... | ... | 23503
+     b: commit => ... | ... | 40001
      a: commit => COMMIT
-     b => 23503
+     b => 23503 | 23503 | -
      c: select 'n', count(*) from child => n0",
     "a: insert into u values ($1, 7) => INSERT 0 1
      b: insert into u values ($2, 7) => ...

@@ -17,7 +17,7 @@ const AUDIT: &str = "select '<' || case when (select sum(v) from h) = 0 \
     and not exists (select from child c where not exists (select from parent p where p.id = c.p)) \
     and (select count(v) = count(distinct v) from counter) then 'ok' else 'broken' end || '>'";
 /// A value from 0 to 3 that takes a while to compute, from rows that change all the time.
-const SLOW_CHOICE: &str = "(select abs(sum(v * id)) % 4 + length(pg_sleep(0.02)::text) from h)";
+const SLOW_CHOICE: &str = "(select abs(sum(v * id)) % 4 + (pg_sleep(0.02) is null)::int from h)";
 
 /// A client and its current transaction.
 struct Client {
