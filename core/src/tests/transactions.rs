@@ -738,8 +738,8 @@ fn alter_table_waits_for_open_writers() {
 }
 
 /// Checks that a transaction can write to a table and then create a foreign key to it, and that an
-/// uncommitted deletion fails at commit if another session has meanwhile referenced the row through
-/// a new foreign key.
+/// uncommitted deletion fails at commit if another session has meanwhile added a foreign key to the
+/// table.
 #[test]
 fn new_foreign_key_conflicts_only_with_pending_parent_deletes() {
     run_local_and_forwarded(
@@ -752,8 +752,9 @@ fn new_foreign_key_conflicts_only_with_pending_parent_deletes() {
          a: begin => BEGIN
          a: delete from t where id = 2 => DELETE 1
          b: create table other (id int primary key, t int references t) => CREATE TABLE
-         b: insert into other values (1, 2) => INSERT 0 1
+         b: insert into other values (1, 2) => ...
          a: commit => 40001
+         b => INSERT 0 1
          b: select count(*) from other o join t on t.id = o.t => 1",
     );
 }
