@@ -13,7 +13,7 @@ use basalt_exec::{
 use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::{LockKey, LockRequest};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -77,7 +77,7 @@ pub enum AttemptOutcome {
     /// and its tables were modified concurrently.
     Outdated,
     /// The statement needs a row that another transaction has locked.
-    Blocked(LockKey),
+    Blocked(LockRequest),
     /// The statement read rows that this prepared transaction may change, so it must wait for the
     /// transaction's outcome.
     InDoubt(TransactionId),
@@ -173,8 +173,7 @@ impl<'a> StatementAttempt<'a> {
         // against the writes that commit while the statement waits.
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &prepared.access;
-        let needs_overlay =
-            has_prepared || touches.may_wait || touches.skips_locked || touches.fails_if_locked;
+        let needs_overlay = has_prepared || touches.may_wait || touches.locks_any_rows();
         let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
         let locks_all = touches.locks_rows.is_some();
         let locking = (locks_all || touches.skips_locked).then_some(LockContext {
@@ -185,8 +184,11 @@ impl<'a> StatementAttempt<'a> {
         });
         let overlay = writes.map(|writes| TxnOverlay { writes, reads: &self.reads, locking });
         let reader = StoreReader::new(shard, state.ring_for(context)?, context.user, settings, at);
-        let reader =
-            reader.with_time(self.time).with_overlay(overlay).view_context(known, &context.objects);
+        let reader = reader
+            .with_time(self.time)
+            .with_overlay(overlay)
+            .with_access(touches)
+            .view_context(known, &context.objects);
         Ok(read(&reader))
     }
 }
@@ -244,17 +246,22 @@ impl State {
     /// redefined or closed to writers, or a bucket migrated away.
     ///
     /// Concurrent writes are ignored on a [global snapshot](State::reads_fixed_snapshot), because
-    /// the commit validates the reads. A statement that may wait is outdated only by writes to its
-    /// read set, because a busy table is certain to be written during the wait.
+    /// the commit validates the reads, and in a transaction at READ COMMITTED, which checks only the
+    /// rows that it locks. A statement that may wait is outdated only by writes to its read set,
+    /// because a busy table is certain to be written during the wait.
     pub fn is_outdated(&self, attempt: &StatementAttempt<'_>) -> bool {
         let Some(shard) = &self.shard else { return true };
         let touches = &attempt.statement.prepared.access;
         let mut tables = touches.reads.iter().chain(&touches.writes);
         let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
+        let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
         let has_valid_reads = || {
             touches.may_wait && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
         };
-        let changed = is_written && !self.reads_fixed_snapshot(attempt) && !has_valid_reads()
+        let changed = is_written
+            && !self.reads_fixed_snapshot(attempt)
+            && !is_read_committed
+            && !has_valid_reads()
             || attempt
                 .snapshot_pin
                 .as_ref()

@@ -193,6 +193,10 @@ impl Reader for LocalReader<'_, '_> {
 
     fn prefetch(&self, _: &TableDef, _: Prefetch<'_>) {}
 
+    fn spans_replica_sets(&self) -> bool {
+        false
+    }
+
     fn locks_rows(&self) -> bool {
         self.with_store(&[], |reader| reader.locks_rows()).unwrap_or(false)
     }
