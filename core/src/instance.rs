@@ -24,7 +24,7 @@ use uuid::Uuid;
 
 use crate::config::Config;
 use crate::membership::phase::Phase;
-use crate::membership::{admit, boot, peer_file_update, readiness, shutdown};
+use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown};
 use crate::rebalance::migration;
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
@@ -77,7 +77,7 @@ impl Instance {
         match event {
             Event::Boot => {
                 state.monitor.collector.booted(now);
-                state.spawner.spawn(boot::boot(self.state.clone()));
+                state.spawner.spawn(instance_startup::boot(self.state.clone()));
             }
             Event::Tick => state.requested_wake = Mono::NEVER,
             Event::Accepted { conn, kind, remote } => {
@@ -148,7 +148,7 @@ impl Instance {
             let is_due = state.advance_time();
             state.housekeeping_due(is_due)
         };
-        boot::stop_if_entries_lost(&self.state);
+        instance_startup::stop_if_entries_lost(&self.state);
         if runs_housekeeping {
             self.state.borrow_mut().run_maintenance();
             commit::advance(&self.state);

@@ -1,8 +1,8 @@
 //! Tests of the repository as a whole.
 //!
-//! `tidy` checks the sources for rules that the compiler cannot enforce, and [`fuzz_targets`] runs
-//! the fuzz targets over their corpus.
+//! `tidy` checks the sources for rules that the compiler cannot enforce, and [`fuzz_regression`]
+//! runs the fuzz targets over their corpus.
 
-pub mod fuzz_targets;
+pub mod fuzz_regression;
 #[cfg(test)]
 mod tidy;

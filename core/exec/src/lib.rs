@@ -29,7 +29,7 @@
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange` | gathering the results of fragments |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
-//! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | `foreign_key`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
@@ -58,7 +58,6 @@ mod foreign_key;
 mod hash_table;
 mod join;
 pub mod key_encoding;
-mod lock_rows;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
@@ -69,6 +68,7 @@ mod recursive_cte;
 mod scan;
 mod set_op;
 pub mod sink;
+mod skip_locked;
 mod sort;
 mod spill_file;
 pub mod storage_reader;

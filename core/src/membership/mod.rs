@@ -7,13 +7,13 @@
 
 pub mod admit;
 pub mod atomic_file;
-pub mod boot;
 pub mod boot_error;
 pub mod catalog_lag;
 pub mod discovery;
 pub mod discovery_state;
 pub mod heartbeat;
 pub mod identity;
+pub mod instance_startup;
 pub mod join;
 pub mod message;
 pub mod peer_file;
@@ -22,6 +22,6 @@ pub mod phase;
 pub mod readiness;
 pub mod recovery;
 pub mod registration;
-pub mod report_state;
 pub mod shutdown;
 pub mod state;
+pub mod status_report_state;

@@ -4,7 +4,7 @@ use super::catalog_lag::CatalogLag;
 use super::discovery_state::Discovery;
 use super::identity::Identity;
 use super::peer_file::PeerFile;
-use super::report_state::ReportState;
+use super::status_report_state::ReportState;
 use crate::rpc::message::JoinReply;
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.

@@ -248,7 +248,7 @@ impl Wire for ForwardedStatement {
 pub enum DescribeFormat {
     /// The text that `basalt status` prints.
     Status,
-    /// JSON, for the cluster page.
+    /// The JSON document of instances and replica sets that the cluster's web page displays.
     Cluster,
 }
 

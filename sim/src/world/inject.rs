@@ -91,7 +91,8 @@ impl<N: Node> World<'_, N> {
     }
 
     /// Ends all temporary faults or, if the plan heals only some instances, their effects on those
-    /// instances. Also resets the clocks of the healed machines and restarts their processes.
+    /// instances. Also resets the clocks of the healed machines, and starts their processes if
+    /// they are down.
     pub(super) fn heal_all(&mut self) {
         if let Some(core) = &self.chosen_core {
             self.network.heal_between(core);

@@ -1,5 +1,5 @@
-//! Binding of the DDL statements that Basalt's own grammar parses. Handles `CREATE SCHEMA`,
-//! `ALTER SCHEMA` and single-action forms of `ALTER TABLE`, and dispatches the others.
+//! Dispatch of the DDL statements that Basalt's own grammar parses to their binders. Statements
+//! that only need names resolved, such as `CREATE SCHEMA` and `SET SCHEMA`, are bound directly.
 
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::{DdlRequest, NamespaceAlteration, TableAlteration};
