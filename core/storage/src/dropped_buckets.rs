@@ -1,17 +1,18 @@
-//! Copies of buckets that were migrated away while a snapshot was being written.
+//! Retention of buckets that were migrated away while a snapshot was being written.
 //!
 //! A snapshot captures the store at one log index but takes many turns to write. MVCC isolates it
 //! from later writes, but a migrated bucket is dropped with all its versions. The store therefore
-//! copies the bucket for each scan that has not finished its table. Without the copy, the snapshot
+//! shares the bucket with each scan that has not finished its table. Otherwise the snapshot
 //! would own a bucket but lack its rows, and the following log would replay differently: a unique
 //! index that these rows had caused to fail would be built.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Bound;
+use std::rc::Rc;
 
 use basalt_base::BucketId;
 
+use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::KeyRef;
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::ALL_KEYS;
@@ -19,53 +20,41 @@ use crate::ordered_map::ALL_KEYS;
 /// The dropped buckets that one snapshot scan still needs, keyed by `Table::storage_id`.
 #[derive(Debug, Default)]
 pub struct DroppedBuckets {
-    /// The copied buckets of each table that the scan has not finished.
-    for_tables: BTreeMap<u64, BTreeMap<BucketId, MvccTree>>,
-    /// The memory used by all copies in bytes.
-    bytes: u64,
+    /// The retained buckets of each table that the scan has not finished.
+    for_tables: BTreeMap<u64, BTreeMap<BucketId, Rc<MvccTree>>>,
 }
 
 impl DroppedBuckets {
     pub fn for_tables(storage_ids: impl Iterator<Item = u64>) -> DroppedBuckets {
         let for_tables = storage_ids.map(|storage_id| (storage_id, BTreeMap::new())).collect();
-        DroppedBuckets { for_tables, bytes: 0 }
+        DroppedBuckets { for_tables }
     }
 
-    /// Returns the memory used by the copies in bytes.
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Saves a copy of `tree`, the rows of a bucket that is being dropped, if the snapshot scan
+    /// Keeps the `rows` of a bucket that is being dropped from being freed, if the snapshot scan
     /// still needs the table whose storage id is `table`. If the bucket migrates back and is
-    /// dropped again, the first copy is kept, because it has the rows as of the snapshot.
-    pub fn copy_bucket(&mut self, table: u64, bucket: BucketId, tree: &MvccTree) {
+    /// dropped again, the first tree is kept, because it has the rows as of the snapshot.
+    pub fn retain_bucket(&mut self, table: u64, rows: &DetachedBucket) {
         if let Some(buckets) = self.for_tables.get_mut(&table) {
             basalt_runtime::sometimes!("snapshots: a bucket is dropped during the scan");
-            if let Entry::Vacant(vacant) = buckets.entry(bucket) {
-                self.bytes += vacant.insert(tree.clone()).bytes();
-            }
+            buckets.entry(rows.bucket).or_insert_with(|| rows.tree.clone());
         }
     }
 
-    /// Frees the copied buckets below `bucket` of the table whose storage id is `table`, once the
+    /// Releases the buckets below `bucket` of the table whose storage id is `table`, once the
     /// snapshot scan has passed them.
     pub fn release_below(&mut self, table: u64, bucket: BucketId) {
         if let Some(buckets) = self.for_tables.get_mut(&table) {
-            let needed = buckets.split_off(&bucket);
-            let passed = std::mem::replace(buckets, needed);
-            self.bytes -= passed.values().map(MvccTree::bytes).sum::<u64>();
+            *buckets = buckets.split_off(&bucket);
         }
     }
 
-    /// Frees all copied buckets of the table whose storage id is `table`, once the snapshot scan
-    /// has finished that table, and stops copying its buckets.
+    /// Releases all buckets of the table whose storage id is `table`, once the snapshot scan has
+    /// finished that table, and stops retaining its buckets.
     pub fn release(&mut self, table: u64) {
-        let passed = self.for_tables.remove(&table).unwrap_or_default();
-        self.bytes -= passed.values().map(MvccTree::bytes).sum::<u64>();
+        self.for_tables.remove(&table);
     }
 
-    /// Returns the keys and version chains in the copied buckets of the table whose storage id is
+    /// Returns the keys and version chains in the retained buckets of the table whose storage id is
     /// `table`, in bucket and key order, starting after the position `from`.
     pub fn keys_of(
         &self,
@@ -74,7 +63,7 @@ impl DroppedBuckets {
     ) -> impl Iterator<Item = (BucketId, KeyRef<'_>, VersionChain<'_>)> {
         let buckets =
             self.for_tables.get(&table).into_iter().flat_map(move |all| all.range(from.bucket..));
-        keys_after(buckets.map(|(bucket, tree)| (*bucket, tree)), from)
+        keys_after(buckets.map(|(bucket, tree)| (*bucket, &**tree)), from)
     }
 }
 

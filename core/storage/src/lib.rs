@@ -9,6 +9,7 @@
 //! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
 //! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
 //! | [`secondary`] | secondary indexes |
+//! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
 //! | `intents` | the provisional rows of large transactions |
 //! | [`wal`] | the write-ahead log and its recovery |
 //! | [`snapshot`], `dropped_buckets` | Raft snapshots, taken without blocking writes |
@@ -34,6 +35,7 @@
 mod btree;
 mod bucket_trees;
 mod deque;
+mod detached_bucket;
 pub mod disk;
 mod dropped_buckets;
 pub mod inline_key;

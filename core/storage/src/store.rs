@@ -38,9 +38,10 @@ use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::scan::BucketScan;
 use super::secondary::{IndexEntry, SecondaryIndex};
-use super::table::{IndexBackfill, IndexHit, Table, VisibleVersion, visible_version};
+use super::table::{IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
 use crate::deque::SegmentedQueue;
+use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::{Key, KeyRef};
 use crate::merge_iter::MergeIter;
 use crate::mvcc_tree::{MvccTree, VersionChain};
@@ -90,12 +91,11 @@ enum PendingFree {
     Replaced(Box<Table>),
     Index(SecondaryIndex),
     Bucket {
-        table: TableId,
-        bucket: BucketId,
-        tree: Box<MvccTree>,
+        /// The table whose indexes reference the rows, or `None` if it was dropped or belonged to a
+        /// replaced store.
+        table: Option<TableId>,
+        rows: DetachedBucket,
     },
-    /// A bucket whose table was dropped or belonged to a replaced store.
-    Rows(Box<MvccTree>),
 }
 
 /// A dropped or truncated table, which stays intact until the snapshot scans that need it finish.
@@ -183,7 +183,7 @@ pub struct Store {
     /// freed. Each is paired with the table change count at its creation, which determines the
     /// tables that it needs.
     scans: Vec<(u64, Weak<AsOf>)>,
-    /// The containers into which dropped buckets are copied, one for each snapshot scan.
+    /// The containers that retain dropped buckets, one for each snapshot scan.
     dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
     /// The oldest readable timestamp. Earlier reads could miss collected versions.
     readable_from: Timestamp,
@@ -223,14 +223,13 @@ impl Store {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
         let is_compatible = def.is_compatible_with(known);
-        self.free_dropped_buckets(id);
         if is_compatible {
             self.bump_definition_epoch(id);
         } else {
             self.redefine_incompatibly(id);
         }
         let removed = self.change(id, |table| table.alter(def));
-        self.queue_free_indexes(removed.into_iter().flatten());
+        self.queue_free_indexes(id, removed.into_iter().flatten());
     }
 
     pub fn drop_table(&mut self, table: TableId) {
@@ -240,13 +239,7 @@ impl Store {
         let Some(table) = self.tables.remove(&table) else { return };
         // Detach its dropped buckets, so that they are not attributed to a later table with this
         // id.
-        for pending_object in &mut self.pending_free {
-            if let PendingFree::Bucket { table: id, tree, .. } = pending_object
-                && *id == table.def().id
-            {
-                *pending_object = PendingFree::Rows(std::mem::take(tree));
-            }
-        }
+        self.reassign_dropped_buckets(table.def().id, None);
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
         let older = self.scans.iter().filter(|(began, _)| table.storage_id() <= *began);
         let needed_by = older.map(|(_, scan)| scan.clone()).collect();
@@ -263,7 +256,7 @@ impl Store {
                 // No scan continues on a replaced store, so its dropped tables need not be
                 // retained.
                 PendingFree::Table(dropped) => PendingFree::Replaced(Box::new(dropped.table)),
-                PendingFree::Bucket { tree, .. } => PendingFree::Rows(tree),
+                PendingFree::Bucket { rows, .. } => PendingFree::Bucket { table: None, rows },
                 other => other,
             });
         for pending_object in dropped.chain(tables) {
@@ -275,7 +268,6 @@ impl Store {
     /// Removes all rows of a table.
     pub fn truncate_table(&mut self, id: TableId) {
         let Some(def) = self.table(id).cloned() else { return };
-        self.free_dropped_buckets(id);
         self.drop_table(id);
         self.create_table(def);
     }
@@ -283,13 +275,12 @@ impl Store {
     /// Replaces a table's definition with `def` and its rows with those of the table `rows`, which
     /// is removed. Does nothing if `rows` does not exist.
     pub fn replace_table(&mut self, def: TableRef, rows: TableId) {
-        self.free_dropped_buckets(rows);
-        self.free_dropped_buckets(def.id);
         let Some(mut table) = self.tables.remove(&rows) else { return };
         self.definition_epochs.remove(&rows);
         self.incompatible_since.remove(&rows);
         self.generation.remove(&rows);
         self.drop_table(def.id);
+        self.reassign_dropped_buckets(rows, Some(def.id));
         self.redefine_incompatibly(def.id);
         self.generation.insert(def.id, self.table_changes);
         table.rename(def.clone());
@@ -297,23 +288,24 @@ impl Store {
         self.tables.insert(def.id, table);
     }
 
-    /// Drops a bucket's rows from all tables.
+    /// Drops a bucket's rows from all tables, in constant time per table. [`Store::gc`] frees them.
     pub fn drop_bucket(&mut self, bucket: BucketId) {
-        let ids: Vec<TableId> = self.tables.keys().copied().collect();
-        for id in ids {
-            if let Some(table) = self.tables.get_mut(&id)
-                && let Some(tree) = table.take_bucket(bucket)
-            {
-                for copies in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
-                    copies.borrow_mut().copy_bucket(table.storage_id(), bucket, &tree);
-                    self.work.add(WorkKind::Snapshot, tree.len());
-                }
-                self.pending_free.push_back(PendingFree::Bucket { table: id, bucket, tree });
+        for (id, table) in &mut self.tables {
+            let Some(rows) = table.detach_bucket(bucket) else { continue };
+            for retained in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
+                retained.borrow_mut().retain_bucket(table.storage_id(), &rows);
             }
-            // Free the rows now, because an index backfill must not mix them with the rows of the
-            // same bucket if it returns.
-            if self.index_backfill(id).is_some() {
-                self.free_dropped_buckets(id);
+            self.pending_free.push_back(PendingFree::Bucket { table: Some(*id), rows });
+        }
+    }
+
+    /// Attributes the dropped buckets of the table `from` to the table `to`.
+    fn reassign_dropped_buckets(&mut self, from: TableId, to: Option<TableId>) {
+        for pending_object in &mut self.pending_free {
+            if let PendingFree::Bucket { table, .. } = pending_object
+                && *table == Some(from)
+            {
+                *table = to;
             }
         }
     }
@@ -368,8 +360,15 @@ impl Store {
         Some(result)
     }
 
-    fn queue_free_indexes(&mut self, removed: impl Iterator<Item = SecondaryIndex>) {
+    fn queue_free_indexes(&mut self, id: TableId, removed: impl Iterator<Item = SecondaryIndex>) {
         for index in removed {
+            for pending_object in &mut self.pending_free {
+                if let PendingFree::Bucket { table, rows } = pending_object
+                    && *table == Some(id)
+                {
+                    rows.indexes.remove(index.def().id);
+                }
+            }
             self.held_bytes += index.bytes();
             self.pending_free.push_back(PendingFree::Index(index));
         }
@@ -381,7 +380,6 @@ impl Store {
     /// [`Store::alter_table`] applies `def`. Returns `false` if the table or index does not exist.
     pub fn begin_index(&mut self, def: &TableRef, index: IndexId) -> bool {
         let Some(index) = def.indexes.iter().find(|i| i.id == index) else { return false };
-        self.free_dropped_buckets(def.id);
         self.change(def.id, |table| table.begin_index(def, index)).is_some()
     }
 
@@ -417,11 +415,7 @@ impl Store {
     /// Abandons the index being built and frees it incrementally.
     pub fn abandon_index(&mut self, table: TableId) {
         let removed = self.change(table, Table::abandon_index);
-        self.queue_free_indexes(removed.flatten().into_iter());
-    }
-
-    fn index_backfill(&self, table: TableId) -> Option<&IndexBackfill> {
-        self.tables.get(&table)?.backfill()
+        self.queue_free_indexes(table, removed.flatten().into_iter());
     }
 
     /// Estimates the bytes that an additional index on `table` would use, for admission control.
@@ -861,15 +855,14 @@ impl Store {
         pin
     }
 
-    /// Registers and returns a container that receives a copy of each bucket dropped from the
-    /// current tables, so that a snapshot scan can still read those rows. Copying stops when the
-    /// container is dropped.
-    pub(super) fn copy_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
+    /// Registers and returns a container that retains each bucket dropped from the current tables,
+    /// so that a snapshot scan can still read those rows.
+    pub(super) fn retain_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
         let numbers = self.tables.values().map(Table::storage_id);
-        let copies = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
-        self.dropped_buckets.retain(|copies| copies.strong_count() > 0);
-        self.dropped_buckets.push(Rc::downgrade(&copies));
-        copies
+        let retained = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
+        self.dropped_buckets.retain(|retained| retained.strong_count() > 0);
+        self.dropped_buckets.push(Rc::downgrade(&retained));
+        retained
     }
 
     /// Returns whether `pin` was created by this store.
@@ -968,11 +961,11 @@ impl Store {
             PendingFree::Table(dropped) => dropped.table.sweep(budget),
             PendingFree::Replaced(table) => table.sweep(budget),
             PendingFree::Index(index) => index.sweep(budget),
-            PendingFree::Bucket { table, bucket, tree } => {
-                let swept = self.change(*table, |table| table.sweep_rows(*bucket, tree, budget));
-                swept.unwrap_or_else(|| sweep_rows(tree, budget))
+            PendingFree::Bucket { table, rows } => {
+                let sweep = |table: &mut Table| table.sweep_detached(rows, budget);
+                let swept = table.and_then(|id| self.change(id, sweep));
+                swept.unwrap_or_else(|| rows.sweep(budget))
             }
-            PendingFree::Rows(tree) => sweep_rows(tree, budget),
         };
         self.held_bytes -= before;
         if swept == budget {
@@ -982,29 +975,11 @@ impl Store {
         swept
     }
 
-    /// Synchronously frees a table's dropped buckets. Must precede a change of its indexes, because
-    /// these rows are referenced by the current indexes but would be missing from new ones.
-    fn free_dropped_buckets(&mut self, id: TableId) {
-        let is_bucket =
-            |d: &PendingFree| matches!(d, PendingFree::Bucket { table, .. } if *table == id);
-        if !self.pending_free.iter().any(is_bucket) {
-            return;
-        }
-        let (buckets, others): (VecDeque<_>, _) =
-            std::mem::take(&mut self.pending_free).into_iter().partition(is_bucket);
-        self.pending_free = others;
-        for pending_object in buckets {
-            if let PendingFree::Bucket { bucket, mut tree, .. } = pending_object {
-                self.change(id, |table| table.sweep_rows(bucket, &mut tree, usize::MAX));
-            }
-        }
-    }
-
     /// Returns whether indexes may still have entries for dropped buckets.
     fn has_dropped_buckets(&self) -> bool {
-        self.pending_free
-            .iter()
-            .any(|pending_object| matches!(pending_object, PendingFree::Bucket { .. }))
+        self.pending_free.iter().any(|pending_object| {
+            matches!(pending_object, PendingFree::Bucket { table: Some(_), .. })
+        })
     }
 
     /// Returns the number of dropped objects that are not completely freed.
@@ -1016,13 +991,7 @@ impl Store {
 
     /// Returns the total memory usage of the store in bytes.
     pub fn bytes(&self) -> u64 {
-        self.held_bytes + self.queued_bytes + self.copied_bytes()
-    }
-
-    /// Returns the bytes of the dropped buckets that were copied for snapshot scans.
-    pub(super) fn copied_bytes(&self) -> u64 {
-        let copies = self.dropped_buckets.iter().filter_map(Weak::upgrade);
-        copies.map(|copies| copies.borrow().bytes()).sum()
+        self.held_bytes + self.queued_bytes
     }
 
     /// Returns the bytes of a table's rows and indexes, including dropped buckets that are not yet
@@ -1117,12 +1086,9 @@ impl Store {
 
     /// Returns a table's dropped buckets that are not yet freed, and which its indexes still
     /// reference.
-    pub(super) fn dropped_bucket_rows(
-        &self,
-        id: TableId,
-    ) -> impl Iterator<Item = (BucketId, &MvccTree)> {
+    pub(super) fn dropped_bucket_rows(&self, id: TableId) -> impl Iterator<Item = &DetachedBucket> {
         self.pending_free.iter().filter_map(move |pending_object| match pending_object {
-            PendingFree::Bucket { table, bucket, tree } if *table == id => Some((*bucket, &**tree)),
+            PendingFree::Bucket { table, rows } if *table == Some(id) => Some(rows),
             _ => None,
         })
     }
@@ -1146,14 +1112,13 @@ impl Store {
     }
 }
 
-/// Frees up to `budget` rows that no index references, and returns how many.
-fn sweep_rows(tree: &mut MvccTree, budget: usize) -> usize {
-    (0..budget).take_while(|_| tree.pop_last(|_, _| ()).is_some()).count()
-}
-
 impl PendingFree {
     fn is_needed(&self) -> bool {
-        matches!(self, PendingFree::Table(dropped) if dropped.is_needed())
+        match self {
+            PendingFree::Table(dropped) => dropped.is_needed(),
+            PendingFree::Bucket { rows, .. } => rows.is_needed(),
+            PendingFree::Replaced(_) | PendingFree::Index(_) => false,
+        }
     }
 
     fn bytes(&self) -> u64 {
@@ -1162,7 +1127,7 @@ impl PendingFree {
             PendingFree::Replaced(table) => table.bytes(),
             PendingFree::Index(index) => index.bytes(),
             // These rows are still counted in their table's size.
-            PendingFree::Bucket { .. } | PendingFree::Rows(_) => 0,
+            PendingFree::Bucket { .. } => 0,
         }
     }
 }

@@ -638,6 +638,42 @@ fn truncation_changes_the_definition_epoch() {
     assert_eq!((store.pending_free(), store.check()), (0, Ok(())));
 }
 
+/// Checks that no schema change frees dropped buckets synchronously, and that freeing them later
+/// leaves the index entries of a bucket that has returned intact.
+#[test]
+fn schema_changes_leave_dropped_buckets_to_garbage_collection() {
+    let changes: [fn(&mut Store); 4] = [
+        |store| store.alter_table(table(1, true)),
+        |store| store.replace_table(table(2, false), TableId(1)),
+        |store| assert!(store.begin_index(&table(1, true), INDEX)),
+        |store| {
+            store.begin_index(&table(1, true), INDEX);
+            store.fill_index(TableId(1), 40);
+            store.drop_bucket(BucketId(2));
+        },
+    ];
+    for change in changes {
+        let mut store = Store::new();
+        store.create_table(table(1, false));
+        let rows: Vec<RowWrite> = (0..200).map(|id| put(1, 1 + id as u16 / 100, id, 7)).collect();
+        store.apply(LogIndex(1), Timestamp(1), &rows);
+        store.committed(LogIndex(1));
+        store.drop_bucket(BucketId(1));
+        let bytes = store.bytes();
+        change(&mut store);
+        assert!(store.bytes() >= bytes, "rows were freed synchronously");
+        let id = if store.table(TableId(1)).is_some() { 1 } else { 2 };
+        let returned = [put(id, 1, 5, 7), put(id, 2, 105, 7), put(id, 2, 195, 7)];
+        store.apply(LogIndex(2), Timestamp(2), &returned);
+        store.committed(LogIndex(2));
+        store.fill_index(TableId(id), 1_000);
+        while store.gc(Timestamp(2), 30) {
+            assert_eq!(store.check(), Ok(()));
+        }
+        assert_eq!((store.pending_free(), store.check()), (0, Ok(())));
+    }
+}
+
 #[test]
 fn recreated_table_ignores_its_predecessors_dropped_buckets() {
     let mut store = Store::new();

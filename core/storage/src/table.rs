@@ -3,6 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::rc::Rc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{BucketId, IndexId, LogIndex, Timestamp, Wire};
@@ -13,6 +14,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
+use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::{MvccTree, VersionChain};
 use crate::ordered_map::{ALL_KEYS, KeyRange};
@@ -393,21 +395,41 @@ impl Table {
     }
 
     /// Detaches a bucket's tree in constant time. Its rows stay counted and indexed until
-    /// [`Table::sweep_rows`] frees them.
-    pub fn take_bucket(&mut self, bucket: BucketId) -> Option<Box<MvccTree>> {
+    /// [`Table::sweep_detached`] frees them.
+    pub fn detach_bucket(&mut self, bucket: BucketId) -> Option<DetachedBucket> {
         self.digests.get_mut().mark_changed(bucket);
-        self.buckets.take(bucket)
+        let tree = Rc::from(self.buckets.take(bucket)?);
+        let complete = self.indexes.iter().map(|index| index.def().id).collect();
+        let mut indexes = ReferencingIndexes { complete, partial: None };
+        if let Some(IndexBackfill { index, progress }) = &self.backfill {
+            match progress {
+                BackfillProgress::NotStarted => {}
+                BackfillProgress::UpTo(last, _) if *last < bucket => {}
+                BackfillProgress::UpTo(last, key) if *last == bucket => {
+                    indexes.partial = Some((index.def().id, key.clone()));
+                }
+                _ => indexes.complete.push(index.def().id),
+            }
+        }
+        Some(DetachedBucket { bucket, tree, indexes })
     }
 
-    /// Frees and unindexes up to `budget` rows of a detached bucket, and returns how many.
-    pub fn sweep_rows(&mut self, bucket: BucketId, tree: &mut MvccTree, budget: usize) -> usize {
-        let mut swept = 0;
+    /// Frees and unindexes up to `budget` rows of a detached bucket, and returns how many. No
+    /// snapshot scan may need the bucket.
+    pub fn sweep_detached(&mut self, detached: &mut DetachedBucket, budget: usize) -> usize {
+        let DetachedBucket { tree, indexes, .. } = detached;
+        let tree = Rc::get_mut(tree).expect("no snapshot scan needs the rows");
         let before = tree.bytes();
-        while swept < budget
-            && tree.pop_last(|key, version| self.unindex_version(bucket, key, version)).is_some()
-        {
-            swept += 1;
-        }
+        let mut unindex = |key: KeyRef<'_>, version: VersionRef<'_>| {
+            let (Some(row), key) = (version.row, key.to_key()) else { return };
+            let backfill = self.backfill.as_mut().map(|backfill| &mut backfill.index);
+            for index in self.indexes.iter_mut().chain(backfill) {
+                if indexes.covers(index.def().id, key.as_slice()) {
+                    unindex_row(index, &self.layout, row, key.as_slice());
+                }
+            }
+        };
+        let swept = (0..budget).take_while(|_| tree.pop_last(&mut unindex).is_some()).count();
         self.row_bytes = self.row_bytes + tree.bytes() - before;
         swept
     }
@@ -427,7 +449,9 @@ impl Table {
         while swept < budget
             && let Some((bucket, mut rows)) = self.buckets.pop()
         {
-            swept += self.sweep_rows(bucket, &mut rows, budget - swept);
+            let before = rows.bytes();
+            swept += (swept..budget).take_while(|_| rows.pop_last(|_, _| ()).is_some()).count();
+            self.row_bytes = self.row_bytes + rows.bytes() - before;
             if !rows.is_empty() {
                 *self.buckets.get_or_insert(bucket) = *rows;
             }
@@ -455,11 +479,7 @@ impl Table {
         let key = key.as_slice();
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
         for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-            if !basalt_runtime::canary!(KeepIndexEntry)
-                && let Some(index_key) = index.key_of(&self.layout, row, key)
-            {
-                index.remove(&index_key);
-            }
+            unindex_row(index, &self.layout, row, key);
         }
     }
 
@@ -490,6 +510,15 @@ impl Table {
         hash.update(&self.def_digest.get_or_init(|| digest_of(&self.def)).to_le_bytes());
         hash.update(&rows.to_le_bytes());
         hash.digest()
+    }
+}
+
+/// Drops the reference that a version of the row with the primary key `key` has in `index`.
+fn unindex_row(index: &mut SecondaryIndex, layout: &RowLayout, row: &[u8], key: &[u8]) {
+    if !basalt_runtime::canary!(KeepIndexEntry)
+        && let Some(index_key) = index.key_of(layout, row, key)
+    {
+        index.remove(&index_key);
     }
 }
 

@@ -37,7 +37,7 @@ impl Store {
         let indexes =
             |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
         let tables = self.each_table().map(|table| rows(table) + indexes(table)).sum::<u64>();
-        tables + self.recount_queued() + self.pending_free_bytes() + self.copied_bytes()
+        tables + self.recount_queued() + self.pending_free_bytes()
     }
 
     /// Returns the bytes needed for the newest version of each row and for the indexes. Anything
@@ -72,7 +72,7 @@ impl Store {
     /// Returns a table's buckets, including dropped buckets that its indexes still reference.
     fn rows<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = BucketRows<'a>> {
         let id: TableId = table.def().id;
-        table.buckets().chain(self.dropped_bucket_rows(id))
+        table.buckets().chain(self.dropped_bucket_rows(id).map(|rows| (rows.bucket, &*rows.tree)))
     }
 
     fn check_table(&self, table: &Table) -> Result<(), String> {
@@ -92,11 +92,18 @@ impl Store {
     fn check_index(&self, table: &Table, index: &SecondaryIndex) -> Result<(), String> {
         let building = table.backfill().filter(|b| std::ptr::eq(b.index(), index));
         let mut expected: BTreeMap<Vec<u8>, (BucketId, u32)> = BTreeMap::new();
-        for (bucket, tree) in self.rows(table) {
+        let attached = table.buckets().map(|(bucket, tree)| (bucket, tree, None));
+        let detached = self.dropped_bucket_rows(table.def().id);
+        let detached = detached.map(|rows| (rows.bucket, &*rows.tree, Some(&rows.indexes)));
+        for (bucket, tree, referencing) in attached.chain(detached) {
             for (key, chain) in tree.range(ALL_KEYS) {
                 let key = key.to_key();
                 let key = key.as_slice();
-                if building.is_some_and(|b| !b.covers(bucket, key)) {
+                let is_indexed = match referencing {
+                    Some(indexes) => indexes.covers(index.def().id, key),
+                    None => building.is_none_or(|b| b.covers(bucket, key)),
+                };
+                if !is_indexed {
                     continue;
                 }
                 for row in chain.versions().filter_map(|version| version.row) {

@@ -83,7 +83,7 @@ impl SnapshotScan {
         );
         let at = meta.as_of();
         let gc_pin = store.pin_tables(at);
-        let dropped = store.copy_dropped_buckets();
+        let dropped = store.retain_dropped_buckets();
         let tables = store.table_storages().collect();
         let intents = store.first_undecided_intent().map(|first| (first, 0));
         SnapshotScan { at, gc_pin, dropped, tables, after: None, intents, number: 1 }
@@ -119,17 +119,18 @@ impl SnapshotScan {
                 bucket: *bucket,
                 after: Some(key.as_slice()),
             });
-            // If a dropped bucket has returned, order the copy of a key first, because it has the
+            // If a dropped bucket has returned, order the dropped key first, because it has the
             // version that the snapshot needs.
-            let copied = dropped.keys_of(rows.storage_id, from);
-            let keys = copied.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
+            let retained = dropped.keys_of(rows.storage_id, from);
+            let keys =
+                retained.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
             keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
         });
         let keys = keys.inspect(|_| store.work().add(WorkKind::Snapshot, 1));
         slice(self.at, keys, limits, self.number)
     }
 
-    /// Records the given key as the last one scanned, and frees the copies of dropped buckets that
+    /// Records the given key as the last one scanned, and releases the dropped buckets that
     /// precede it, which the scan no longer needs.
     fn move_to(&mut self, (table, bucket, key): ScannedKey) {
         let dropped = &mut *self.dropped.borrow_mut();
