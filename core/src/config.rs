@@ -46,6 +46,9 @@ pub struct Limits {
     /// compacted. Up to twice this size is retained in memory for lagging followers, and up to four
     /// times for followers that are receiving a snapshot.
     pub log_before_snapshot: u64,
+    /// The size of a replica set's data, in bytes, above which the log between two snapshots grows
+    /// in proportion to the data. The log in memory does not grow.
+    pub data_before_log_growth: u64,
     /// The target size of a snapshot chunk, in bytes.
     pub snapshot_chunk: usize,
     /// The maximum number of client connections.
@@ -123,6 +126,7 @@ impl Default for Limits {
             memory: 1 << 30,
             wal_segment: 64 << 20,
             log_before_snapshot: 128 << 20,
+            data_before_log_growth: 128 << 20,
             snapshot_chunk: 256 << 10,
             connections: 10_000,
             message: 64 << 20,
@@ -138,6 +142,18 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the bytes of log after which a replica set with `data` bytes of rows and indexes
+    /// takes a snapshot. It grows with the data to bound write amplification. However, recovery
+    /// loads the log into memory beside the data, so it stays within a third of the free memory or
+    /// an eighth of all memory, whichever is larger.
+    pub fn snapshot_interval(&self, data: u64) -> u64 {
+        let proportional = u128::from(self.log_before_snapshot) * u128::from(data)
+            / u128::from(self.data_before_log_growth.max(1));
+        let recoverable = (self.memory / 8).max(self.memory.saturating_sub(data) / 3);
+        let interval = u64::try_from(proportional).unwrap_or(u64::MAX).min(recoverable);
+        interval.max(self.log_before_snapshot)
+    }
+
     /// Derives the limits for an instance with `memory` bytes of memory:
     ///
     /// - One statement or transaction may use a quarter of the memory, but at least 16 MiB.
@@ -196,6 +212,8 @@ mod tests {
             (limits.memory >> 20, limits.log_before_snapshot >> 20, statements)
         };
         assert_eq!(bounds(1 << 30), (1024, 128, (256, 512)));
+        let interval = |data: u64| Limits::for_memory(8 << 30).snapshot_interval(data << 20) >> 20;
+        assert_eq!([0, 100, 800, 2048, 7000].map(interval), [128, 128, 800, 2048, 1024]);
         assert_eq!(bounds(64 << 20), (64, 8, (16, 32)));
         assert_eq!(bounds(1 << 20), (1, 8, (16, 32)));
         assert_eq!(bounds(64 << 30), (64 << 10, 128, (16 << 10, 32 << 10)));

@@ -159,6 +159,7 @@ impl Instance {
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
             readiness::advance(&self.state);
+            crate::rpc::notifications::advance(&self.state);
         }
         let mut has_more_work = true;
         let rounds =

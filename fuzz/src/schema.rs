@@ -40,6 +40,7 @@ impl Schema {
             search_path: &self.search_path,
             user: UserId(1),
             style: FormatSettings::defaults(),
+            checks_function_bodies: true,
         }
     }
 }

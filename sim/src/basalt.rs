@@ -22,8 +22,8 @@ use crate::workload::{ClientProtocol, NoWire, PgWire};
 pub struct Basalt<W> {
     instance: Instance,
     replication_factor: usize,
-    /// The maximum WAL size, in bytes, that may remain once the cluster is idle.
-    log_bytes_max: u64,
+    /// The size of a WAL segment, in bytes.
+    wal_segment: u64,
     wire: PhantomData<W>,
 }
 
@@ -73,14 +73,11 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
 
     fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
-        let Limits { log_before_snapshot, wal_segment, .. } = config.limits;
+        let wal_segment = config.limits.wal_segment;
         Basalt {
             instance: Instance::new(config, seed),
             replication_factor: usize::from(identity.replication_factor),
-            // A new snapshot is due once the WAL exceeds two snapshot intervals plus two segments,
-            // and the older snapshot is dropped at one more of each. The bound allows further
-            // segments because only whole segments are deleted.
-            log_bytes_max: 3 * log_before_snapshot + 5 * wal_segment,
+            wal_segment,
             wire: PhantomData,
         }
     }
@@ -241,7 +238,10 @@ impl<W> Inspectable for Basalt<W> {
             ("snapshots in progress", usage.snapshots_under_way, 0),
             ("fetched snapshots not installed", usage.snapshots_staged, 0),
             (SNAPSHOTS_READ, usage.snapshot_readers, 0),
-            ("WAL bytes", usage.log_bytes, self.log_bytes_max),
+            // A new snapshot is due once the WAL exceeds two snapshot intervals plus two segments,
+            // and the older snapshot is dropped at one more of each. The bound allows further
+            // segments because only whole segments are deleted.
+            ("WAL bytes", usage.log_bytes, 3 * usage.snapshot_interval + 5 * self.wal_segment),
         ]);
     }
 
@@ -324,6 +324,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         usize::try_from(limit(name, default as u64)).expect("the limit fits in usize")
     };
     let statement_memory = size("statement_bytes", default.statement_memory);
+    let log_before_snapshot = limit("log_before_snapshot_bytes", default.log_before_snapshot);
     Limits {
         memory: limit("memory_bytes", default.memory),
         uncommitted: limit("uncommitted_bytes", default.uncommitted),
@@ -334,7 +335,9 @@ fn limits(identity: &NodeConfig) -> Limits {
         // As in the default configuration, two maximal statements fit at a time.
         statements_memory: 2 * statement_memory,
         wal_segment: segment,
-        log_before_snapshot: limit("log_before_snapshot_bytes", default.log_before_snapshot),
+        log_before_snapshot,
+        // Let the interval grow more slowly than by default, so that snapshots stay frequent.
+        data_before_log_growth: 8 * log_before_snapshot,
         snapshot_chunk: size("snapshot_chunk_bytes", default.snapshot_chunk),
         // Keep logins cheap, because the password hashing cost does not affect correctness.
         scram_iterations: 8,

@@ -117,13 +117,6 @@ pub fn still_referenced(
         .with_constraint(constraint)
 }
 
-/// Returns the error (22003) for a cascaded foreign key value that is out of range for the
-/// referencing column, which is at index `column` in `table`.
-pub fn out_of_range(table: &TableDef, column: usize) -> SqlError {
-    let ty = table.columns[column].ty.info().sql_name;
-    SqlError::new(SqlState::NumericValueOutOfRange, format!("{ty} out of range"))
-}
-
 /// Rewords a NOT NULL or CHECK violation for a row that existed before the constraint was added.
 /// Other errors are unchanged.
 pub fn for_existing_row(error: SqlError) -> SqlError {

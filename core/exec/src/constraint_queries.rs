@@ -2,8 +2,9 @@
 //! uncommitted rows and rows on several replica sets.
 
 use basalt_base::{ConstraintId, SqlError};
+use basalt_expr::foreign_key_types::comparison_type;
 use basalt_types::schema::{CheckDef, ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
-use basalt_types::{Datum, quote_identifier};
+use basalt_types::{Datum, SqlType, quote_identifier};
 
 use crate::constraint_errors;
 
@@ -96,7 +97,11 @@ impl Constraint {
             ConstraintKind::ForeignKey { key, parent } => {
                 let own = names(&self.table, &key.columns, "c");
                 let other = names(parent, &key.referenced, "p");
-                let pairs = own.iter().zip(&other).map(|(own, other)| format!("{own} = {other}"));
+                let pairs = (0..own.len()).map(|at| {
+                    let child = self.table.columns[usize::from(key.columns[at])].ty;
+                    let parent = parent.columns[usize::from(key.referenced[at])].ty;
+                    format!("{}{} = {}", own[at], comparison_cast(child, parent), other[at])
+                });
                 let pairs = pairs.collect::<Vec<_>>().join(" AND ");
                 let conditions = not_null_conditions(&self.table, &key.columns, "c");
                 let conditions = conditions.join(if key.match_full { " OR " } else { " AND " });
@@ -110,6 +115,13 @@ impl Constraint {
             }
         }
     }
+}
+
+/// Returns the cast, if any, that makes `=` compare a referencing column of type `child` with a
+/// referenced column of type `parent` as the foreign key does.
+fn comparison_cast(child: SqlType, parent: SqlType) -> String {
+    let compared = comparison_type(child, parent).filter(|compared| *compared != child);
+    compared.map_or_else(String::new, |ty| format!("::pg_catalog.{}", ty.info().name))
 }
 
 fn relation(table: &TableDef) -> String {

@@ -19,15 +19,16 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
+use basalt_expr::cast::convert;
 use basalt_plan::Arbiter;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
-use basalt_types::{Datum, RowWrite};
+use basalt_types::{Datum, RowWrite, typmod};
 
 use super::operator::{ExecNode, Row, open};
 use super::{CommandTag, ExecContext, ExecOutcome};
 use crate::constraint_errors;
-use crate::key_encoding::{KeyCoercion, coerce_key, hash_key};
+use crate::foreign_key_values::{KeyTypes, Side};
 use crate::write_set::{RowLocation, WriteSet};
 
 /// The `SET CONSTRAINTS` state, which determines when each foreign key is checked.
@@ -134,6 +135,8 @@ pub struct FkEnforcer<'p> {
     /// turn, as (table position in the plan, row location).
     cascaded: VecDeque<(usize, RowLocation)>,
     keys: Vec<KeyState>,
+    /// The column types of each foreign key in the plan, by position.
+    types: Vec<KeyTypes>,
     search: Option<ChildSearch<'p>>,
     /// The child rows to recheck for a parent at the end of the statement, as `NO ACTION` requires.
     /// Each is a (foreign key position in the plan, row location) pair.
@@ -198,6 +201,10 @@ impl<'p> FkEnforcer<'p> {
             }
         });
         let changes = changes.collect();
+        let types = plan.keys.iter().map(|key| {
+            let (child, parent) = (&plan.tables[key.child].table, &plan.tables[key.parent].table);
+            KeyTypes::new(child, &key.columns, parent, &key.referenced)
+        });
         FkEnforcer {
             plan,
             modes,
@@ -207,6 +214,7 @@ impl<'p> FkEnforcer<'p> {
             after: None,
             cascaded: VecDeque::new(),
             keys: plan.keys.iter().map(|_| KeyState::default()).collect(),
+            types: types.collect(),
             search: None,
             no_action_checks: VecDeque::new(),
             writes: Vec::new(),
@@ -319,7 +327,7 @@ impl<'p> FkEnforcer<'p> {
             None if changes.origin_of(location).is_some() => None,
             None => now,
         };
-        self.check_as_parent(table, &stored, successor.as_ref())
+        self.check_as_parent(table, &stored, successor.as_ref(), context)
     }
 
     /// Checks that `row`, written at `location` in the table at index `table` in the plan, has a
@@ -336,7 +344,7 @@ impl<'p> FkEnforcer<'p> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.child == table) {
             let values = key_values(row, &key.columns);
             if key.may_lose_parents
-                && let Some(bytes) = encode_key(&self.changes[table], &key.columns, &values)?
+                && let Some(bytes) = self.types[at].encode(Side::Child, &values, &context.eval)?
             {
                 context.memory.reserve_key(&bytes)?;
                 self.keys[at].written_children.entry(bytes).or_default().push(location.clone());
@@ -346,7 +354,7 @@ impl<'p> FkEnforcer<'p> {
                 && self.changes[table].origin_of(location).is_some();
             let is_new = may_be_deferred
                 || before.is_none_or(|before| key_values(before, &key.columns) != values);
-            if is_new && !self.has_parent(key, &values, context)? {
+            if is_new && !self.has_parent(at, &values, context)? {
                 let error = self.no_parent(key, row);
                 self.fail_or_defer(at, location, false, error, context)?;
             }
@@ -362,6 +370,7 @@ impl<'p> FkEnforcer<'p> {
         table: usize,
         row: &Row,
         new_values: Option<&Row>,
+        context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.parent == table) {
             let values = key_values(row, &key.referenced);
@@ -369,7 +378,7 @@ impl<'p> FkEnforcer<'p> {
             if new_values.as_ref() == Some(&values) {
                 continue;
             }
-            let bytes = encode_key(&self.changes[table], &key.referenced, &values)?;
+            let bytes = self.types[at].encode(Side::Parent, &values, &context.eval)?;
             let Some(bytes) = bytes else { continue };
             if self.keys[at].handled.insert(bytes.clone()) {
                 self.keys[at].removed.insert(bytes, RemovedKey { values, new_values });
@@ -379,21 +388,23 @@ impl<'p> FkEnforcer<'p> {
     }
 
     /// Returns whether a child row whose referencing columns hold `values` satisfies the foreign
-    /// key `key`, taking the statement's own writes to the parent table into account.
+    /// key at index `at` in the plan, taking the statement's own writes to the parent table into
+    /// account.
     fn has_parent(
         &self,
-        key: &FkConstraint,
+        at: usize,
         values: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        has_parent(
-            &self.changes[key.parent],
-            &key.referenced,
-            key.arbiter,
-            key.match_full,
-            values,
-            context,
-        )
+        let key = &self.plan.keys[at];
+        let parent = ParentKey {
+            rows: &self.changes[key.parent],
+            columns: &key.referenced,
+            arbiter: key.arbiter,
+            types: &self.types[at],
+            match_full: key.match_full,
+        };
+        parent.is_satisfied_by(values, context)
     }
 
     fn no_parent(&self, key: &FkConstraint, row: &Row) -> SqlError {
@@ -412,9 +423,7 @@ impl<'p> FkEnforcer<'p> {
             for location in locations {
                 let row = self.changes[key.child].current_row(&location, context)?;
                 let Some(row) = row else { continue };
-                if key_values(&row, &key.columns) == removed.values
-                    || self.refers(key, &row, bytes)?
-                {
+                if self.referenced_key(at, &row, context)?.as_ref() == Some(bytes) {
                     self.apply_action(at, location, row, removed, context)?;
                 }
             }
@@ -426,12 +435,16 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Returns whether the child `row` references, through the foreign key `key`, the parent key
-    /// whose encoding is `bytes`.
-    fn refers(&self, key: &FkConstraint, row: &Row, bytes: &[u8]) -> SqlResult<bool> {
-        let values = key_values(row, &key.columns);
-        let own = encode_key(&self.changes[key.child], &key.columns, &values)?;
-        Ok(own.as_deref() == Some(bytes))
+    /// Returns the encoding of the parent key that the child `row` references through the foreign
+    /// key at index `at` in the plan, or `None` if it references none.
+    fn referenced_key(
+        &self,
+        at: usize,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Vec<u8>>> {
+        let values = key_values(row, &self.plan.keys[at].columns);
+        self.types[at].encode(Side::Child, &values, &context.eval)
     }
 
     fn continue_search(
@@ -448,14 +461,13 @@ impl<'p> FkEnforcer<'p> {
         }
         let Some(operator) = &mut search.operator else { return Ok(Poll::Ready(())) };
         let wanted = search.remaining.front().and_then(|bytes| search.removed.get(bytes));
-        let child = self.changes[key.child].table();
-        let params = wanted.map_or(Ok(Vec::new()), |removed| {
-            coerce_to_child(&removed.values, &key.columns, child)
-        });
+        let params = wanted.map_or(Ok(Some(Vec::new())), |removed| {
+            self.types[search.key].counterpart(Side::Parent, &removed.values, &context.eval)
+        })?;
         let found = match params {
-            // The key is out of range for the child's column type, so no child matches.
-            Err(()) => None,
-            Ok(params) => {
+            // The child's column type cannot represent the key, so no child matches.
+            None => None,
+            Some(params) => {
                 let eval = EvalContext { params: &params, ..context.eval };
                 match operator.next(&ExecContext { eval, ..*context }) {
                     Poll::Pending => {
@@ -474,8 +486,7 @@ impl<'p> FkEnforcer<'p> {
         };
         for row in rows {
             let location = self.changes[key.child].locate(&row, context)?;
-            let values = key_values(&row, &key.columns);
-            let bytes = encode_key(&self.changes[key.child], &key.columns, &values)?;
+            let bytes = self.referenced_key(search.key, &row, context)?;
             let removed = bytes.and_then(|bytes| search.removed.get(&bytes));
             // Children in the write set were handled when the search started.
             if let Some(removed) =
@@ -515,15 +526,17 @@ impl<'p> FkEnforcer<'p> {
             }
             (FkAction::Cascade, Some(now)) => {
                 let child = self.changes[key.child].table();
-                for (value, column) in now.iter().zip(&key.columns) {
-                    let at = usize::from(*column);
-                    new[at] = match coerce_key(value.clone(), child.columns[at].ty) {
-                        KeyCoercion::Exact(value) => value,
-                        KeyCoercion::Null => Datum::Null,
-                        KeyCoercion::Below | KeyCoercion::Above => {
-                            return Err(constraint_errors::out_of_range(child, at));
-                        }
-                    };
+                let parent = self.changes[key.parent].table();
+                for ((value, own), other) in now.iter().zip(&key.columns).zip(&key.referenced) {
+                    let from = parent.columns[usize::from(*other)].ty;
+                    let to = &child.columns[usize::from(*own)];
+                    let value = convert(value.clone(), from, to.ty, &context.eval.text())?;
+                    new[usize::from(*own)] = typmod::apply(to.ty, to.typmod, value, false)?;
+                }
+                if key_values(&new, &key.columns) == key_values(&row, &key.columns) {
+                    // The assignment rounded the new key back to the removed one.
+                    self.no_action_checks.push_back((at, location));
+                    return Ok(());
                 }
             }
             (FkAction::Set(assignments), _) => {
@@ -561,7 +574,7 @@ impl<'p> FkEnforcer<'p> {
         let Some(row) = self.changes[key.child].current_row(location, context)? else {
             return Ok(());
         };
-        if self.has_parent(key, &key_values(&row, &key.columns), context)? {
+        if self.has_parent(at, &key_values(&row, &key.columns), context)? {
             return Ok(());
         }
         let error = match lost_parent {
@@ -584,66 +597,37 @@ impl<'p> FkEnforcer<'p> {
     }
 }
 
-/// Returns whether a child with these key values satisfies a foreign key: either `parent` has a row
-/// with the values in the referenced `columns`, or a value is NULL. With `match_full`, NULLs are
-/// accepted only if all values are NULL.
-pub fn has_parent(
-    parent: &WriteSet<'_>,
-    columns: &[ColumnIndex],
-    arbiter: Arbiter,
-    match_full: bool,
-    values: &[Datum],
-    context: &ExecContext<'_>,
-) -> SqlResult<bool> {
-    let nulls = values.iter().filter(|value| value.is_null()).count();
-    if nulls > 0 {
-        return Ok(!match_full || nulls == values.len());
-    }
-    let table = parent.table();
-    let mut row = vec![Datum::Null; table.columns.len()];
-    for (value, column) in values.iter().zip(columns) {
-        let at = usize::from(*column);
-        match coerce_key(value.clone(), table.columns[at].ty) {
-            KeyCoercion::Exact(value) => row[at] = value,
-            _ => return Ok(false),
+/// The referenced side of a foreign key.
+pub struct ParentKey<'a, 'p> {
+    pub rows: &'a WriteSet<'p>,
+    /// The referenced columns.
+    pub columns: &'a [ColumnIndex],
+    /// The unique key on the referenced columns.
+    pub arbiter: Arbiter,
+    pub types: &'a KeyTypes,
+    pub match_full: bool,
+}
+
+impl ParentKey<'_, '_> {
+    /// Returns whether a child with these key values satisfies the foreign key: either the parent
+    /// has a row with equal values, or a value is NULL. With `match_full`, NULLs are accepted only
+    /// if all values are NULL.
+    pub fn is_satisfied_by(&self, values: &[Datum], context: &ExecContext<'_>) -> SqlResult<bool> {
+        let nulls = values.iter().filter(|value| value.is_null()).count();
+        if nulls > 0 {
+            return Ok(!self.match_full || nulls == values.len());
         }
+        let Some(key) = self.types.counterpart(Side::Child, values, &context.eval)? else {
+            return Ok(false);
+        };
+        let mut row = vec![Datum::Null; self.rows.table().columns.len()];
+        for (value, column) in key.into_iter().zip(self.columns) {
+            row[usize::from(*column)] = value;
+        }
+        self.rows.has_row_with(self.arbiter, &row, context)
     }
-    parent.has_row_with(arbiter, &row, context)
 }
 
 fn key_values(row: &Row, columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
-}
-
-/// Encodes `values`, which belong to `columns` of the table that `changes` writes to, so that equal
-/// parent and child keys have equal bytes. Returns `None` if any value is NULL.
-fn encode_key(
-    changes: &WriteSet<'_>,
-    columns: &[ColumnIndex],
-    values: &[Datum],
-) -> SqlResult<Option<Vec<u8>>> {
-    let mut bytes = Vec::new();
-    for (column, value) in columns.iter().zip(values) {
-        if !hash_key(changes.table().columns[usize::from(*column)].ty, value, &mut bytes)? {
-            return Ok(None);
-        }
-    }
-    Ok(Some(bytes))
-}
-
-/// Coerces the key `values` of a parent row to the types of the referencing `columns` of `child`.
-/// Returns `Err` if a value is NULL or out of range for its column, so that no child row can
-/// reference the key.
-fn coerce_to_child(
-    values: &[Datum],
-    columns: &[ColumnIndex],
-    child: &TableDef,
-) -> Result<Vec<Datum>, ()> {
-    let fitted = values.iter().zip(columns).map(|(value, column)| {
-        match coerce_key(value.clone(), child.columns[usize::from(*column)].ty) {
-            KeyCoercion::Exact(value) => Ok(value),
-            _ => Err(()),
-        }
-    });
-    fitted.collect()
 }

@@ -29,7 +29,7 @@
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange` | gathering the results of fragments |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
-//! | `foreign_key`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
+//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
@@ -55,6 +55,7 @@ mod dml_finalize;
 mod exchange;
 mod external_sort;
 mod foreign_key;
+mod foreign_key_values;
 mod hash_table;
 mod join;
 pub mod key_encoding;
@@ -84,7 +85,7 @@ pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredF
 pub use memory::{Memory, Pool};
 pub use sink::{NullSink, RowSink};
 pub use storage_reader::{
-    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 

@@ -56,6 +56,11 @@ pub trait Operator {
     /// return such rows.
     fn narrow_range(&mut self, _values: &[Datum], _excludes_equal: bool) {}
 
+    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but
+    /// the first `wanted` rows in the order of `columns`, or in its own order if that is empty.
+    /// Unlike [`Operator::push_top_n`], this does not pass through operators that remove rows.
+    fn keep_first(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) {}
+
     /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {
         0
@@ -108,6 +113,12 @@ impl ExecNode<'_> {
     /// equal to the cutoff if `excludes_equal` is set.
     pub fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
         self.operator.narrow_range(values, excludes_equal);
+    }
+
+    /// Allows the operator to omit all but the first `wanted` rows in the order of `columns`, or in
+    /// its own order if that is empty.
+    pub fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        self.operator.keep_first(columns, wanted);
     }
 
     /// Returns the operator's next batch of rows, `None` at the end, or `Pending` if the statement
@@ -176,7 +187,9 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys, top.as_ref()))
         }
-        Physical::LockRows { input, tables } => Box::new(LockRowsExec::new(open(input), tables)),
+        Physical::LockRows { input, tables, top } => {
+            Box::new(LockRowsExec::new(input, tables, top.as_ref()))
+        }
         Physical::Limit { input, limit, offset } => {
             Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
         }
@@ -400,6 +413,16 @@ impl Operator for ProjectExec<'_> {
             _ => None,
         });
         self.input.push_top_n(&below.collect::<Vec<_>>(), wanted)
+    }
+
+    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        let below = columns.iter().map(|(at, order)| match &self.exprs[*at] {
+            Expr::Column { index, .. } => Some((*index, *order)),
+            _ => None,
+        });
+        if let Some(below) = below.collect::<Option<Vec<_>>>() {
+            self.input.keep_first(&below, wanted);
+        }
     }
 
     fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {

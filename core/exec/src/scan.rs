@@ -19,7 +19,7 @@ use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
 use crate::exchange;
 use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
 use crate::storage_reader::{
-    KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
@@ -40,6 +40,8 @@ pub struct TableScanExec<'p> {
     /// early.
     row_at_a_time: bool,
     top_n: Option<TopNScan>,
+    /// The rows that suffice for the consumer, if the key order is its sort order.
+    first_rows: Option<FirstRows>,
 }
 
 enum ScanState<'p> {
@@ -99,6 +101,7 @@ impl<'p> TableScanExec<'p> {
             batch_rows: 0,
             deferred_error: DeferredError::default(),
             top_n: None,
+            first_rows: None,
         }
     }
 
@@ -166,9 +169,7 @@ impl<'p> TableScanExec<'p> {
             {
                 // Scan backward only within one bucket or index. Across all buckets each one is
                 // small, and a forward scan is faster.
-                let is_one = request.source != ScanSource::AllBuckets
-                    || self.plan.table.distribution_columns().is_empty();
-                position.backwards = first.is_reversed && is_one;
+                position.backwards = first.is_reversed && is_in_key_order(request);
             }
         }
         let table: &'p TableDef = &self.plan.table;
@@ -199,6 +200,10 @@ impl<'p> TableScanExec<'p> {
                     let backwards = position.backwards;
                     *position = ScanPosition { backwards, ..ScanPosition::default() };
                 }
+                // The reader must count only rows that pass the filter, and read them in key order.
+                let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
+                position.first_rows =
+                    self.first_rows.filter(|_| is_filtered && is_in_key_order(request));
                 let mut limit = context.slice.batch_rows();
                 if let Some(first) = &mut self.top_n {
                     limit = limit.min(first.batch_rows);
@@ -276,6 +281,18 @@ impl Operator for TableScanExec<'_> {
         count
     }
 
+    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        let plan = self.plan;
+        let order = columns.iter().map(|(at, order)| (plan.columns[*at], *order));
+        if let Some((matched, backwards)) =
+            access_path::matching_key_order(&plan.table, &plan.access, order)
+            && matched.len() == columns.len()
+        {
+            self.first_rows =
+                u32::try_from(wanted).ok().map(|count| FirstRows { count, backwards });
+        }
+    }
+
     fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
         let Some(TopNScan { columns, is_reversed, .. }) = &self.top_n else { return };
         let ScanState::Range { request, prefix, .. } = &mut self.state else { return };
@@ -295,6 +312,12 @@ impl Operator for TableScanExec<'_> {
             *end = last.into_iter().chain(end.take()).min();
         }
     }
+}
+
+/// Returns whether a replica set reads the whole range of `request` in key order, because the range
+/// is within one index or one bucket.
+fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
+    request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }
 
 fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {

@@ -1,28 +1,104 @@
 //! `FOR UPDATE SKIP LOCKED`: locks each row as it is returned, and skips rows that another
 //! transaction has locked.
+//!
+//! With `ORDER BY … LIMIT`, the number of rows to sort is unknown in advance, because any of them
+//! may be locked. The input therefore runs as a top-N sort, which reads only the start of an index,
+//! and runs again with a larger N if too many of its rows were skipped.
 
+use std::collections::BTreeSet;
 use std::task::{Poll, ready};
 
 use basalt_base::SqlResult;
+use basalt_plan::Physical;
 use basalt_plan::logical::LockedTable;
+use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
 use basalt_types::Datum;
 
 use super::ExecContext;
-use super::operator::{ExecNode, Operator, Row};
+use super::operator::{ExecNode, Operator, Row, limit_value, offset_value, open};
 use crate::key_encoding;
+
+/// The number of locked rows that the first run of the input allows for.
+const SPARE_ROWS: u64 = 15;
+/// The factor by which each run of the input is larger than the previous one.
+const GROWTH_FACTOR: u64 = 8;
 
 /// The operator for `SKIP LOCKED`. It returns one row per call, so that a LIMIT above it does not
 /// lock extra rows.
 pub struct LockRowsExec<'p> {
-    input: ExecNode<'p>,
+    plan: &'p Physical,
     tables: &'p [LockedTable],
+    top: Option<&'p TopN>,
+    run: Option<InputRun<'p>>,
     /// The input rows of the current batch that have not been locked yet.
     pending: std::vec::IntoIter<Row>,
+    /// The primary keys of the rows returned so far, which a later run must not return again. Empty
+    /// unless `top` is set.
+    returned: BTreeSet<Vec<u8>>,
+}
+
+/// One execution of the input.
+struct InputRun<'p> {
+    input: ExecNode<'p>,
+    /// The number of rows after which the input may stop, or `None` if it returns all rows.
+    limit: Option<u64>,
+    received: u64,
+}
+
+impl<'p> InputRun<'p> {
+    fn new(plan: &'p Physical, limit: Option<u64>) -> InputRun<'p> {
+        let (mut input, limit) = (open(plan), limit.filter(|limit| *limit <= TOP_ROWS_MAX));
+        if let Some(limit) = limit {
+            input.keep_first(&[], limit as usize);
+        }
+        InputRun { input, limit, received: 0 }
+    }
 }
 
 impl<'p> LockRowsExec<'p> {
-    pub fn new(input: ExecNode<'p>, tables: &'p [LockedTable]) -> LockRowsExec<'p> {
-        LockRowsExec { input, tables, pending: Vec::new().into_iter() }
+    /// Creates the operator for the input `plan`. `top` is the LIMIT above it, if `plan` may be run
+    /// several times.
+    pub fn new(
+        plan: &'p Physical,
+        tables: &'p [LockedTable],
+        top: Option<&'p TopN>,
+    ) -> LockRowsExec<'p> {
+        let (pending, returned) = (Vec::new().into_iter(), BTreeSet::new());
+        LockRowsExec { plan, tables, top, run: None, pending, returned }
+    }
+
+    /// Returns the row limit for the first run of the input.
+    fn first_limit(&self, context: &ExecContext<'_>) -> SqlResult<Option<u64>> {
+        let Some(top) = self.top else { return Ok(None) };
+        let limit = limit_value(Some(&top.limit), context)?;
+        let offset = offset_value(top.offset.as_ref(), context)?;
+        Ok(Some(limit.saturating_add(offset).saturating_add(SPARE_ROWS)))
+    }
+
+    /// Refills `pending`, or starts a larger run if the current one has reached its limit. Returns
+    /// false at the end of the input.
+    fn fetch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
+        let Some(run) = &mut self.run else {
+            self.run = Some(InputRun::new(self.plan, self.first_limit(context)?));
+            return Poll::Ready(Ok(true));
+        };
+        match (ready!(run.input.next(context))?, run.limit) {
+            (Some(rows), _) => {
+                run.received += rows.len() as u64;
+                self.pending = rows.into_iter();
+            }
+            (None, Some(limit)) if run.received >= limit => {
+                *run = InputRun::new(self.plan, Some(limit * GROWTH_FACTOR));
+            }
+            (None, _) => return Poll::Ready(Ok(false)),
+        }
+        Poll::Ready(Ok(true))
+    }
+
+    /// Returns the encoded primary key of `row` if the input may produce the row again.
+    fn repeatable_key(&self, row: &Row) -> SqlResult<Option<Vec<u8>>> {
+        let (Some(_), [locked]) = (self.top, self.tables) else { return Ok(None) };
+        key_encoding::primary_key(&locked.table, &key_values(locked, row)).map(Some)
     }
 }
 
@@ -33,28 +109,40 @@ impl Operator for LockRowsExec<'_> {
                 return Poll::Pending;
             }
             let Some(row) = self.pending.next() else {
-                match ready!(self.input.next(context))? {
-                    Some(rows) => self.pending = rows.into_iter(),
-                    None => return Poll::Ready(Ok(None)),
+                if ready!(self.fetch(context))? {
+                    continue;
                 }
-                continue;
+                return Poll::Ready(Ok(None));
             };
             context.slice.charge_rows(1);
-            if lock(self.tables, &row, context)? {
-                return Poll::Ready(Ok(Some(vec![row])));
+            let key = self.repeatable_key(&row)?;
+            let is_repeated = key.as_ref().is_some_and(|key| self.returned.contains(key));
+            if is_repeated || !lock(self.tables, &row, context)? {
+                continue;
             }
+            if let Some(key) = key {
+                context.memory.reserve_key(&key)?;
+                self.returned.insert(key);
+            }
+            return Poll::Ready(Ok(Some(vec![row])));
         }
     }
+}
+
+/// Returns a row of the locked table in which only the primary key is set, copied from `row`.
+fn key_values(locked: &LockedTable, row: &Row) -> Row {
+    let mut values = vec![Datum::Null; locked.table.columns.len()];
+    for (column, position) in locked.table.primary_key.iter().zip(&locked.key) {
+        values[usize::from(*column)] = row[*position].clone();
+    }
+    values
 }
 
 /// Locks the table rows from which `row` was derived. Returns false if another transaction holds a
 /// lock on one of them.
 fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
-    for LockedTable { table, key: positions } in tables {
-        let mut values = vec![Datum::Null; table.columns.len()];
-        for (column, position) in table.primary_key.iter().zip(positions) {
-            values[usize::from(*column)] = row[*position].clone();
-        }
+    for locked in tables {
+        let (table, values) = (&locked.table, key_values(locked, row));
         // A NULL key means that an outer join found no row in this table.
         if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
             continue;

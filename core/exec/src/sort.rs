@@ -6,7 +6,7 @@ use basalt_base::SqlResult;
 use basalt_expr::Expr;
 use basalt_plan::logical::SortKey;
 use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
-use basalt_types::Datum;
+use basalt_types::{Datum, KeyOrder};
 
 use super::ExecContext;
 use super::memory::Memory;
@@ -18,6 +18,8 @@ pub struct SortExec<'p> {
     input: RowInput<'p>,
     keys: &'p [SortKey],
     top: Option<&'p TopN>,
+    /// The number of rows that the consumer has asked for through [`Operator::keep_first`].
+    kept: Option<usize>,
     stage: Stage,
 }
 
@@ -60,12 +62,12 @@ impl SortInput {
 
 impl<'p> SortExec<'p> {
     pub fn new(input: ExecNode<'p>, keys: &'p [SortKey], top: Option<&'p TopN>) -> SortExec<'p> {
-        SortExec { input: RowInput::new(input), keys, top, stage: Stage::New }
+        SortExec { input: RowInput::new(input), keys, top, kept: None, stage: Stage::New }
     }
 
     fn start(&mut self, context: &ExecContext<'_>) -> SqlResult<SortInput> {
         let wanted = match self.top {
-            None => None,
+            None => self.kept,
             Some(top) => {
                 let limit = limit_value(Some(&top.limit), context)?;
                 let wanted = limit.saturating_add(offset_value(top.offset.as_ref(), context)?);
@@ -77,6 +79,12 @@ impl<'p> SortExec<'p> {
             _ => None,
         });
         let columns: Vec<Option<usize>> = columns.collect();
+        if let Some(kept) = self.kept {
+            let order = columns.iter().zip(self.keys).map(|(at, key)| Some(((*at)?, key.order())));
+            if let Some(order) = order.collect::<Option<Vec<_>>>() {
+                self.input.operator.keep_first(&order, kept);
+            }
+        }
         let bound_columns = match wanted {
             Some(wanted) if context.reader.supports_range_narrowing() => {
                 let leading = columns.iter().zip(self.keys);
@@ -117,6 +125,10 @@ impl Operator for SortExec<'_> {
         let batch = ready!(rows.poll_batch(context))?;
         context.slice.charge_rows(batch.len());
         Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+    }
+
+    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        self.kept = columns.is_empty().then_some(wanted);
     }
 
     fn disk_bytes(&self) -> u64 {

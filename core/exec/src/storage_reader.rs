@@ -206,4 +206,17 @@ pub struct ScanPosition {
     /// Whether to read each bucket, or the index, in descending key order. A reader may ignore this
     /// hint.
     pub backwards: bool,
+    /// The rows that suffice from each replica set, if the rest of the range is not needed. A
+    /// reader may ignore this hint.
+    pub first_rows: Option<FirstRows>,
 }
+
+/// The leading rows of a key range: the first `count` that satisfy the scan's filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FirstRows {
+    pub count: u32,
+    /// Whether the rows are counted from the end of the range.
+    pub backwards: bool,
+}
+
+basalt_base::wire_struct!(FirstRows { count, backwards });

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use super::operator::{Row, eval_exprs};
 use super::{CommandTag, ExecContext};
 use crate::constraint_errors;
-use crate::foreign_key::has_parent;
+use crate::foreign_key::ParentKey;
+use crate::foreign_key_values::KeyTypes;
 use crate::storage_reader::{KeyRange, ScanPosition, ScanRequest, ScanSource};
 use crate::write_set::{RowLocation, WriteSet};
 
@@ -187,12 +188,18 @@ impl FkValidator {
             Some(at) => Arbiter::Index(at),
             None => Arbiter::PrimaryKey,
         };
-        let parents = WriteSet::new(parent, &self.parent_layout, &[]);
+        let parents = ParentKey {
+            rows: &WriteSet::new(parent, &self.parent_layout, &[]),
+            columns: &key.referenced,
+            arbiter,
+            types: &KeyTypes::new(child, &key.columns, parent, &key.referenced),
+            match_full: key.match_full,
+        };
         for bytes in found {
             let row = RowRef::new(&self.child_layout, &bytes)?.datums()?;
             let values: Vec<Datum> =
                 key.columns.iter().map(|column| row[usize::from(*column)].clone()).collect();
-            if !has_parent(&parents, &key.referenced, arbiter, key.match_full, &values, context)? {
+            if !parents.is_satisfied_by(&values, context)? {
                 return Err(constraint_errors::no_parent(
                     child,
                     parent,

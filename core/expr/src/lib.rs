@@ -22,6 +22,7 @@
 //! | [`tree`] | [`Expr`], its type, and tree traversal |
 //! | [`typecheck`], [`overload`] | type checking with [`ExprBuilder`], and overload resolution |
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
+//! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
 //! | [`aggregate`], `statistics`, [`enum_aggregates`], [`window`] | aggregate and window functions |
 //! | [`like`], [`regex`] | pattern matching |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
@@ -48,6 +49,7 @@ pub mod deparse;
 pub mod enum_aggregates;
 pub mod eval;
 pub mod fold;
+pub mod foreign_key_types;
 pub mod function;
 mod functions;
 pub mod like;

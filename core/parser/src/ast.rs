@@ -416,6 +416,10 @@ pub enum SessionStmt {
     Release {
         savepoint: String,
     },
+    /// `SET TRANSACTION SNAPSHOT`, with an identifier from `pg_export_snapshot()`.
+    SetSnapshot {
+        id: String,
+    },
     SetTransaction {
         modes: TransactionModes,
         session: bool,

@@ -193,6 +193,15 @@ pub fn parse_name(text: &str) -> SqlResult<identifiers::QualifiedName> {
     Ok(identifiers::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
 }
 
+/// Parses `text` as a comma-separated list of unqualified names, and returns them case-folded.
+pub fn parse_names(text: &str) -> SqlResult<Vec<String>> {
+    let source = Source::new(text);
+    let tokens = lexer::tokens(&source)?;
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    let names = cursor.names()?;
+    if cursor.at_end() { Ok(names) } else { Err(cursor.unexpected()) }
+}
+
 /// Creates a parser for `tokens` whose recursion is bounded. Returns `54001` if the AST would be
 /// too deep or too large.
 fn bounded_parser(tokens: &[TokenWithSpan]) -> SqlResult<Parser<'static>> {

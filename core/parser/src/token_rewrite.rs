@@ -8,6 +8,7 @@
 //! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)`, see [`with_ties`] |
 //! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
 //! | `insert into t (values …)` | `insert into t values …` |
+//! | `insert into t (with …)` | `insert into t with …` |
 //! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
 //! | `for no key update`, `for key share` | `for update`, `for share` |
@@ -269,6 +270,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::FETCH if at > 0 => self.fetch(at),
             Keyword::IDENTITY if self.is(at + 1, &Token::LParen) => self.identity(at),
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
+            Keyword::WITH if at > 0 && self.is(at - 1, &Token::LParen) => self.insert_with(at - 1),
             Keyword::FOR => self.lock(at),
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
@@ -596,6 +598,29 @@ impl<'a> TokenRewriter<'a> {
         }
         if !self.begins_query(open) {
             self.wrap_in_select(open, close, "*VALUES*");
+        }
+    }
+
+    /// Rewrites `INSERT INTO t (WITH …)`, which sqlparser would parse as a column list. `open` is
+    /// the index of the parenthesis before `WITH`.
+    fn insert_with(&mut self, open: usize) {
+        let Some(last) = (0..open).rfind(|at| !self.is(*at, &Token::LParen)) else { return };
+        let mut table =
+            if self.follows(last, &[Keyword::AS]) { last.saturating_sub(2) } else { last };
+        while table > 1 && self.is(table - 1, &Token::Period) {
+            table -= 2;
+        }
+        if !self.follows(table, &[Keyword::INSERT, Keyword::INTO]) {
+            return;
+        }
+        let Some(close) = self.closing(open) else { return };
+        let ends_source = matches!(self.keyword(close + 1), Keyword::ON | Keyword::RETURNING)
+            || matches!(self.tokens.get(close + 1), None | Some(Token::SemiColon | Token::RParen));
+        if open == last + 1 && ends_source {
+            self.remove(open);
+            self.remove(close);
+        } else {
+            self.wrap_in_select(open, close, "?");
         }
     }
 

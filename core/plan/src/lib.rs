@@ -172,6 +172,8 @@ pub struct TableAccess {
     /// Whether the statement calls `nextval` or a related function. It then runs on the leader,
     /// with the session's sequence state.
     pub uses_sequences: bool,
+    /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
+    pub exports_snapshot: bool,
     /// Whether the statement selects from a sequence as a relation.
     pub reads_sequence: bool,
     /// The name of a materialized view that the statement writes, which only `REFRESH` may do.

@@ -59,7 +59,7 @@ pub fn lower(plan: Logical) -> Physical {
             Physical::Sort { input: Box::new(lower(*input)), keys, top: None }
         }
         Logical::LockRows { input, tables } => {
-            Physical::LockRows { input: Box::new(lower(*input)), tables }
+            Physical::LockRows { input: Box::new(lower(*input)), tables, top: None }
         }
         Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
         Logical::SetOperation { kind, all, left, right } => {
@@ -184,13 +184,39 @@ fn lower_limit(input: Logical, limit: Option<Expr>, offset: Option<Expr>) -> Phy
 
 /// Finds the sort that feeds a LIMIT and returns its `top` field, so that the caller can make it a
 /// top-N sort. Returns `None` unless `plan` is a sort, possibly below nodes that preserve the
-/// number and order of rows.
+/// number and order of rows. `SKIP LOCKED` removes rows, so that node receives the limit instead.
 fn sort_limit_mut(plan: &mut Physical) -> Option<&mut Option<TopN>> {
     match plan {
         Physical::Sort { top, .. } => Some(top),
         Physical::Project { input, .. } => sort_limit_mut(input),
         Physical::Mark(mark) => sort_limit_mut(&mut mark.input),
+        Physical::LockRows { input, top, .. } => is_repeatable_sort(input).then_some(top),
         _ => None,
+    }
+}
+
+/// Returns whether `plan` sorts the rows of a single table, each at most once, and has no side
+/// effects, so that it can be run again with a higher limit.
+fn is_repeatable_sort(plan: &Physical) -> bool {
+    match plan {
+        Physical::Sort { input, .. } => is_repeatable_scan(input),
+        Physical::Project { input, exprs } => {
+            !exprs.iter().any(Expr::is_volatile) && is_repeatable_sort(input)
+        }
+        _ => false,
+    }
+}
+
+fn is_repeatable_scan(plan: &Physical) -> bool {
+    match plan {
+        Physical::Scan(scan) => !scan.filter.as_ref().is_some_and(Expr::is_volatile),
+        Physical::Filter { input, condition } => {
+            !condition.is_volatile() && is_repeatable_scan(input)
+        }
+        Physical::Project { input, exprs } => {
+            !exprs.iter().any(Expr::is_volatile) && is_repeatable_scan(input)
+        }
+        _ => false,
     }
 }
 

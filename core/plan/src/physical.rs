@@ -60,6 +60,9 @@ pub enum Physical {
     LockRows {
         input: Box<Physical>,
         tables: Vec<LockedTable>,
+        /// The LIMIT and OFFSET above this node, if the input is a sort that can be run again to
+        /// produce more rows.
+        top: Option<TopN>,
     },
     Limit {
         input: Box<Physical>,

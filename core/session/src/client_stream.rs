@@ -91,6 +91,7 @@ impl ClientStream {
                     reason @ (InterruptReason::Shutdown
                     | InterruptReason::Terminated
                     | InterruptReason::LocksLost
+                    | InterruptReason::NotificationsLost
                     | InterruptReason::LoginTimedOut
                     | InterruptReason::IdleInTransaction
                     | InterruptReason::IdleSession),

@@ -117,6 +117,20 @@ pub trait Engine: 'static {
     /// Rolls back a transaction, discarding its writes and releasing its locks.
     fn roll_back(&self, transaction: &Transaction);
 
+    /// Makes `transaction`, which has not accessed any rows, read the snapshot that the transaction
+    /// `exporter` has exported. Returns `false` if there is no such snapshot.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 40001 if a replica set's leader cannot be reached.
+    fn import_snapshot(
+        &self,
+        transaction: &Transaction,
+        exporter: TransactionId,
+    ) -> impl Future<Output = SqlResult<bool>> {
+        let _ = (transaction, exporter);
+        async { Ok(false) }
+    }
+
     /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
         let _ = transaction;
@@ -230,6 +244,10 @@ pub trait Engine: 'static {
         let _ = notifications;
         async {}
     }
+
+    /// Terminates all listening sessions in the cluster, because a transaction that may have
+    /// committed could not send its notifications.
+    fn lose_notifications(&self) {}
 
     /// Forwards a cancel request to the instance that hosts the session identified by `key`.
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
@@ -741,6 +759,8 @@ pub enum InterruptReason {
     Terminated,
     /// The session's advisory locks were lost and may now be held by other sessions.
     LocksLost,
+    /// The session listens on a channel and may have missed a notification.
+    NotificationsLost,
     /// The client did not authenticate in time.
     LoginTimedOut,
     /// `idle_in_transaction_session_timeout` expired.
@@ -767,6 +787,10 @@ impl InterruptReason {
             InterruptReason::LocksLost => (
                 SqlState::AdminShutdown,
                 "terminating connection because its advisory locks could not be kept",
+            ),
+            InterruptReason::NotificationsLost => (
+                SqlState::AdminShutdown,
+                "terminating connection because it may have missed notifications",
             ),
             InterruptReason::LoginTimedOut => {
                 (SqlState::QueryCanceled, "canceling authentication due to timeout")

@@ -12,7 +12,7 @@ use basalt_types::Datum;
 
 use super::engine::SessionContext;
 use super::settings::NO_ROLE;
-use crate::listen_notify;
+use crate::{exported_snapshot, listen_notify};
 
 /// A function provider that layers the session's functions over the catalog's.
 #[derive(Clone, Copy)]
@@ -77,6 +77,9 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
             Some(set_config(functions, setting, value, local))
         }
         ("pg_notify", [channel, payload]) => Some(notify(context, channel, payload)),
+        ("pg_export_snapshot", []) => {
+            Some(Ok(Datum::text(exported_snapshot::identifier(context.transaction.as_deref()))))
+        }
         ("pg_listening_channels", []) => {
             let names = context.channels.names().into_iter();
             Some(Ok(Datum::Array(names.map(Datum::text).collect())))

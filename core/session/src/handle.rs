@@ -95,6 +95,14 @@ impl SessionHandle {
         self.shared.end(InterruptReason::LocksLost);
     }
 
+    /// Terminates the session if it listens on a channel, because it may have missed a
+    /// notification.
+    pub fn lose_notifications(&self) {
+        if self.shared.channels.is_listening() {
+            self.shared.end(InterruptReason::NotificationsLost);
+        }
+    }
+
     /// Queues a notification if the session listens on its channel. Terminates the session if its
     /// queue overflows.
     pub fn notify(&self, notification: &Notification) {

@@ -51,6 +51,7 @@ mod cursors;
 pub mod ddl;
 pub mod engine;
 mod execution;
+mod exported_snapshot;
 mod extended_query;
 mod fairness;
 pub mod functions;

@@ -7,7 +7,8 @@
 //!   BEGIN   NOTIFY jobs, '7'   NOTIFY jobs, '7'   COMMIT ──► once, to every listener on jobs
 //! ```
 //! A client receives notifications between its transactions, and is disconnected if too many are
-//! queued for it. Clients of an unreachable instance miss the notification.
+//! queued for it. It is also disconnected if it may have missed one, for example because its
+//! instance was unreachable.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -126,6 +127,10 @@ impl Channels {
         self.listens.borrow().iter().cloned().collect()
     }
 
+    pub fn is_listening(&self) -> bool {
+        !self.listens.borrow().is_empty()
+    }
+
     fn apply(&self, action: ChannelAction) {
         let listens = &mut *self.listens.borrow_mut();
         match action {
@@ -202,6 +207,15 @@ impl<E: Engine> Session<E> {
         }
     }
 
+    /// Handles the channel `actions` of a transaction whose commit ended with `error`. Unless the
+    /// error proves that it did not commit, listeners may miss its notifications.
+    pub(super) fn abandon_channel_actions(&self, actions: &[ChannelAction], error: &SqlError) {
+        let notifies = actions.iter().any(|action| matches!(action, ChannelAction::Notify { .. }));
+        if notifies && error.state != SqlState::SerializationFailure {
+            self.engine.lose_notifications();
+        }
+    }
+
     /// Waits until the transaction's commit is durable, then applies its channel actions and sends
     /// its notifications.
     pub(super) async fn apply_channel_actions(
@@ -211,7 +225,8 @@ impl<E: Engine> Session<E> {
         if action.is_empty() {
             return Ok(());
         }
-        self.wait_for_barriers().await?;
+        let durable = self.wait_for_barriers().await;
+        durable.inspect_err(|error| self.abandon_channel_actions(&action, error))?;
         let pid = self.context.values.backend_pid;
         let mut notifications = Vec::new();
         for (position, action) in action.into_iter().enumerate() {

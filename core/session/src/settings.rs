@@ -396,6 +396,11 @@ impl Settings {
         self.requires_snapshot
     }
 
+    /// Returns the value of `check_function_bodies`.
+    pub fn checks_function_bodies(&self) -> bool {
+        self.raw(definitions::position("check_function_bodies")) == "on"
+    }
+
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
     /// warnings, 2 for errors.
     pub fn min_notice_level(&self) -> usize {

@@ -41,6 +41,7 @@ use super::execution::{self, RowDestination};
 use super::settings::SettingOverrides;
 use crate::ddl::own_ddl::{DdlRejection, Definitions, ddl_rejection_error};
 use crate::ddl::undo_log::{UndoStep, write_before_undo_error};
+use crate::exported_snapshot;
 use crate::listen_notify::{self, ChannelAction};
 use crate::message_loop::{Session, execution};
 use crate::output_queue::outcome_unknown;
@@ -264,6 +265,11 @@ impl<E: Engine> Session<E> {
                 Err(error) if error.state == SqlState::SerializationFailure => Err(error),
                 Err(_) => Err(outcome_unknown()),
             };
+        }
+        if let Err(error) = &committed
+            && error.state == SqlState::TransactionResolutionUnknown
+        {
+            self.abandon_channel_actions(&block.channel_actions, error);
         }
         if !block.channel_actions.is_empty() && committed.is_ok() {
             let applied = self.apply_channel_actions(block.channel_actions).await;
@@ -596,6 +602,7 @@ impl<E: Engine> Session<E> {
                 self.set_modes(*modes)?;
                 Ok(tag("SET"))
             }
+            SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),
             SessionStmt::Listen { channel } => {
                 self.queue_channel_actions(Some(ChannelAction::Listen(channel.clone()))).await?;
                 Ok(tag("LISTEN"))
@@ -623,6 +630,22 @@ impl<E: Engine> Session<E> {
             None => self.start_block(BlockState::Open),
         }
         self.set_modes(modes)
+    }
+
+    /// Executes `SET TRANSACTION SNAPSHOT`.
+    async fn import_snapshot(&self, identifier: &str) -> SqlResult<()> {
+        let block = self.block.as_ref().ok_or_else(|| only_in_block("SET TRANSACTION SNAPSHOT"))?;
+        let has_savepoint = !block.savepoints.is_empty();
+        exported_snapshot::check_importer(
+            &block.transaction,
+            has_savepoint,
+            &self.settings.borrow(),
+        )?;
+        let exporter = exported_snapshot::exporter(identifier)?;
+        match self.engine.import_snapshot(&block.transaction, exporter).await? {
+            true => Ok(()),
+            false => Err(exported_snapshot::invalid_identifier(identifier)),
+        }
     }
 
     /// Sets the isolation level, access mode and deferrable mode of the current transaction.

@@ -115,7 +115,8 @@ pub(super) fn run<E: Engine>(
             session.client.notice(&Notice::warning(warning));
             done("SET CONSTRAINTS")
         }
-        SessionStmt::Listen { .. }
+        SessionStmt::SetSnapshot { .. }
+        | SessionStmt::Listen { .. }
         | SessionStmt::Unlisten { .. }
         | SessionStmt::Notify { .. }
         | SessionStmt::Prepare { .. }

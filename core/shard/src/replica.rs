@@ -45,6 +45,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
+use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
@@ -70,6 +71,7 @@ pub struct ShardReplica {
     /// Bucket ownership and the two-phase commit state of distributed transactions.
     pub ledger: Ledger,
     pub clock: HybridClock,
+    pub receipts: Receipts,
     /// The index of the last entry that was committed, emitted by Raft and applied.
     pub applied: LogIndex,
     /// The term of the entry at `applied`.
@@ -196,6 +198,7 @@ impl ShardReplica {
             store,
             ledger: position.ledger,
             clock,
+            receipts: Receipts::default(),
             applied,
             applied_term,
             applied_at: position.applied_at,
@@ -242,6 +245,30 @@ impl ShardReplica {
         let timestamp = self.clock.tick(now.wall);
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes))?;
         self.store.apply(index, timestamp, writes);
+        Ok(index)
+    }
+
+    /// Proposes the entry that commits the forwarded write of `receipt`, and applies it
+    /// speculatively. It commits `writes`, or all intents in the store if that is `None`.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader of the write's term, or if the
+    /// write is fenced, because its sender may already have been told that it did not commit.
+    pub fn commit_forwarded(
+        &mut self,
+        now: Now,
+        receipt: &Receipt,
+        writes: Option<&[RowWrite]>,
+    ) -> Result<LogIndex, ProposeError> {
+        if self.leader_term != Some(receipt.id.term) || self.receipts.is_fenced(receipt.id) {
+            return Err(ProposeError::NotLeader);
+        }
+        let timestamp = self.clock.tick(now.wall);
+        let index = self.append(now, ShardEntry::encode_forwarded(timestamp, receipt, writes))?;
+        match writes {
+            Some(writes) => self.store.apply(index, timestamp, writes),
+            None => self.store.decide_intents(index, Some(timestamp)),
+        };
         Ok(index)
     }
 

@@ -45,6 +45,7 @@
 //! ([`Transactions::adopt`]).
 
 mod own_ddl;
+mod shared_snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -57,6 +57,12 @@ impl Clients {
         notifications.iter().for_each(|notification| sessions.notify(notification));
     }
 
+    /// Terminates the sessions that listen on a channel, because they may have missed a
+    /// notification.
+    pub fn terminate_listeners(&self) {
+        self.open.values().for_each(SessionHandle::lose_notifications);
+    }
+
     /// Cancels the current statement of the session identified by `key`. An invalid key is ignored.
     pub fn cancel(&self, key: &CancelKey) {
         if let Some(sessions) = &self.sessions {

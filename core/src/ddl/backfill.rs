@@ -217,6 +217,7 @@ async fn pull_from_groups(
                 range: KeyRange::default(),
                 filter: None,
                 after,
+                first_rows: None,
             };
             let lookups = vec![Lookup { table: rows.table.id, version, kind: range }];
             let found = remote_lookup(instance, *group, transaction, lookups)

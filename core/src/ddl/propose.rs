@@ -209,7 +209,7 @@ impl State {
         let Some(ring) = &self.ring else { return };
         let Call { prepared, params, context, .. } = *call;
         let async_calls = &AsyncCallState::default();
-        let statement = Statement { prepared, params, context, async_calls };
+        let statement = Statement { prepared, params, context, async_calls, receipt: None };
         for alteration in &mut request.alterations {
             let TableAlteration::AddColumn(added) = alteration else { continue };
             let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());

@@ -105,8 +105,13 @@ async fn first_row(instance: &InstanceHandle, sql: String) -> SqlResult<Option<V
         (context, prepared)
     };
     let access = AsyncCallState::default();
-    let statement =
-        Statement { prepared: &prepared, params: &[], context: &context, async_calls: &access };
+    let statement = Statement {
+        prepared: &prepared,
+        params: &[],
+        context: &context,
+        async_calls: &access,
+        receipt: None,
+    };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(instance, statement, &Interrupt::default(), &mut rows).await?;
     Ok(rows.into_iter().next())

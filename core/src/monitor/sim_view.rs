@@ -95,6 +95,8 @@ pub struct HeldResources {
     pub snapshot_readers: u64,
     /// The size of the WAL on disk, in bytes.
     pub log_bytes: u64,
+    /// The bytes of log between two snapshots at the current data size.
+    pub snapshot_interval: u64,
 }
 
 /// Returns whether a schema change is pending or unapplied. A leaderless replica set is exempt,
@@ -139,6 +141,7 @@ impl Instance {
             snapshots_staged: state.replication.snapshots.staged() as u64,
             snapshot_readers: state.replication.snapshots.readers() as u64,
             log_bytes: state.replication.persistence.wal().map_or(0, Wal::bytes_retained),
+            snapshot_interval: state.snapshot_interval(),
         }
     }
 

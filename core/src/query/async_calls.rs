@@ -33,6 +33,7 @@ use basalt_sysviews::virtual_table::{ACTIVITY_TABLE_OIDS, PG_SETTINGS, SettingRo
 use basalt_types::Datum;
 use basalt_types::sequence::SequenceValue;
 
+use super::receipt_source::ReceiptSource;
 use crate::advisory::functions::{AdvisoryCalls, lock_call_result, parse_lock_call};
 use crate::advisory::message::LockCall;
 use crate::rpc::message::{Signal, WaitingSession};
@@ -44,6 +45,8 @@ pub struct Statement<'a> {
     pub params: &'a [Datum],
     pub context: &'a SessionContext,
     pub async_calls: &'a AsyncCallState,
+    /// The source of the receipt to log, if this is an autocommit write of another instance.
+    pub receipt: Option<ReceiptSource<'a>>,
 }
 
 /// The state of one statement's async calls, which persists across its attempts.

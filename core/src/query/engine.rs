@@ -8,7 +8,9 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{
+    CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+};
 use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::{CancelKey, scram};
@@ -35,9 +37,9 @@ use crate::errors::{failed, no_leader, outcome_unknown, starting};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::{broadcast, client};
+use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, own_ddl};
+use crate::txn::{commit, exported_snapshot, forwarded_write, own_ddl};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -116,6 +118,9 @@ impl Engine for InstanceEngine {
         if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
             return FastPathResult::MustWait;
         }
+        if exported_snapshot::pending_export(call).is_some() {
+            return FastPathResult::MustWait;
+        }
         let transaction = call.context.transaction.as_ref();
         if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
             && !reads_ring_only(call.prepared)
@@ -169,6 +174,14 @@ impl Engine for InstanceEngine {
 
     fn roll_back(&self, transaction: &Transaction) {
         commit::roll_back(&self.instance, transaction);
+    }
+
+    async fn import_snapshot(
+        &self,
+        transaction: &Transaction,
+        exporter: TransactionId,
+    ) -> SqlResult<bool> {
+        exported_snapshot::import(&self.instance, transaction, exporter).await
     }
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
@@ -242,8 +255,12 @@ impl Engine for InstanceEngine {
         service::release_on_end(&self.instance, pid, end)
     }
 
-    fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
-        broadcast::notify(&self.instance, notifications)
+    fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
+        notifications::notify(&self.instance, all)
+    }
+
+    fn lose_notifications(&self) {
+        self.instance.borrow_mut().lose_notifications();
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
@@ -356,6 +373,9 @@ async fn run_and_finish(
     access: &AsyncCallState,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
+    if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
+        return ExecutionResult::Remote(failed(error));
+    }
     let ended = execute_on_leader(instance, call, access, rows).await;
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
@@ -454,8 +474,7 @@ async fn execute_on_leader(
             Err(error) => return failed(error),
         };
         let response = if commits {
-            client::call_leader_interruptible(instance, group, request, deadline, call.interrupt)
-                .await
+            forwarded_write::call(instance, group, request, deadline, call.interrupt).await
         } else {
             let pending = client::call_leader_once(instance, group, request, deadline);
             unless_interrupted(call.interrupt, pending).await
@@ -490,6 +509,13 @@ async fn execute_on_leader(
                 return failed(error);
             }
             RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
+            // The leader is serving and has not executed the write, so retry without a delay.
+            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => {
+                attempts += 1;
+                if attempts < ATTEMPTS_MAX {
+                    deadline = instance.borrow().now.mono + timeout;
+                }
+            }
             _ => {
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
@@ -538,5 +564,11 @@ fn process_response(
 /// Combines the plan, parameters and session context of `call` with the async call state
 /// `async_calls` into an executable [`Statement`].
 fn statement_of<'a>(call: &Call<'a>, async_calls: &'a AsyncCallState) -> Statement<'a> {
-    Statement { prepared: call.prepared, params: call.params, context: call.context, async_calls }
+    Statement {
+        prepared: call.prepared,
+        params: call.params,
+        context: call.context,
+        async_calls,
+        receipt: None,
+    }
 }

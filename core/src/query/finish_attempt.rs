@@ -187,7 +187,8 @@ impl State {
             let tag = self.record_in_transaction(attempt, Ok(outcome)).map(|outcome| outcome.tag);
             return AttemptOutcome::Finished((tag, wait));
         }
-        AttemptOutcome::Finished(match self.commit(&outcome.writes) {
+        let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
+        AttemptOutcome::Finished(match self.commit(&outcome.writes, receipt.as_ref()) {
             Ok(index) => (Ok(outcome.tag), Some(index)),
             Err(error) if error.state == SqlState::OutOfMemory && self.is_reclaiming_memory() => {
                 return AttemptOutcome::OutOfMemory(Store::memory_for(&outcome.writes), error);
@@ -267,10 +268,11 @@ pub async fn commit_large(
         }
         Ok(commit) => {
             let (locker, observed) = (attempt.lock_owner, attempt.observed);
+            let receipt = attempt.statement.receipt.map(|source| source.receipt(outcome.tag));
             // Release the statement's snapshot and memory, which are no longer needed.
             drop(attempt);
             let ended = match commit.check_locks(&outcome.writes, locker).await {
-                Ok(()) => commit.commit(outcome.writes).await,
+                Ok(()) => commit.commit(outcome.writes, receipt.as_ref()).await,
                 Err(ended) => ended,
             };
             (ended, observed)

@@ -1,6 +1,7 @@
 //! Forwarding of statements from a session's instance to a replica set's leader, and of their
 //! results back.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
@@ -11,6 +12,7 @@ use basalt_plan::Prepared;
 use basalt_session::{
     Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
 };
+use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use bytes::Bytes;
 use super::async_calls::{AsyncCallState, Statement};
 use super::local;
 use super::planning::{SESSION_USER, refresh_catalog};
+use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use crate::errors::outcome_unknown;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::{ResultRows, ResultWriter};
@@ -87,14 +90,15 @@ pub fn write_rows_to_client(
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything
-/// that it reflects is committed.
+/// that it reflects is committed. `id` identifies an autocommit write in the log.
 pub async fn run_forwarded(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let PendingResponse { response, wait, commits, _memory } =
-        match run_request(instance, forwarded, interrupt).await {
+        match run_request(instance, forwarded, id, interrupt).await {
             Ok(Some(pending)) => pending,
             Ok(None) => return ResponseKind::NotLeader(None),
             Err(error) => return ResponseKind::Failed(error),
@@ -150,6 +154,7 @@ impl PendingResponse {
 async fn run_request(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
     let (types, params) = decode_parameters(&forwarded.parameters)?;
@@ -159,25 +164,31 @@ async fn run_request(
         return Ok(None);
     }
     let async_calls = AsyncCallState::default();
+    let columns = prepared.columns.as_deref().unwrap_or(&[]);
+    let types = columns.iter().map(|column| column.ty).collect();
+    let rows = RefCell::new(ResultWriter::new(types, &instance.borrow().query.resources.results));
+    let sequences = prepared.access.uses_sequences.then_some(&*context.sequences);
     let statement = Statement {
         prepared: &prepared,
         params: &params,
         context: &context,
         async_calls: &async_calls,
+        receipt: id.map(|id| ReceiptSource { id, rows: &rows, sequences }),
     };
-    let columns = prepared.columns.as_deref().unwrap_or(&[]);
-    let types = columns.iter().map(|column| column.ty).collect();
-    let mut rows = ResultWriter::new(types, &instance.borrow().query.resources.results);
-    let executed = local::run(instance, statement, interrupt, &mut rows).await;
+    let executed = local::run(instance, statement, interrupt, &mut SharedResultWriter(&rows)).await;
     let Some((result, wait)) = executed else { return Ok(None) };
+    // A write that outlasted its term could not be logged, but its sender can retry it.
+    let term = instance.borrow().leading_term().ok();
+    if result.is_err() && id.is_some_and(|id| Some(id.term) != term) {
+        return Ok(None);
+    }
     Ok(Some(match result {
         Ok(tag) => {
             let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
-            let sequences =
-                prepared.access.uses_sequences.then(|| context.sequences.borrow().clone());
+            let sequences = sequences.map(|sequences| sequences.borrow().clone());
             PendingResponse::with_rows(
                 tag,
-                rows,
+                rows.into_inner(),
                 async_calls.take_warnings(),
                 wait,
                 commits,

@@ -23,6 +23,7 @@ pub mod forward;
 pub mod local;
 pub mod planning;
 pub mod point_query;
+pub mod receipt_source;
 pub mod route;
 pub mod scheduler;
 pub mod sequences;

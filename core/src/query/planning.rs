@@ -67,6 +67,7 @@ impl State {
                     search_path: &context.search_path,
                     user: context.user,
                     style: &context.values.style,
+                    checks_function_bodies: context.settings.borrow().checks_function_bodies(),
                 };
                 let source = parsed.source(sql);
                 let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;

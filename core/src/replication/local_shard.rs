@@ -16,6 +16,7 @@ use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::sequences::LeadershipLost;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
+use basalt_shard::txn::receipts::Receipt;
 use basalt_storage::Store;
 use basalt_types::{FormatSettings, RowWrite};
 
@@ -122,11 +123,16 @@ impl State {
     }
 
     /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The
-    /// caller must wait for that index to commit before it acknowledges the writes.
+    /// caller must wait for that index to commit before it acknowledges the writes. `receipt` is
+    /// set if another instance forwarded them.
     ///
     /// # Errors
     /// `53200` if there is not enough memory, or `40001` if leadership was lost.
-    pub fn commit(&mut self, writes: &[RowWrite]) -> SqlResult<LogIndex> {
+    pub fn commit(
+        &mut self,
+        writes: &[RowWrite],
+        receipt: Option<&Receipt>,
+    ) -> SqlResult<LogIndex> {
         let now = self.now;
         self.admit(Store::memory_for(writes))?;
         let Some(shard) = &mut self.shard else { return Err(starting()) };
@@ -134,7 +140,11 @@ impl State {
             [some @ .., _] if !some.is_empty() && basalt_runtime::canary!(LoseLastRow) => some,
             total => total,
         };
-        shard.write(now, writes).map_err(|_| {
+        let proposed = match receipt {
+            Some(receipt) => shard.commit_forwarded(now, receipt, Some(writes)),
+            None => shard.write(now, writes),
+        };
+        proposed.map_err(|_| {
             SqlError::new(SqlState::SerializationFailure, "leadership changed during the statement")
                 .with_hint("Retry the statement.")
         })

@@ -32,9 +32,16 @@
 //! A group's initial state counts as a snapshot that is never corrupt. Older files are removed only
 //! once the new snapshot's mark is durable, because recovery needs them until then.
 //!
+//! # The snapshot interval
+//!
+//! A snapshot writes all data, so the log between two snapshots of a replica set grows with its
+//! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in memory
+//! keeps a fixed limit. Applied entries that no active follower needs are evicted from memory
+//! without a snapshot, and a follower that later turns out to need them causes one.
+//!
 //! # The bound on the WAL size
 //!
-//! As long as snapshots succeed, the WAL stays below `3 * log_before_snapshot + 5 * wal_segment`:
+//! As long as snapshots succeed, the WAL stays below three intervals plus five WAL segments:
 //! - Above two of each, the groups whose old entries pin the WAL create a snapshot. An idle group
 //!   first appends an empty entry, so that the snapshot has a new index.
 //! - Above three of each, the fallback snapshot is given up and the WAL is truncated to the newest
@@ -74,6 +81,7 @@ pub fn advance(instance: &InstanceHandle) {
         let pinned = state.groups_pinning_wal();
         state.compact_covered_entries(&pinned);
         state.evict_applied_entries();
+        state.evict_replicated_entries();
         state.enforce_wal_limit(&pinned);
         state.bump_idle_groups(&pinned);
         let due = state.snapshots_due(&pinned);
@@ -94,12 +102,18 @@ pub fn advance(instance: &InstanceHandle) {
 }
 
 impl State {
+    /// Returns the bytes of log after which this instance's replica set takes a snapshot.
+    pub fn snapshot_interval(&self) -> u64 {
+        let data = self.shard.as_ref().map_or(0, |shard| shard.store.bytes());
+        self.config.limits.snapshot_interval(data)
+    }
+
     /// Returns the groups whose oldest entries prevent truncating the WAL, if the WAL is too large.
     fn groups_pinning_wal(&self) -> Vec<GroupId> {
         let limits = &self.config.limits;
         let Some(wal) = self.replication.persistence.wal() else { return Vec::new() };
         // Allow one snapshot interval before the newest snapshot and one after it.
-        let long = 2 * limits.log_before_snapshot + 2 * limits.wal_segment;
+        let long = 2 * self.snapshot_interval() + 2 * limits.wal_segment;
         let full = wal.retains_more_than(long);
         if full { wal.pinned_by().into_iter().map(|(g, _)| g).collect() } else { Vec::new() }
     }
@@ -108,7 +122,7 @@ impl State {
     /// new snapshots fail or lag. A fallback is kept if the newest snapshot is unreadable.
     fn enforce_wal_limit(&mut self, pinned: &[GroupId]) {
         let limits = &self.config.limits;
-        let bound = 3 * limits.log_before_snapshot + 3 * limits.wal_segment;
+        let bound = 3 * self.snapshot_interval() + 3 * limits.wal_segment;
         let too_long = |wal: &Wal| wal.retains_more_than(bound);
         if pinned.is_empty() || !self.replication.persistence.wal().is_some_and(too_long) {
             return;
@@ -155,6 +169,26 @@ impl State {
         }
     }
 
+    /// Evicts the oldest entries that are applied and that all active followers have, if the
+    /// snapshot interval is too long for the log to stay in memory. Half of the limit is retained
+    /// for followers that are briefly unreachable.
+    fn evict_replicated_entries(&mut self) {
+        let Some(shard) = &self.shard else { return };
+        let snapshots = &self.replication.snapshots;
+        // The receiver of a snapshot that is being created will need the entries after it.
+        if self.snapshot_interval() <= self.config.limits.log_before_snapshot
+            || snapshots.creating.contains_key(&shard.group.id())
+        {
+            return;
+        }
+        let needs = snapshots.transfers.retention_needs(&shard.group);
+        let index = needs.iter().map(|need| need.after).fold(shard.applied, LogIndex::min);
+        let retained_bytes = usize::try_from(self.log_limit() / 2).unwrap_or(usize::MAX);
+        if let Some(shard) = &mut self.shard {
+            shard.group.discard_excess(index, retained_bytes);
+        }
+    }
+
     /// Returns the groups that need a new snapshot and can start one now. The `pinned` groups,
     /// whose old entries prevent truncating the WAL, need one regardless of their log size.
     fn snapshots_due(&mut self, pinned: &[GroupId]) -> Vec<GroupId> {
@@ -166,8 +200,11 @@ impl State {
         for (group, applied) in self.applied_positions() {
             let Some(member) = self.group(group) else { continue };
             let on_disk = member.node().log_bytes_after_snapshot() as u64;
-            let long = member.node().log_bytes_to_free() as u64 > limit
-                || on_disk > self.config.limits.log_before_snapshot;
+            let interval = match group {
+                GroupId::RING => self.config.limits.log_before_snapshot,
+                _ => self.snapshot_interval(),
+            };
+            let long = member.node().log_bytes_to_free() as u64 > limit || on_disk > interval;
             let has_new_entries = applied > member.node().snapshot().index;
             let damaged = self.replication.snapshots.unreadable.get(&group)
                 == Some(&member.node().snapshot().index);

@@ -1,5 +1,5 @@
-//! Broadcasts to all online instances: `NOTIFY` delivery, and waiting for catalog changes to
-//! propagate, so that a client sees an acknowledged change on any instance that it connects to.
+//! Broadcasts to all online instances, and waiting for catalog changes to propagate, so that a
+//! client sees an acknowledged change on any instance that it connects to.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
-use basalt_session::{Interrupt, Notification};
+use basalt_session::Interrupt;
 
 use super::client::call_instance;
 use super::message::{RequestKind, ResponseKind};
@@ -57,32 +57,6 @@ pub async fn broadcast(
     .await;
     drop(pending);
     outcomes.into_inner()
-}
-
-/// The timeout for delivering a batch of notifications to the other instances.
-const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The target size of a batch of notifications, in bytes.
-const NOTIFY_BATCH_BYTES: usize = 4 << 20;
-
-/// Delivers notifications to the listening sessions of all instances. Waits for each batch to be
-/// acknowledged, so that a session's notifications arrive in order.
-pub async fn notify(instance: &InstanceHandle, notifications: Vec<Notification>) {
-    instance.borrow().clients.notify(&notifications);
-    let others = online_peers(instance);
-    let mut rest = notifications.into_iter().peekable();
-    while !others.is_empty() && rest.peek().is_some() {
-        let mut bytes = 0;
-        let mut batch = Vec::new();
-        while bytes < NOTIFY_BATCH_BYTES
-            && let Some(notification) = rest.next()
-        {
-            let Notification { channel, payload, .. } = &notification;
-            bytes += size_of::<Notification>() + channel.len() + payload.len();
-            batch.push(notification);
-        }
-        let deadline = instance.borrow().now.mono + NOTIFY_TIMEOUT;
-        broadcast(instance, &others, &RequestKind::Notify(batch), deadline).await;
-    }
 }
 
 /// Waits for each of `others` to confirm that it has applied the ring log up to `index`. Returns

@@ -23,7 +23,7 @@ use crate::query::forward;
 use crate::replication::ring_replica::ProposalOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::txn::write_admission::drain_writers;
-use crate::txn::{commit, participant};
+use crate::txn::{commit, forwarded_write, participant};
 use crate::wait::with_timeout;
 
 /// Executes a request from the peer `from` and sends the response.
@@ -48,6 +48,17 @@ pub async fn dispatch(
     kind: RequestKind,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    let (write_id, kind) = match kind {
+        RequestKind::Write { group, .. } if !is_leader_of(instance, group) => {
+            return not_leader(instance, group);
+        }
+        RequestKind::Write { id, request, .. } => match instance.borrow().reject_outdated_write(id)
+        {
+            Some(rejection) => return rejection,
+            None => (Some(id), *request),
+        },
+        kind => (None, kind),
+    };
     match kind {
         RequestKind::Statement { group, statement } => {
             if !is_leader_of(instance, group)
@@ -56,7 +67,7 @@ pub async fn dispatch(
             {
                 return not_leader(instance, group);
             }
-            forward::run_forwarded(instance, &statement, interrupt).await
+            forward::run_forwarded(instance, &statement, write_id, interrupt).await
         }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
         RequestKind::Schema { group, version, change } => {
@@ -77,7 +88,15 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::EndTransaction { group, transaction, commit } => {
-            commit::handle_end_transaction(instance, group, transaction, commit, interrupt).await
+            commit::handle_end_transaction(
+                instance,
+                group,
+                transaction,
+                commit,
+                write_id,
+                interrupt,
+            )
+            .await
         }
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
         RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
@@ -91,6 +110,19 @@ pub async fn dispatch(
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);
             ResponseKind::Done
+        }
+        RequestKind::NotificationsLost => {
+            instance.borrow().clients.terminate_listeners();
+            ResponseKind::Done
+        }
+        RequestKind::Write { .. } => {
+            ResponseKind::Failed(SqlError::internal("nested write request"))
+        }
+        RequestKind::WriteOutcome { group, .. } if !instance.borrow().serves_group(group) => {
+            not_leader(instance, group)
+        }
+        RequestKind::WriteOutcome { id, .. } => {
+            forwarded_write::report_outcome(instance, id, interrupt).await
         }
         RequestKind::Signal { pid, signal } => {
             signals::receive(instance, pid, &signal, interrupt).await

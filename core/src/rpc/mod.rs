@@ -15,6 +15,7 @@ pub(crate) mod dispatch;
 pub(crate) mod inflight_requests;
 pub(crate) mod leader_hints;
 pub mod message;
+pub(crate) mod notifications;
 pub(crate) mod pending_requests;
 pub(crate) mod relay;
 pub(crate) mod relay_state;

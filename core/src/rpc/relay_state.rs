@@ -58,6 +58,11 @@ impl Reachability {
         updated
     }
 
+    /// Returns whether recent gossip from the instance `id` has arrived, directly or through peers.
+    pub fn has_gossip_from(&self, id: InstanceId) -> bool {
+        self.rows.contains_key(&id)
+    }
+
     /// Discards all information older than `since`.
     pub fn expire_before(&mut self, since: Mono) {
         self.last_contact.retain(|_, at| *at >= since);

@@ -2,14 +2,15 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, TransactionId, TransactionProgress,
-    UserId, Wire,
+    CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term, TransactionId,
+    TransactionProgress, UserId, Wire,
 };
 use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
 use basalt_consensus::raft;
 use basalt_session::{Notification, SessionSequences};
 use basalt_shard::row_locks::RowWait;
+use basalt_shard::txn::receipts::WriteId;
 use basalt_types::SqlType;
 use bytes::Bytes;
 
@@ -70,6 +71,13 @@ pub enum RequestKind {
     Advisory(AdvisoryRequest),
     /// Delivers `NOTIFY` notifications to the recipient's listening sessions.
     Notify(Vec<Notification>),
+    /// Terminates the recipient's listening sessions, because they may have missed a notification.
+    NotificationsLost,
+    /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id` with
+    /// those writes.
+    Write { group: GroupId, id: WriteId, request: Box<RequestKind> },
+    /// Returns the response to the `Write` with this id, and ensures that it is not executed later.
+    WriteOutcome { group: GroupId, id: WriteId },
 }
 
 impl RequestKind {
@@ -142,6 +150,18 @@ impl RequestKind {
                 w.u8(16);
                 group.write(w);
             }
+            RequestKind::NotificationsLost => w.u8(30),
+            RequestKind::Write { group, id, request } => {
+                w.u8(31);
+                group.write(w);
+                id.write(w);
+                request.write(w);
+            }
+            RequestKind::WriteOutcome { group, id } => {
+                w.u8(32);
+                group.write(w);
+                id.write(w);
+            }
         }
     }
 
@@ -177,6 +197,16 @@ impl RequestKind {
             14 => RequestKind::Advisory(Wire::read(r)?),
             15 => RequestKind::Notify(Wire::read(r)?),
             16 => RequestKind::CommitIndex { group: Wire::read(r)? },
+            30 => RequestKind::NotificationsLost,
+            31 => {
+                let (group, id) = Wire::read(r)?;
+                // Check the inner tag first, so that a malformed message cannot nest without bound.
+                match r.clone().u8()? {
+                    1 | 9 => RequestKind::Write { group, id, request: Box::new(Self::read(r)?) },
+                    tag => return r.unknown_tag(tag),
+                }
+            }
+            32 => RequestKind::WriteOutcome { group: Wire::read(r)?, id: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -320,9 +350,22 @@ pub enum ResponseKind {
     Registered(Registration),
     /// Whether each requested row could be locked without waiting.
     RowsLocked(Vec<bool>),
+    /// A [`RequestKind::Write`] was not executed, and may be retried with an id that names this
+    /// term and commit index.
+    LogPosition {
+        term: Term,
+        committed: LogIndex,
+    },
 }
 
 impl ResponseKind {
+    /// Returns the encoding that [`ResponseKind::read`] decodes.
+    pub fn encode(&self) -> Bytes {
+        let mut w = Writer::new();
+        self.write(&mut w);
+        w.into_bytes()
+    }
+
     pub fn write(&self, w: &mut Writer) {
         match self {
             ResponseKind::Rows { tag, count, types, rows, warnings, sequences } => {
@@ -402,6 +445,11 @@ impl ResponseKind {
                 w.u8(18);
                 rows.write(w);
             }
+            ResponseKind::LogPosition { term, committed } => {
+                w.u8(30);
+                w.varint(term.0);
+                committed.write(w);
+            }
         }
     }
 
@@ -437,6 +485,7 @@ impl ResponseKind {
             17 => ResponseKind::Registered(Wire::read(r)?),
             18 => ResponseKind::RowsLocked(Wire::read(r)?),
             19 => ResponseKind::WrongBootId(BootId(r.u64()?)),
+            30 => ResponseKind::LogPosition { term: Term(r.varint()?), committed: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }

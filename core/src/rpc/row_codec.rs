@@ -129,6 +129,12 @@ impl ResultWriter {
         &self.types
     }
 
+    /// Returns a copy of the rows so far, or `None` if their encoding exceeds `bytes_max`.
+    pub fn copy_rows(&self, bytes_max: usize) -> Option<ResultRows> {
+        let encoded = Some(self.encoded.as_slice()).filter(|encoded| encoded.len() <= bytes_max)?;
+        Some(ResultRows { count: self.count, encoded: Bytes::copy_from_slice(encoded) })
+    }
+
     /// Returns the encoded rows and their memory reservation.
     pub fn finish(self) -> (ResultRows, Memory) {
         (ResultRows { count: self.count, encoded: self.encoded.into_bytes() }, self.memory)

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::{GroupId, InstanceId};
-use basalt_runtime::{PeerAddr, Resolver};
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_runtime::{Mono, PeerAddr, Resolver};
 
 use super::inflight_requests::InflightRequests;
 use super::message::BootId;
@@ -22,11 +22,32 @@ pub struct RpcState {
     pub leaders: BTreeMap<GroupId, InstanceId>,
     /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
     pub leader_hints: BTreeMap<GroupId, InstanceId>,
+    /// The term and commit index that each replica set's leader last reported, for the ids of
+    /// forwarded writes.
+    pub log_positions: BTreeMap<GroupId, (Term, LogIndex)>,
     /// The tasks waiting for a group to have a known leader.
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
     pub broken_links: BTreeSet<PeerAddr>,
     pub reachability: Reachability,
+    pub notifications: NotificationDelivery,
+}
+
+/// The state with which an instance detects that listeners may have missed notifications.
+#[derive(Default)]
+pub struct NotificationDelivery {
+    /// The instances that may have missed a notification of this instance and have not been told.
+    pub missed: BTreeSet<InstanceId>,
+    /// The earliest time at which to send the next loss reports.
+    pub next_report: Mono,
+    /// Whether this process or an earlier one of the instance may have sent a notification.
+    pub may_have_sent: bool,
+    /// Whether each other instance is online, as of `observed_at`.
+    pub is_online: BTreeMap<InstanceId, bool>,
+    /// The ring index that `is_online` reflects.
+    pub observed_at: LogIndex,
+    /// The start of the current timeout for finding a ring leader, if there is none.
+    pub leaderless_since: Option<Mono>,
 }
 
 impl RpcState {
@@ -39,9 +60,11 @@ impl RpcState {
             addresses: BTreeMap::new(),
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
+            log_positions: BTreeMap::new(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
             reachability: Reachability::default(),
+            notifications: NotificationDelivery::default(),
         }
     }
 }

@@ -910,7 +910,7 @@ fn global_snapshot_is_current_despite_earlier_reads() {
         let table = catalog.tables.by_name("public", "account").unwrap();
         let range = KeyRange { start: Vec::new(), end: None };
         let source = ScanSource::AllBuckets;
-        let kind = LookupKind::Range { source, range, filter: None, after: None };
+        let kind = LookupKind::Range { source, range, filter: None, after: None, first_rows: None };
         let lookup = Lookup { table: table.id, version: table.version, kind };
         (Rc::new(Transaction::begin(state.transactions.begin(instance), 0)), lookup)
     };

@@ -184,6 +184,29 @@ fn queries_over_replica_sets_script() {
     }
 }
 
+/// Runs the golden script `script`, from the file `name`, on one replica set and on three.
+fn check_on_one_and_three_sets(name: &str, script: &str) {
+    for mut session in [Session::new(), Session::in_world(distributed::replica_sets(3))] {
+        golden::check_rows(name, script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn cross_type_keys_script() {
+    check_on_one_and_three_sets("cross_type_keys.txt", include_str!("scripts/cross_type_keys.txt"));
+}
+
+#[test]
+fn distribution_script() {
+    check_on_one_and_three_sets("distribution.txt", include_str!("scripts/distribution.txt"));
+    check("distribution_drop.txt", include_str!("scripts/distribution_drop.txt"));
+}
+
+#[test]
+fn query_sources_script() {
+    check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
+}
+
 #[test]
 fn explain_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::replica_sets(2));

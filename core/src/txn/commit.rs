@@ -4,8 +4,9 @@
 //! A transaction that neither wrote nor locked rows commits immediately, and the leader is only
 //! notified. A transaction that wrote is committed by the leader that buffers its writes, and a new
 //! leader that does not have them reports a retryable failure. If the leader does not respond to
-//! the commit request, the outcome is unknown. A transaction that only locked rows also commits
-//! through the leader, because its client relies on the locks having been held until the commit.
+//! the commit request, the outcome is [looked up](forwarded_write). A transaction that only locked
+//! rows also commits through the leader, because its client relies on the locks having been held
+//! until the commit.
 
 use std::time::Duration;
 
@@ -17,10 +18,11 @@ use basalt_session::{
     CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
+use basalt_shard::txn::receipts::{Receipt, WriteId};
 
 use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
 use super::write_admission::{self, WriteDelay};
-use super::{coordinator, deferred_fk};
+use super::{coordinator, deferred_fk, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::query::shared_resources::WaitReason;
 use crate::rpc::client;
@@ -130,7 +132,7 @@ async fn route_commit(
         };
         match (leads, is_full) {
             (true, false) if instance.borrow().transactions.is_large(progress.id) => {
-                let (result, wait) = finish_large(instance, progress, interrupt).await;
+                let (result, wait) = finish_large(instance, progress, None, interrupt).await;
                 return instance.borrow_mut().commit_outcome(result, wait);
             }
             (true, false) => return instance.borrow_mut().commit_locally(progress),
@@ -143,8 +145,13 @@ async fn route_commit(
             (false, _) => {}
         }
         let request = RequestKind::EndTransaction { group, transaction: progress, commit: true };
-        match client::call_leader_interruptible(instance, group, request, deadline, interrupt).await
-        {
+        let outcome = if progress.has_written {
+            forwarded_write::call(instance, group, request, deadline, interrupt).await
+        } else {
+            client::call_leader_interruptible(instance, group, request, deadline, interrupt).await
+        };
+        match outcome {
+            Some(RpcOutcome::Response(ResponseKind::LogPosition { .. })) => {}
             Some(RpcOutcome::Response(ResponseKind::Done)) => {
                 return Outcome { result: committed(), barrier: None };
             }
@@ -172,9 +179,10 @@ async fn route_commit(
 async fn finish_large(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    receipt: Option<&Receipt>,
     interrupt: &Interrupt,
 ) -> (SqlResult<()>, Option<LogIndex>) {
-    let ended = commit_large_transaction(instance, progress, interrupt).await;
+    let ended = commit_large_transaction(instance, progress, receipt, interrupt).await;
     instance.borrow_mut().transactions.close(progress.id);
     match ended {
         LargeCommitOutcome::Committed(index) => (Ok(()), Some(index)),
@@ -295,12 +303,14 @@ pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> Respons
 
 /// Commits the transaction that `progress` identifies, or rolls it back if `commit` is `false`, as
 /// the leader of `group`. Returns the response for the instance that hosts the transaction's
-/// session. `interrupt` can cancel a commit while it is delayed.
+/// session. `id` identifies the request in the log, and `interrupt` can cancel a commit while it is
+/// delayed.
 pub async fn handle_end_transaction(
     instance: &InstanceHandle,
     group: GroupId,
     progress: TransactionProgress,
     commit: bool,
+    id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if !commit {
@@ -326,9 +336,10 @@ pub async fn handle_end_transaction(
         }
         state.transactions.is_large(progress.id)
     };
+    let receipt = id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
     let (result, index) = match is_large {
-        true => finish_large(instance, progress, interrupt).await,
-        false => instance.borrow_mut().commit_transaction(progress),
+        true => finish_large(instance, progress, receipt.as_ref(), interrupt).await,
+        false => instance.borrow_mut().commit_transaction(progress, receipt.as_ref()),
     };
     if let Err(error) = result {
         return ResponseKind::Failed(error);
@@ -350,7 +361,7 @@ pub async fn handle_end_transaction(
 impl State {
     /// Commits a transaction held by this leader in a single log entry.
     fn commit_locally(&mut self, progress: TransactionProgress) -> Outcome {
-        let (result, wait) = self.commit_transaction(progress);
+        let (result, wait) = self.commit_transaction(progress, None);
         self.commit_outcome(result, wait)
     }
 

@@ -108,7 +108,8 @@ pub async fn pin_buckets(
     wait::join(groups.iter().map(pin)).await.into_iter().collect()
 }
 
-async fn call_expecting_done(
+/// Sends `request` to the leader of `group`, and fails unless the response is `Done`.
+pub(super) async fn call_expecting_done(
     instance: &InstanceHandle,
     group: GroupId,
     request: ShardRequest,

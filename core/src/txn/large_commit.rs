@@ -27,6 +27,7 @@ use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_runtime::{Completion, Now};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::LockKey;
+use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
@@ -144,9 +145,17 @@ impl<'a> LargeCommit<'a> {
         Ok(())
     }
 
-    /// Commits `writes`, which must contain at most one write per row.
-    pub async fn commit(self, writes: Vec<RowWrite>) -> LargeCommitOutcome {
-        let decide = |shard: &mut ShardReplica, now| shard.decide_intents(now, true);
+    /// Commits `writes`, which must contain at most one write per row. `receipt` is set if another
+    /// instance forwarded them.
+    pub async fn commit(
+        self,
+        writes: Vec<RowWrite>,
+        receipt: Option<&Receipt>,
+    ) -> LargeCommitOutcome {
+        let decide = |shard: &mut ShardReplica, now| match receipt {
+            Some(receipt) => shard.commit_forwarded(now, receipt, None),
+            None => shard.decide_intents(now, true),
+        };
         match self.write(writes, decide).await {
             Ok(index) => LargeCommitOutcome::Committed(index),
             Err(end) => end,
@@ -247,12 +256,13 @@ impl<'a> LargeCommit<'a> {
 pub async fn commit_large_transaction(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    receipt: Option<&Receipt>,
     interrupt: &Interrupt,
 ) -> LargeCommitOutcome {
     match lock_and_collect_writes(instance, progress, interrupt).await {
         Ok((commit, writes)) => {
             basalt_runtime::sometimes!("transaction: large multi-statement commit");
-            commit.commit(writes).await
+            commit.commit(writes, receipt).await
         }
         Err(end) => end,
     }

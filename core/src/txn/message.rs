@@ -6,7 +6,7 @@ use basalt_base::{
     BucketId, CatalogVersion, GroupId, IndexId, TableId, TransactionId, TransactionProgress, Wire,
     wire_struct,
 };
-use basalt_exec::{KeyRange, ScanSource};
+use basalt_exec::{FirstRows, KeyRange, ScanSource};
 use basalt_session::SessionContext;
 use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
@@ -80,6 +80,8 @@ pub enum ShardRequest {
     /// Pins the transaction's snapshot at the current time, after applying the prepared
     /// transactions that have already committed on their primary.
     PinSnapshot { transaction: TransactionProgress },
+    /// Pins the transaction's snapshot at the global snapshot of the transaction `exporter`.
+    ImportSnapshot { transaction: TransactionProgress, exporter: TransactionId },
     /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
     Thaw { transaction: TransactionId },
     /// Migrates buckets to another replica set.
@@ -113,6 +115,8 @@ pub enum LookupKind {
         /// An encoded filter expression to push down, as in `ScanRequest`.
         filter: Option<Bytes>,
         after: Option<(BucketId, Vec<u8>)>,
+        /// The rows after which the scan is done, or `None` to scan the whole range.
+        first_rows: Option<FirstRows>,
     },
 }
 
@@ -173,7 +177,7 @@ impl Wire for LookupKind {
                 bucket.write(w);
                 w.bytes(key);
             }
-            LookupKind::Range { source, range, filter, after } => {
+            LookupKind::Range { source, range, filter, after, first_rows } => {
                 w.u8(2);
                 let (tag, source_id) = match source {
                     ScanSource::AllBuckets => (1, 0),
@@ -186,6 +190,7 @@ impl Wire for LookupKind {
                 w.option(range.end.as_deref(), Writer::bytes);
                 filter.write(w);
                 write_position(after.as_ref(), w);
+                first_rows.write(w);
             }
         }
     }
@@ -203,7 +208,8 @@ impl Wire for LookupKind {
                 let start = r.bytes()?.to_vec();
                 let end = r.option(|r| Ok(r.bytes()?.to_vec()))?;
                 let (range, filter) = (KeyRange { start, end }, Wire::read(r)?);
-                LookupKind::Range { source, range, filter, after: read_position(r)? }
+                let (after, first_rows) = (read_position(r)?, Wire::read(r)?);
+                LookupKind::Range { source, range, filter, after, first_rows }
             }
             tag => return r.unknown_tag(tag),
         })
@@ -272,6 +278,9 @@ impl Wire for ShardRequest {
             ShardRequest::PinBuckets { transaction } => put!(w, 17, transaction),
             ShardRequest::ListCommitted { transactions } => put!(w, 13, transactions),
             ShardRequest::PinSnapshot { transaction } => put!(w, 14, transaction),
+            ShardRequest::ImportSnapshot { transaction, exporter } => {
+                put!(w, 40, transaction, exporter)
+            }
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
             ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
@@ -331,6 +340,10 @@ impl Wire for ShardRequest {
             12 => ShardRequest::Freeze { transaction: Wire::read(r)?, tables: Wire::read(r)? },
             13 => ShardRequest::ListCommitted { transactions: Wire::read(r)? },
             14 => ShardRequest::PinSnapshot { transaction: Wire::read(r)? },
+            40 => ShardRequest::ImportSnapshot {
+                transaction: Wire::read(r)?,
+                exporter: Wire::read(r)?,
+            },
             15 => ShardRequest::Thaw { transaction: Wire::read(r)? },
             17 => ShardRequest::PinBuckets { transaction: Wire::read(r)? },
             16 => ShardRequest::RunFragment { transaction: Wire::read(r)?, part: Wire::read(r)? },
@@ -352,7 +365,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let filter = Some(Bytes::from_static(b"f"));
     let range = |source| {
         let (range, filter) = (range.clone(), filter.clone());
-        lookup(LookupKind::Range { source, range, filter, after: None })
+        let first_rows = Some(FirstRows { count: 16, backwards: true });
+        lookup(LookupKind::Range { source, range, filter, after: None, first_rows })
     };
     let key = lookup(LookupKind::Key { bucket: BucketId(1), key: b"k".to_vec() });
     let lookups: Vec<Lookup> = ranges.map(range).into_iter().chain([key]).collect();
@@ -388,6 +402,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },
         ShardRequest::PinSnapshot { transaction },
+        ShardRequest::ImportSnapshot { transaction, exporter: id },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },
         ShardRequest::IngestRows { schema: CatalogVersion(4), arrival },

@@ -3,10 +3,10 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`deferred_fk`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`exported_snapshot`], [`deferred_fk`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
 //! | waiting | [`write_admission`], [`lock_wait`], [`deadlocks`] |
-//! | recovery | [`in_doubt`] |
+//! | recovery | [`in_doubt`], [`forwarded_write`] |
 //!
 //! State that is valid for one leader term lives in [`leader_state`] and is dropped when the term
 //! ends. [`basalt_shard::transactions`] implements concurrency control within one replica set, and
@@ -16,6 +16,8 @@ pub mod commit;
 pub mod coordinator;
 pub mod deadlocks;
 pub mod deferred_fk;
+pub mod exported_snapshot;
+pub mod forwarded_write;
 pub mod global_snapshot;
 pub mod in_doubt;
 pub mod large_commit;

@@ -14,6 +14,7 @@ use basalt_runtime::WorkKind;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, TxnOverlay};
 use basalt_shard::transactions::{Transactions, transaction_lost};
+use basalt_shard::txn::receipts::Receipt;
 use basalt_sysviews::pg_catalog::visible_indexes;
 use basalt_types::schema::{Deferral, TableRef};
 
@@ -101,10 +102,11 @@ impl State {
     pub fn commit_transaction(
         &mut self,
         progress: TransactionProgress,
+        receipt: Option<&Receipt>,
     ) -> (SqlResult<()>, Option<LogIndex>) {
         self.transactions.rollback_to_savepoint(progress);
         let done = self.check_deferred_fks(progress.id, &[]);
-        let done = done.and_then(|()| self.validate_and_commit(progress));
+        let done = done.and_then(|()| self.validate_and_commit(progress, receipt));
         self.transactions.close(progress.id);
         match done {
             Ok(index) => (Ok(()), index),
@@ -115,6 +117,7 @@ impl State {
     fn validate_and_commit(
         &mut self,
         progress: TransactionProgress,
+        receipt: Option<&Receipt>,
     ) -> SqlResult<Option<LogIndex>> {
         let (transactions, shard) = self.transactions_and_shard()?;
         if !transactions.has_written(progress.id) {
@@ -128,7 +131,7 @@ impl State {
         }
         shard.check_writes(&writes, progress.id)?;
         basalt_runtime::sometimes!("transaction: multi-statement commit");
-        self.commit(&writes).map(Some)
+        self.commit(&writes, receipt).map(Some)
     }
 
     /// Executes `SET CONSTRAINTS` in a local transaction. An empty `names` means `ALL`.

@@ -148,6 +148,9 @@ pub async fn handle_request(
         ShardRequest::PinSnapshot { transaction } => {
             global_snapshot::pin_snapshot(instance, transaction, interrupt).await
         }
+        ShardRequest::ImportSnapshot { transaction, exporter } => {
+            instance.borrow_mut().import_snapshot(transaction, exporter).map(|()| None)
+        }
         ShardRequest::Thaw { transaction } => {
             instance.borrow_mut().thaw(transaction).map(|()| None)
         }

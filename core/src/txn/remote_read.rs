@@ -137,22 +137,26 @@ impl State {
                     let rows = row.into_iter().collect();
                     LookupResult { rows, done: true, ..LookupResult::default() }
                 }
-                LookupKind::Range { source, range, filter, after } => {
+                LookupKind::Range { source, range, filter, after, first_rows } => {
                     let (source, range, filter) = (*source, range.clone(), filter.clone());
                     let request = ScanRequest { table, source, range, skips_validation, filter };
                     let served = shard.ledger.owned_count(ring.state.default_bucket_count());
                     let buckets = u16::try_from(served).unwrap_or(u16::MAX);
                     let schema = shard.schema;
-                    let (mut found, count) = scan_page(&reader, &request, after.clone())?;
-                    scanned += count;
-                    if skips_validation && self.transactions.locks.count() > 0 {
-                        scanned += found.rows.len();
-                        self.remove_locked_rows(
-                            &mut found.rows,
-                            table,
-                            Locker::for_statement(progress),
-                        )?;
-                    }
+                    let position = ScanPosition {
+                        after: after.clone(),
+                        done: false,
+                        backwards: first_rows.is_some_and(|first| first.backwards),
+                        first_rows: *first_rows,
+                    };
+                    let skips_locked = skips_validation && self.transactions.locks.count() > 0;
+                    let locker = Locker::for_statement(progress);
+                    let retain = |rows: &mut Vec<Bytes>| match skips_locked {
+                        true => self.remove_locked_rows(rows, table, locker),
+                        false => Ok(()),
+                    };
+                    let (found, count) = scan_page(&reader, &request, position, retain)?;
+                    scanned += if skips_locked { 2 * count } else { count };
                     LookupResult { buckets, schema, ..found }
                 }
             });
@@ -199,27 +203,30 @@ impl State {
     }
 }
 
-/// Scans one page of the range in `request` and applies its filter. The scan resumes after the
-/// bucket and key `after`, or starts at the beginning if that is `None`. Returns the page and the
-/// number of rows examined.
+/// Scans one page of the range in `request` from `position`, and applies its filter and then
+/// `retain`, which may remove further rows. Returns the page and the number of rows examined.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
-    after: Option<(basalt_base::BucketId, Vec<u8>)>,
+    mut position: ScanPosition,
+    retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
-    let mut position = ScanPosition { after, ..ScanPosition::default() };
+    let wanted = position.first_rows.map_or(usize::MAX, |first| first.count as usize);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
     let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
     while !position.done && scanned < PAGE_ROWS && bytes < PAGE_BYTES {
-        let before = rows.len();
-        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut rows)?.max(1);
+        let mut step = Vec::with_capacity(STEP_ROWS);
+        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut step)?.max(1);
         if let Some(filter) = &filter {
-            apply_filter(&mut rows, before, &layout, filter);
+            apply_filter(&mut step, &layout, filter);
         }
-        bytes += rows[before..].iter().map(|row| row.len()).sum::<usize>();
+        retain(&mut step)?;
+        bytes += step.iter().map(|row| row.len()).sum::<usize>();
+        rows.append(&mut step);
+        position.done |= rows.len() >= wanted;
     }
     let found = LookupResult {
         rows,
@@ -230,18 +237,14 @@ fn scan_page(
     Ok((found, scanned))
 }
 
-/// Removes the rows from index `from` on that do not satisfy `filter`. A row whose evaluation fails
-/// is kept, because the coordinator evaluates the filter again and reports the error.
-fn apply_filter(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &Expr) {
+/// Removes the rows that do not satisfy `filter`. A row whose evaluation fails is kept, because the
+/// coordinator evaluates the filter again and reports the error.
+fn apply_filter(rows: &mut Vec<Bytes>, layout: &RowLayout, filter: &Expr) {
     let passes = |row: &Bytes| {
         with_detached_context(STEPS_MAX, |context| {
             let row = RowRef::new(layout, row)?;
             filter.eval_condition(&row, context)
         })
     };
-    let mut at = 0;
-    rows.retain(|row| {
-        at += 1;
-        at <= from || passes(row).unwrap_or(true)
-    });
+    rows.retain(|row| passes(row).unwrap_or(true));
 }

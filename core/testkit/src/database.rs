@@ -111,6 +111,7 @@ impl TestDb {
             search_path: &self.search_path,
             user: UserId(1),
             style: FormatSettings::defaults(),
+            checks_function_bodies: true,
         }
     }
 
@@ -446,6 +447,9 @@ impl TestDb {
         let mut columns = create.columns.clone();
         let mut primary_key = create.primary_key.clone();
         if primary_key.is_empty() {
+            if let DistributionRequest::Sharded { columns, .. } = &create.distribution {
+                primary_key.clone_from(columns);
+            }
             primary_key.push(columns.len() as u16);
             let key = ColumnDef::plain("_rowid", SqlType::Uuid, -1);
             columns.push(ColumnDef { nullable: false, hidden: true, ..key });

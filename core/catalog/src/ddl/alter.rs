@@ -17,8 +17,8 @@ use super::drop::describe_relation;
 use super::foreign_keys::key_class;
 use super::relation_names::NameAllocator;
 use super::resolve::{
-    add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value,
-    undefined_column, undefined_table_column,
+    HIDDEN_KEY_COLUMN, add_hidden_key, check_column, check_key, check_relation_name,
+    hidden_key_value, missing_distribution_column, undefined_column, undefined_table_column,
 };
 use super::sequences::referenced_sequences;
 use super::table_builder::{ColumnValueSource, TableBuilder, is_cross_shard_unique};
@@ -326,6 +326,12 @@ impl Resolver<'_> {
 
     /// Drops the primary key and replaces it with a hidden key column.
     pub(super) fn drop_primary_key(&self, builder: &mut TableBuilder) -> SqlResult<()> {
+        // A table that is distributed by columns but has no primary key already has a hidden key.
+        if let Some(replaced) = builder.table.column(HIDDEN_KEY_COLUMN)
+            && !builder.table.has_primary_key()
+        {
+            builder.drop_column(replaced);
+        }
         let mut with_key = builder.table.columns.clone();
         add_hidden_key(&mut with_key)?;
         let Some(column) = with_key.pop() else { return Ok(()) };
@@ -347,7 +353,7 @@ impl Resolver<'_> {
     }
 
     /// Replaces a table's hidden primary key with one on `columns`. Fails with 42P16 if the table
-    /// already has a declared primary key.
+    /// already has a declared primary key, or if `columns` lack a declared distribution column.
     pub(super) fn set_primary_key(
         &self,
         builder: &mut TableBuilder,
@@ -375,10 +381,13 @@ impl Resolver<'_> {
             Some(name) => names.claim(name)?,
             None => table.primary_key_name.clone(),
         };
-        if let Distribution::Sharded { columns: by, .. } = &mut table.distribution
-            && by.iter().any(|column| hidden.contains(column) || !columns.contains(column))
-        {
-            *by = columns.to_vec();
+        if let Distribution::Sharded { columns: by, .. } = &mut table.distribution {
+            if by.iter().any(|column| hidden.contains(column)) {
+                *by = columns.to_vec();
+            } else if let Some(missing) = by.iter().find(|column| !columns.contains(column)) {
+                let missing = &table.columns[usize::from(*missing)].name;
+                return Err(missing_distribution_column(&table.name, missing));
+            }
         }
         table.primary_key = columns.to_vec();
         hidden.into_iter().for_each(|column| builder.drop_column(column));
@@ -425,6 +434,7 @@ impl Resolver<'_> {
         }
         if let Some(value) = value {
             if !same_key_class || !is_conversion_of(value, position)? {
+                self.check_referencing_types(&builder.table, position)?;
                 self.check_conversion_supported(&builder.table, position)?;
                 builder.revalidate_foreign_keys(position);
             }
@@ -650,7 +660,8 @@ fn not_identity_column_error(column: &str, table: &TableDef) -> SqlError {
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
     if table.primary_key.contains(&position) {
-        let message = format!("column \"{column}\" is in a primary key");
+        let key = if table.has_primary_key() { "primary" } else { "distribution" };
+        let message = format!("column \"{column}\" is in a {key} key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }
     if table.columns[usize::from(position)].identity.is_some() {

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::foreign_key_types::comparison_type;
 use basalt_types::SqlType;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, ForeignKeyDef, RelationKind, TableDef, TableRef,
@@ -19,6 +20,25 @@ use super::{ForeignKeyRequest, ObjectName, Resolver};
 use crate::catalog::Access;
 
 impl Resolver<'_> {
+    /// Fails with 42804 if the column at `position`, whose type has changed, can no longer be
+    /// compared with a column that it references.
+    pub(super) fn check_referencing_types(
+        &self,
+        table: &TableDef,
+        position: ColumnIndex,
+    ) -> SqlResult<()> {
+        for key in &table.constraints.foreign_keys {
+            let other = self.catalog.tables.get(key.references).filter(|t| t.id != table.id);
+            let parent = other.map_or(table, |parent| &**parent);
+            let Some(at) = key.columns.iter().position(|column| *column == position) else {
+                continue;
+            };
+            let referenced = &parent.columns[usize::from(key.referenced[at])];
+            check_types(&key.name, &table.columns[usize::from(position)], referenced)?;
+        }
+        Ok(())
+    }
+
     /// Adds a foreign key to a table. Returns the new definition of the referenced table, or `None`
     /// if the key is self-referencing.
     pub(super) fn add_foreign_key(
@@ -257,10 +277,10 @@ pub(super) fn key_class(ty: SqlType) -> SqlType {
     }
 }
 
-/// Fails with 42804 unless the referencing column `own` and the referenced `parent_column` encode
-/// equal values as identical keys. `key` is the foreign key's name, for the error message.
+/// Fails with 42804 unless the referencing column `own` can be compared with the referenced
+/// `parent_column`. `key` is the foreign key's name, for the error message.
 fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
-    if key_class(own.ty) == key_class(parent_column.ty) {
+    if comparison_type(own.ty, parent_column.ty).is_some() {
         return Ok(());
     }
     let message = format!("foreign key constraint \"{key}\" cannot be implemented");

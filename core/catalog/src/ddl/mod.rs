@@ -94,7 +94,7 @@ pub use request::{
     IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
     TypeAlteration, UniqueRequest,
 };
-pub use resolve::Resolver;
+pub use resolve::{Resolver, missing_distribution_column};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 

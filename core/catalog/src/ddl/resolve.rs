@@ -214,10 +214,9 @@ impl Resolver<'_> {
                 .as_ref()
                 .map_or(Vec::new(), |(distribution_key, _)| (*distribution_key).clone());
             primary_key.push(add_hidden_key(columns)?);
-        } else {
-            for &k in &primary_key {
-                columns[usize::from(k)].nullable = false;
-            }
+        }
+        for &k in &primary_key {
+            columns[usize::from(k)].nullable = false;
         }
         check_key(&primary_key, columns)?;
         let Some((distribution_key, tier)) = wanted else {
@@ -678,6 +677,14 @@ pub(super) fn add_hidden_key(columns: &mut Vec<ColumnDef>) -> SqlResult<ColumnIn
     let key = ColumnDef::plain(HIDDEN_KEY_COLUMN, SqlType::Uuid, -1);
     columns.push(ColumnDef { nullable: false, hidden: true, ..key });
     Ok(ColumnIndex::try_from(columns.len() - 1).expect("at most 1,601 columns"))
+}
+
+/// Returns the 42P16 error for a primary key of `table` that lacks the distribution `column`.
+pub fn missing_distribution_column(table: &str, column: &str) -> SqlError {
+    let message =
+        format!("primary key of table \"{table}\" must contain distribution column \"{column}\"");
+    SqlError::new(SqlState::InvalidTableDefinition, message)
+        .with_detail("Rows with the same primary key must be in the same bucket to be kept unique.")
 }
 
 pub(super) fn undefined_relation(name: &str) -> SqlError {

@@ -584,6 +584,12 @@ impl Group {
         self.node.discard_applied(applied);
     }
 
+    /// Discards the oldest applied entries, at most up to `index`, while the log in memory is
+    /// larger than `retained_bytes`. They remain in the WAL.
+    pub fn discard_excess(&mut self, index: LogIndex, retained_bytes: usize) {
+        self.node.discard_excess(index, retained_bytes);
+    }
+
     /// Returns the Raft output of this turn, if any, after renewing the lease from the completed
     /// read-index rounds.
     ///

@@ -674,8 +674,11 @@ impl Node {
         let mut members = self.raw.raft.prs().iter();
         self.is_leader()
             && (is_short || *known != self.membership)
-            && members
-                .any(|(id, p)| p.matched < before && (is_short || !known.contains(InstanceId(*id))))
+            && members.any(|(id, p)| {
+                // An inactive member could not receive the snapshot.
+                let cannot_use = is_short && p.recent_active || !known.contains(InstanceId(*id));
+                p.matched < before && cannot_use
+            })
     }
 
     /// Returns the metadata of the newest durable snapshot.
@@ -694,6 +697,16 @@ impl Node {
         if self.membership == Membership::single(self.config.id) {
             let handed_out = LogIndex(self.raw.raft.raft_log.applied);
             self.raw.mut_store().discard(applied.min(handed_out));
+        }
+    }
+
+    /// Discards the oldest applied entries, at most up to `index`, while the log in memory is
+    /// larger than `retained_bytes`. They remain in the WAL.
+    pub fn discard_excess(&mut self, index: LogIndex, retained_bytes: usize) {
+        let last = index.min(LogIndex(self.raw.raft.raft_log.applied));
+        while self.log_bytes() > retained_bytes && self.first_index() <= last {
+            let first = self.first_index();
+            self.raw.mut_store().discard(first);
         }
     }
 }

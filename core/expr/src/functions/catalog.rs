@@ -53,6 +53,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(6197, "pg_get_function_sqlbody", &[OID], TEXT),
     Function::catalog(2098, "pg_get_functiondef", &[OID], TEXT),
     Function::catalog(3036, "pg_notify", &[TEXT, TEXT], SqlType::Void).non_strict().volatile(),
+    Function::catalog(3809, "pg_export_snapshot", &[], TEXT).volatile(),
     Function::catalog(3035, "pg_listening_channels", &[], SqlType::TextArray).volatile(),
     Function::catalog(1643, "pg_get_indexdef", &[OID], TEXT),
     Function::catalog(2507, "pg_get_indexdef", &[OID, INT4, BOOL], TEXT),

@@ -1,7 +1,7 @@
 //! Parsing of `CREATE TABLE … AS`. sqlparser supports neither a column list without types nor
 //! `WITH NO DATA`. As for a view, the byte range of the query is recorded.
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::ast::OnCommit;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -40,6 +40,10 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
     let with_data = with_data(cursor);
+    if on_commit.is_some() && !is_temporary {
+        let message = "ON COMMIT can only be used on temporary tables";
+        return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
+    }
     let stmt = CreateTableAsStmt {
         name,
         if_not_exists,

@@ -132,7 +132,7 @@ fn set(cursor: &mut Cursor<'_>) -> SqlResult<SessionStmt> {
         return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: true });
     }
     if cursor.consume_keywords(&["TRANSACTION", "SNAPSHOT"]) {
-        return Err(SqlError::unsupported("SET TRANSACTION SNAPSHOT"));
+        return Ok(SessionStmt::SetSnapshot { id: cursor.string()? });
     }
     if cursor.consume_keyword("TRANSACTION") {
         return Ok(SessionStmt::SetTransaction { modes: modes(cursor)?, session: false });

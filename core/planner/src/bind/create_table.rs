@@ -2,13 +2,15 @@
 //! sqlparser parses.
 //!
 //! The primary key of a sharded table must contain its distribution columns. Rows with equal keys
-//! then fall into the same bucket, so uniqueness can be checked with one local lookup.
+//! then fall into the same bucket, so uniqueness can be checked with one local lookup. A table
+//! without a primary key is keyed by its distribution columns and a hidden column, so distribution
+//! columns are always `NOT NULL`.
 
 use basalt_base::limits::TABLE_COLUMNS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
-    ObjectName, needed_by_constraint,
+    ObjectName, missing_distribution_column, needed_by_constraint,
 };
 use basalt_expr::CastContext;
 use basalt_parser::identifiers::QualifiedName;
@@ -29,7 +31,7 @@ use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
 use super::stored_expression::{check_generated, column_type_mismatch};
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, default_deparse, gin_index, type_names};
+use super::{Binder, ExprBinder, default_deparse, gin_index, storage_parameters, type_names};
 
 impl Binder<'_> {
     /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
@@ -83,7 +85,11 @@ impl Binder<'_> {
         for key in &table.primary_key {
             table.columns[usize::from(*key)].nullable = false;
         }
-        self.set_distribution(stmt.distribution.as_ref(), &mut table)?;
+        let from_parameters = storage_parameters::distribution(&create.table_options)?;
+        if from_parameters.is_some() && stmt.distribution.is_some() {
+            return Err(storage_parameters::conflicting_distributions());
+        }
+        self.set_distribution(from_parameters.as_ref().or(stmt.distribution.as_ref()), &mut table)?;
         check_orderable(&table)?;
         check_distribution(&table)?;
         Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
@@ -254,6 +260,7 @@ impl Binder<'_> {
                         return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
                     }
                     columns.push(index);
+                    table.columns[usize::from(index)].nullable = false;
                 }
                 if let Some(tier) = tier
                     && !self.context.catalog.has_tier(tier)
@@ -458,7 +465,11 @@ fn not_orderable(ty: SqlType) -> SqlError {
 
 fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
     let uniques = table.uniques.iter().flat_map(|unique| &unique.columns);
-    for key in table.primary_key.iter().chain(uniques) {
+    let distribution_key = match &table.distribution {
+        DistributionRequest::Sharded { columns, .. } => columns.as_slice(),
+        DistributionRequest::Global => &[],
+    };
+    for key in table.primary_key.iter().chain(uniques).chain(distribution_key) {
         let ty = table.columns[usize::from(*key)].ty;
         if !basalt_types::memcomparable::is_orderable(ty) {
             return Err(not_orderable(ty));
@@ -467,8 +478,8 @@ fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
     Ok(())
 }
 
-/// Checks that the distribution columns of a sharded table are all in its primary key, and that a
-/// global table is neither unlogged nor stored by the vinyl engine.
+/// Checks that the distribution columns of a sharded table are all in its primary key, if it has
+/// one, and that a global table is neither unlogged nor stored by the vinyl engine.
 fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
     let name = |at: ColumnIndex| table.columns[usize::from(at)].name.clone();
     let DistributionRequest::Sharded { columns, .. } = &table.distribution else {
@@ -480,23 +491,11 @@ fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
         }
         return Ok(());
     };
-    if let Some(missing) = columns.iter().find(|column| !table.primary_key.contains(column)) {
-        if table.primary_key.is_empty() {
-            return Err(SqlError::new(
-                SqlState::InvalidTableDefinition,
-                "a table that is distributed by columns needs a primary key that contains them",
-            ));
-        }
-        let message = format!(
-            "primary key of table \"{}\" must contain distribution column \"{}\"",
-            table.name,
-            name(*missing)
-        );
-        return Err(SqlError::new(SqlState::InvalidTableDefinition, message).with_detail(
-            "Rows with the same primary key must be in the same bucket to be kept unique.",
-        ));
+    let missing = columns.iter().find(|column| !table.primary_key.contains(column));
+    match missing.filter(|_| !table.primary_key.is_empty()) {
+        Some(missing) => Err(missing_distribution_column(&table.name, &name(*missing))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
+use basalt_expr::foreign_key_types::has_unique_match;
 use basalt_expr::{CompareOp, Expr};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
@@ -204,7 +205,7 @@ impl Binder<'_> {
             Some(at) => Arbiter::Index(at),
             None => Arbiter::PrimaryKey,
         };
-        let (children, finds_by_key) = child_scan(&table, &key.columns);
+        let (children, finds_by_key) = child_scan(&table, key, referenced);
         found.keys.push(FkConstraint {
             name: key.name.clone(),
             child,
@@ -249,9 +250,9 @@ impl Binder<'_> {
 
 /// Plans the scan that finds the referencing rows of a foreign key.
 ///
-/// If an index or the primary key helps, returns a lookup of the rows whose `columns` equal the
-/// parameters, and true. Otherwise returns an unfiltered full scan, and false.
-fn child_scan(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
+/// If an index or the primary key helps, returns a lookup of the rows whose referencing columns
+/// equal the parameters, and true. Otherwise returns an unfiltered full scan, and false.
+fn child_scan(table: &TableRef, key: &ForeignKeyDef, parent: &TableRef) -> (Physical, bool) {
     let scan = |conditions| {
         lower(Logical::Scan(Scan {
             relation: Relation::Table(table.clone()),
@@ -262,7 +263,12 @@ fn child_scan(table: &TableRef, columns: &[ColumnIndex]) -> (Physical, bool) {
             index: None,
         }))
     };
-    let equal = columns.iter().enumerate().map(|(index, column)| {
+    let type_of = |table: &TableRef, column: &ColumnIndex| table.columns[usize::from(*column)].ty;
+    let mut pairs = key.columns.iter().zip(&key.referenced);
+    if !pairs.all(|(own, other)| has_unique_match(type_of(table, own), type_of(parent, other))) {
+        return (scan(Vec::new()), false);
+    }
+    let equal = key.columns.iter().enumerate().map(|(index, column)| {
         let at = usize::from(*column);
         let ty = table.columns[at].ty;
         let (left, right) = (Expr::column(at, ty), Expr::Param { index, ty });

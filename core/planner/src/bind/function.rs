@@ -145,6 +145,7 @@ impl Binder<'_> {
                 }
             }
         }
+        self.access.exports_snapshot |= name.name == "pg_export_snapshot";
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),

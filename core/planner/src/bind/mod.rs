@@ -52,6 +52,7 @@ mod sequence;
 mod set_returning;
 mod sql_function;
 mod statement;
+mod storage_parameters;
 mod stored_expression;
 mod subquery;
 mod temporary_tables;
@@ -135,6 +136,8 @@ pub struct BindContext<'a> {
     pub user: UserId,
     /// The session settings used to parse date, time and interval literals.
     pub style: &'a FormatSettings,
+    /// The `check_function_bodies` setting: whether `CREATE FUNCTION` validates the body.
+    pub checks_function_bodies: bool,
 }
 
 /// The state for binding one statement.

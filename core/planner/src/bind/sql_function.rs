@@ -280,6 +280,9 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let SqlCall { def, args } = call;
         let (mut bound, arguments) = self.function_query(&def)?;
+        // A function that does not return a set yields one row of NULLs if its body yields none.
+        let may_be_empty = def.is_strict || single_value(&bound.plan).is_none();
+        let adds_null_row = !def.returns.is_set && may_be_empty;
         if !def.returns.is_set {
             bound.plan = first_row(bound.plan);
         }
@@ -289,8 +292,9 @@ impl Binder<'_> {
         let Correlation { arguments, .. } =
             self.pass_arguments(&mut bound.plan, arguments, &args)?;
         let mut plan = bound.plan;
-        if !arguments.is_empty() {
-            let join = Join::new(JoinKind::Inner, Logical::one_row(), plan, Vec::new());
+        if adds_null_row || !arguments.is_empty() {
+            let kind = if adds_null_row { JoinKind::Left } else { JoinKind::Inner };
+            let join = Join::new(kind, Logical::one_row(), plan, Vec::new());
             plan = Logical::Join(Join { arguments, ..join });
         }
         bound.plan = plan;
@@ -528,7 +532,10 @@ impl Binder<'_> {
             body,
             query,
         };
-        self.check_function(&def)?;
+        // As in PostgreSQL, the setting applies only to a body that is given as a string.
+        if self.context.checks_function_bodies || body != FunctionBody::Text {
+            self.check_function(&def)?;
+        }
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
         Ok(Ddl::new("CREATE FUNCTION", request))
     }

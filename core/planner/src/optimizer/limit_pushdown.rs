@@ -52,11 +52,11 @@ pub fn push_down_limits(
 }
 
 /// Returns the input and keys of the sort that determines the plan's row order, looking through
-/// projections and mark joins.
+/// projections, mark joins and `SKIP LOCKED`.
 fn find_sort(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
     match plan {
         Logical::Sort { input, keys } => Some((&mut **input, keys.as_slice())),
-        Logical::Project { input, .. } => find_sort(input),
+        Logical::Project { input, .. } | Logical::LockRows { input, .. } => find_sort(input),
         Logical::Mark(mark) => find_sort(&mut mark.input),
         _ => None,
     }

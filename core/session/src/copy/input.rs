@@ -164,7 +164,7 @@ impl CopyParser {
                         return Ok(true);
                     }
                     CopyHeader::Names => {}
-                    CopyHeader::Match => line.check_header(copy, fields)?,
+                    CopyHeader::Match => line.check_header(copy, fields, *encoding)?,
                 }
             },
         }
@@ -231,8 +231,14 @@ impl Line<'_> {
         Ok(())
     }
 
-    fn check_header(&self, copy: &CopyIn, fields: &mut Fields) -> SqlResult<()> {
-        fields.split(self.bytes, &copy.format).map_err(|error| self.error(copy, error))?;
+    fn check_header(
+        &self,
+        copy: &CopyIn,
+        fields: &mut Fields,
+        encoding: Encoding,
+    ) -> SqlResult<()> {
+        let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;
+        fields.split(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
         let (got, expected) = (fields.len(), copy.columns.len());
         if got != expected {
             let message =

@@ -245,6 +245,7 @@ impl<E: Engine> Session<E> {
         }
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
         let output = CopyWriter::new(copy, &names)?;
+        let header = output.header(&names, encoding)?;
         let format = wire_format(&copy.format);
         let limit = if copy.pages.is_some() { self.page_bytes() } else { usize::MAX };
         let rows = match self
@@ -260,7 +261,7 @@ impl<E: Engine> Session<E> {
         };
         let out = &mut self.client.out.bytes;
         backend::copy_response(out, CopyDirection::Out, format, columns.len())?;
-        output.begin(&names, out);
+        out.extend_from_slice(&header);
         let sent = match (rows, &copy.pages) {
             (None, Some(pages)) => {
                 self.copy_pages(pages, &output, WireFormat { format, encoding }).await

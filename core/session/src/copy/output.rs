@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_pgwire::backend;
+use basalt_pgwire::{Encoding, backend};
 use basalt_plan::copy::{CopyFormat, CopyHeader, CopyKind, CopyOut, ForceQuote};
 
 use super::input::SIGNATURE;
@@ -40,14 +40,19 @@ impl CopyWriter<'_> {
         })
     }
 
-    /// Appends a header line with the column `names` to `out`, if `HEADER` was requested for text
-    /// or CSV output.
-    pub fn begin(&self, names: &[&str], out: &mut Vec<u8>) {
+    /// Returns the message with the header line of column `names` in `encoding`, or nothing unless
+    /// `HEADER` was requested for text or CSV output. Fails with 22P05 if `encoding` cannot
+    /// represent a name.
+    pub fn header(&self, names: &[&str], encoding: Encoding) -> SqlResult<Vec<u8>> {
+        let mut out = Vec::new();
         if self.format.kind != CopyKind::Binary && self.format.header != CopyHeader::None {
-            backend::copy_data(out, |out| {
-                self.line(names.iter().map(|name| Some(name.as_bytes())), &[], out);
+            let names = names.iter().map(|name| encoding.encode(name));
+            let names = names.collect::<SqlResult<Vec<_>>>()?;
+            backend::copy_data(&mut out, |out| {
+                self.line(names.iter().map(|name| Some(&**name)), &[], out);
             });
         }
+        Ok(out)
     }
 
     /// Converts leading messages of `rows`, which must be complete `DataRow` messages, until about

@@ -299,8 +299,8 @@ static COMMON_SETTINGS: &[Setting] = &[
     row(
         "session_replication_role",
         "origin",
-        SettingKind::Enum(&["origin", "replica", "local"]),
-        "Not used: there are no triggers.",
+        SettingKind::Only { accepted: &["origin", "local"], canonical: "origin" },
+        "Foreign keys are always enforced.",
     ),
     reported(
         "standard_conforming_strings",

@@ -127,6 +127,8 @@ impl ShardReplica {
         if ShardEntry::is_buckets(&entry.data) {
             self.apply_buckets(entry);
         }
+        let is_normal = entry.kind == EntryKind::Normal;
+        self.receipts.record(entry.index, ShardEntry::receipt(&entry.data).filter(|_| is_normal));
         self.ledger.committed(entry.index);
         self.applied = entry.index;
         self.applied_term = entry.term;
@@ -165,7 +167,16 @@ impl ShardReplica {
             return self.budget.spend(1, 0);
         }
         let rows = match ShardEntry::decode(entry.data.clone()) {
-            Ok(ShardEntry::Write { timestamp, writes }) => {
+            Ok(ShardEntry::Forwarded { timestamp, writes: None, .. }) => {
+                self.clock.observe(timestamp);
+                self.store.decide_intents(index, Some(timestamp));
+                self.applied_at = timestamp;
+                1
+            }
+            Ok(
+                ShardEntry::Write { timestamp, writes }
+                | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. },
+            ) => {
                 self.clock.observe(timestamp);
                 self.store.apply(index, timestamp, &writes);
                 self.applied_at = timestamp;

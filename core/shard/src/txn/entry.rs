@@ -3,7 +3,7 @@
 //! ```text
 //! version   u8       1
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
-//!                    8 buckets · 9 prepare intents
+//!                    8 buckets · 9 prepare intents · 20 forwarded
 //! write     timestamp u64, writes
 //! schema    catalog version varint, change bytes (the topology's encoding)
 //! intents   writes
@@ -12,6 +12,7 @@
 //! end       option<timestamp u64>, transaction, list<group varint>
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
+//! forwarded timestamp u64, a [`Receipt`], option<writes>
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
 //! transaction        instance varint, number u64
@@ -33,8 +34,10 @@ use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::ledger::BucketChange;
+use super::receipts::Receipt;
 
 const VERSION: u8 = 1;
+const FORWARDED: u8 = 20;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +63,9 @@ pub enum ShardEntry {
     /// Prepares a distributed transaction whose writes on this replica set are the preceding
     /// intents. The participant `primary` decides the outcome.
     PrepareIntents { transaction: TransactionId, primary: GroupId },
+    /// Commits a write that another instance forwarded: `writes`, or all preceding intents if that
+    /// is `None`.
+    Forwarded { timestamp: Timestamp, receipt: Receipt, writes: Option<Vec<RowWrite>> },
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
@@ -81,6 +87,29 @@ impl ShardEntry {
         w.u64(timestamp.0);
         w.list(writes, |w, write| write.write(w));
         w.into_bytes()
+    }
+
+    /// Encodes a `Forwarded` entry from borrowed writes.
+    pub fn encode_forwarded(
+        timestamp: Timestamp,
+        receipt: &Receipt,
+        writes: Option<&[RowWrite]>,
+    ) -> Bytes {
+        let capacity = writes.map_or(0, encoded_capacity) + receipt.response.len() + 64;
+        let mut w = write_header(FORWARDED, capacity);
+        w.u64(timestamp.0);
+        receipt.write(&mut w);
+        w.option(writes, |w, writes| w.list(writes, |w, write| write.write(w)));
+        w.into_bytes()
+    }
+
+    /// Returns the receipt of an encoded entry, or `None` unless it is a `Forwarded` entry.
+    pub fn receipt(bytes: &Bytes) -> Option<Receipt> {
+        if bytes.get(1) != Some(&FORWARDED) {
+            return None;
+        }
+        let mut r = Reader::new(bytes.slice(2..), "shard entry");
+        r.u64().and_then(|_| Receipt::read(&mut r)).ok()
     }
 
     /// Encodes an `Intents` entry from borrowed writes.
@@ -108,7 +137,7 @@ impl ShardEntry {
     /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
-            [1, _] => 2,
+            [1 | FORWARDED, _] => 2,
             [4 | 6, 1] => 3,
             _ => return None,
         };
@@ -119,6 +148,9 @@ impl ShardEntry {
     pub fn encode(&self) -> Bytes {
         match self {
             ShardEntry::Write { timestamp, writes } => Self::encode_write(*timestamp, writes),
+            ShardEntry::Forwarded { timestamp, receipt, writes } => {
+                Self::encode_forwarded(*timestamp, receipt, writes.as_deref())
+            }
             ShardEntry::Schema { version, change } => {
                 let mut w = write_header(2, change.len() + 16);
                 w.varint(version.0);
@@ -198,6 +230,11 @@ impl ShardEntry {
             9 => {
                 let (transaction, primary) = Wire::read(&mut r)?;
                 ShardEntry::PrepareIntents { transaction, primary }
+            }
+            FORWARDED => {
+                let timestamp = Timestamp(r.u64()?);
+                let (receipt, writes) = Wire::read(&mut r)?;
+                ShardEntry::Forwarded { timestamp, receipt, writes }
             }
             tag => return r.unknown_tag(tag),
         };

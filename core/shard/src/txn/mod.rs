@@ -1,10 +1,11 @@
-//! Transaction building blocks: the hybrid logical clock, log entries, two-phase commit records and
-//! read sets.
+//! Transaction building blocks: the hybrid logical clock, log entries, two-phase commit records,
+//! read sets and the receipts of forwarded writes.
 
 pub mod entry;
 pub mod hlc;
 pub mod ledger;
 pub mod read_set;
+pub mod receipts;
 
 pub use entry::ShardEntry;
 pub use hlc::HybridClock;

@@ -32,6 +32,7 @@ impl State {
         let access = AsyncCallState::default();
         let (params, context) = (call.params, call.context);
         let accessed = self.predicted_access(&Statement {
+            receipt: None,
             prepared: of,
             params,
             context,

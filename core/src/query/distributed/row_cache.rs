@@ -8,7 +8,7 @@ use std::rc::Rc;
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
 use basalt_exec::storage_reader::GatheredRows;
 use basalt_exec::{
-    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_shard::reader::StoreReader;
@@ -135,7 +135,7 @@ impl RemoteRowCache {
             *groups.get(set).ok_or_else(|| SqlError::internal("scan position is past the end"))?;
         let (source, range, filter) = (page.source, page.range.clone(), page.filter.clone());
         let version = self.versions.borrow().get(&page.table).copied().unwrap_or_default();
-        let kind = LookupKind::Range { source, range, filter, after };
+        let kind = LookupKind::Range { source, range, filter, after, first_rows: page.first_rows };
         Ok((group, Lookup { table: page.table, version, kind }))
     }
 
@@ -211,6 +211,7 @@ pub struct PageKey {
     is_global: bool,
     range: KeyRange,
     filter: Option<Bytes>,
+    first_rows: Option<FirstRows>,
     /// Whether the scan bypasses the read set, because its rows will be locked.
     pub is_unchecked: bool,
     pub position: DistributedScanPosition,
@@ -326,6 +327,7 @@ impl Reader for DistributedReader<'_> {
             is_global: table.distribution_columns().is_empty(),
             range: request.range.clone(),
             filter: request.filter.clone(),
+            first_rows: position.first_rows,
             is_unchecked: request.skips_validation,
             position: DistributedScanPosition::load(position),
         };

@@ -12,7 +12,7 @@ use basalt_types::SqlType::{
     TextArray,
 };
 use basalt_types::composite::CompositeDef;
-use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef};
+use basalt_types::schema::{ColumnIndex, Distribution, Identity, RelationKind, TableDef};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
 
@@ -241,6 +241,7 @@ struct ClassRow<'a> {
     is_populated: bool,
     persistence: char,
     acl: Datum,
+    options: Datum,
 }
 
 fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -274,6 +275,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             is_populated: table.is_populated(),
             persistence,
             acl: table_acl(&view.ring.catalog.users, table),
+            options: storage_parameters(view, table),
         }));
         rows.extend(indexes.iter().map(|index| {
             class(&ClassRow {
@@ -290,6 +292,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 is_populated: true,
                 persistence,
                 acl: Datum::Null,
+                options: Datum::Null,
             })
         }));
     }
@@ -308,6 +311,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             is_populated: true,
             persistence: 'p',
             acl: Datum::Null,
+            options: Datum::Null,
         })
     }));
     rows.extend(all().map(|t| {
@@ -325,9 +329,32 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             is_populated: true,
             persistence: 'p',
             acl: Datum::Null,
+            options: Datum::Null,
         })
     }));
     rows
+}
+
+/// Returns `reloptions`: the parameters of `CREATE TABLE … WITH (…)` that reproduce the table's
+/// distribution, which is how pg_dump preserves it. The default distribution yields NULL, so that
+/// the dump of such a table can also be restored into PostgreSQL.
+fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum {
+    let mut parameters = Vec::new();
+    match &table.distribution {
+        _ if table.kind != RelationKind::Table => {}
+        Distribution::Global => parameters.push("distributed_globally=true".to_owned()),
+        Distribution::Sharded { columns, tier } => {
+            let key = || columns.iter().map(|column| &table.columns[usize::from(*column)]);
+            if *columns != table.primary_key && !key().any(|column| column.hidden) {
+                let names: Vec<_> = key().map(|column| quote_identifier(&column.name)).collect();
+                parameters.push(format!("distributed_by={}", names.join(", ")));
+            }
+            if view.ring.tiers.get(tier).is_some_and(|tier| !tier.is_default) {
+                parameters.push(format!("tier={tier}"));
+            }
+        }
+    }
+    if parameters.is_empty() { Datum::Null } else { array(parameters.into_iter().map(text)) }
 }
 
 /// Returns all user-defined composite types.
@@ -386,7 +413,7 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         Datum::Int4(0),
         Datum::Int4(0),
         c.acl.clone(),
-        Datum::Null,
+        c.options.clone(),
         Datum::Null,
     ]
 }

@@ -166,7 +166,8 @@ fn primary_key_dependencies<'a>(
 /// Returns the rows of `pg_depend`, from which `pg_dump` derives the order of object creation. An
 /// owned sequence depends on its column, with type `i` for an identity column and `a` otherwise. A
 /// default depends on the sequences that it references, and a view's rule on the objects that the
-/// view reads.
+/// view reads. A foreign key depends on the referenced index, which in turn depends on its
+/// constraint, so that a parallel restore creates them in order.
 fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
     for (relation, s) in user_sequences(view) {
@@ -202,6 +203,12 @@ fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             }));
             let keys = primary_key_dependencies(view, query);
             rows.extend(keys.map(|key| depends(rule, (PG_CONSTRAINT, key), 'n')));
+        }
+        for key in visible_indexes(relation).iter().filter(|index| index.is_constraint) {
+            rows.push(depends((PG_CLASS, key.oid), (PG_CONSTRAINT, key.oid), 'i'));
+        }
+        for key in &relation.constraints.foreign_keys {
+            rows.push(depends((PG_CONSTRAINT, key.id.0), (PG_CLASS, key.index.0), 'n'));
         }
         for (position, column) in relation.columns.iter().enumerate() {
             let named = column.default.iter().filter(|_| column.identity.is_none());

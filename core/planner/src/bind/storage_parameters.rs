@@ -1,0 +1,100 @@
+//! The storage parameters in `CREATE TABLE … WITH (…)`.
+//!
+//! Three parameters are an alternative spelling of the `DISTRIBUTED` clause. They exist because
+//! pg_dump knows nothing of that clause but reproduces `pg_class.reloptions`:
+//!
+//! ```text
+//!   WITH (distributed_by = 'a, b', tier = 'hot')      DISTRIBUTED BY (a, b) IN TIER hot
+//!   WITH (distributed_globally = true)                DISTRIBUTED GLOBALLY
+//! ```
+//!
+//! PostgreSQL's own parameters tune its heap and autovacuum, so they have no effect. Any other name
+//! is rejected, so that a misspelled parameter cannot silently select the default distribution.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_parser::{DistributedClause, fold, parse_names};
+use basalt_types::{Datum, SqlType, text_format};
+use sqlparser::ast::{CreateTableOptions, Expr, Ident, SqlOption};
+
+const HEAP_PARAMETERS: [&str; 6] = [
+    "fillfactor",
+    "log_autovacuum_min_duration",
+    "oids",
+    "parallel_workers",
+    "toast_tuple_target",
+    "user_catalog_table",
+];
+
+/// Returns the distribution that the storage parameters in `options` select, or `None` if they do
+/// not mention one. Fails with 22023 for an unknown, repeated or conflicting parameter.
+pub(super) fn distribution(options: &CreateTableOptions) -> SqlResult<Option<DistributedClause>> {
+    let CreateTableOptions::With(options) = options else { return Ok(None) };
+    let (mut columns, mut globally, mut tier) = (None, None, None);
+    for option in options {
+        let SqlOption::KeyValue { key, value } = option else {
+            return Err(SqlError::unsupported(format_args!("storage parameter {option}")));
+        };
+        let name = fold(key);
+        let slot = match name.as_str() {
+            "distributed_by" => &mut columns,
+            "distributed_globally" => &mut globally,
+            "tier" => &mut tier,
+            name if is_heap_parameter(name) => continue,
+            name => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
+        };
+        if slot.replace(value_text(value)).is_some() {
+            return Err(invalid(format!("parameter \"{name}\" specified more than once")));
+        }
+    }
+    let is_global = globally.as_deref().map_or(Ok(false), parse_globally)?;
+    match (is_global, columns.is_some() || tier.is_some()) {
+        (false, false) => Ok(None),
+        (true, false) => Ok(Some(DistributedClause::Globally)),
+        (true, true) => Err(conflicting_distributions()),
+        (false, true) => {
+            let columns = columns.as_deref().map_or(Ok(Vec::new()), parse_columns)?;
+            Ok(Some(DistributedClause::By { columns, tier }))
+        }
+    }
+}
+
+/// Returns the 22023 error for a table whose distribution is given in more than one way.
+pub(super) fn conflicting_distributions() -> SqlError {
+    invalid("table distribution specified more than once".to_owned())
+}
+
+fn is_heap_parameter(name: &str) -> bool {
+    HEAP_PARAMETERS.contains(&name)
+        || name.starts_with("autovacuum_")
+        || name.starts_with("vacuum_")
+}
+
+/// Returns a parameter's value as text. As in PostgreSQL, a bare word is the same as a string.
+fn value_text(value: &Expr) -> String {
+    match value {
+        Expr::Identifier(ident) => fold(ident),
+        Expr::Value(literal) => {
+            literal.value.clone().into_string().unwrap_or_else(|| literal.to_string())
+        }
+        other => other.to_string(),
+    }
+}
+
+fn parse_globally(text: &str) -> SqlResult<bool> {
+    let value = text_format::parse(SqlType::Bool, -1, text).map_err(|_| {
+        invalid(format!("invalid value for boolean option \"distributed_globally\": {text}"))
+    })?;
+    Ok(value == Datum::Bool(true))
+}
+
+fn parse_columns(text: &str) -> SqlResult<Vec<Ident>> {
+    let names = parse_names(text).map_err(|_| {
+        invalid(format!("invalid value for option \"distributed_by\": {text}"))
+            .with_hint("Specify a comma-separated list of column names.")
+    })?;
+    Ok(names.into_iter().map(|name| Ident::with_quote('"', name)).collect())
+}
+
+fn invalid(message: String) -> SqlError {
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}

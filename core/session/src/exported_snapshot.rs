@@ -1,0 +1,56 @@
+//! `pg_export_snapshot()` and `SET TRANSACTION SNAPSHOT`, with which several sessions read the same
+//! snapshot, as in `pg_dump --jobs`.
+//!
+//! A snapshot's identifier is the id of the transaction that exported it, so it is valid on every
+//! instance until that transaction ends.
+
+use basalt_base::{InstanceId, SqlError, SqlResult, SqlState, TransactionId};
+
+use crate::engine::Transaction;
+use crate::settings::Settings;
+
+/// Returns the identifier of the snapshot of `transaction`. Outside a transaction block, the
+/// snapshot ends with the statement, so the identifier names no transaction.
+pub fn identifier(transaction: Option<&Transaction>) -> String {
+    let id = transaction.map(Transaction::id);
+    let (instance, number) = id.map_or((0, 0), |id| (id.instance.0, id.number));
+    format!("{instance:08X}-{number:016X}-1")
+}
+
+/// Returns the transaction that exported the snapshot `identifier`, or fails with 22023.
+pub fn exporter(identifier: &str) -> SqlResult<TransactionId> {
+    let parsed = || {
+        let (instance, number) = identifier.strip_suffix("-1")?.split_once('-')?;
+        let instance = InstanceId(u64::from_str_radix(instance, 16).ok()?);
+        Some(TransactionId { instance, number: u64::from_str_radix(number, 16).ok()? })
+    };
+    parsed().ok_or_else(|| invalid_identifier(identifier))
+}
+
+/// Returns the 22023 error for an identifier that names no snapshot.
+pub fn invalid_identifier(identifier: &str) -> SqlError {
+    let message = format!("invalid snapshot identifier: \"{identifier}\"");
+    SqlError::new(SqlState::InvalidParameterValue, message)
+}
+
+/// Checks that `transaction`, whose isolation level is in `settings`, may import a snapshot.
+///
+/// # Errors
+/// 25001 if it has accessed rows or has a savepoint, and 0A000 below `REPEATABLE READ`.
+pub fn check_importer(
+    transaction: &Transaction,
+    has_savepoint: bool,
+    settings: &Settings,
+) -> SqlResult<()> {
+    if has_savepoint || !transaction.participants().is_empty() {
+        let message = "SET TRANSACTION SNAPSHOT must be called before any query";
+        return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
+    }
+    let (_, isolation) = settings.show("transaction_isolation")?;
+    if !matches!(&*isolation, "serializable" | "repeatable read") {
+        let message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or \
+                       REPEATABLE READ";
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+    }
+    Ok(())
+}

@@ -1,0 +1,62 @@
+//! The response to a forwarded autocommit write, in the form in which it is logged with the rows.
+
+use std::cell::RefCell;
+
+use basalt_base::SqlResult;
+use basalt_exec::{CommandTag, RowSink};
+use basalt_session::SessionSequences;
+use basalt_shard::txn::receipts::{Receipt, WriteId};
+use basalt_types::Datum;
+
+use crate::errors::outcome_unknown;
+use crate::rpc::message::ResponseKind;
+use crate::rpc::row_codec::ResultWriter;
+
+/// The maximum size of the `RETURNING` rows that are logged, in bytes.
+const LOGGED_ROWS_BYTES_MAX: usize = 4 << 10;
+
+/// The state of a running statement from which its [`Receipt`] is built when it commits.
+#[derive(Clone, Copy)]
+pub struct ReceiptSource<'a> {
+    pub id: WriteId,
+    pub rows: &'a RefCell<ResultWriter>,
+    /// The session's `currval` and `lastval` state, if the statement uses sequences.
+    pub sequences: Option<&'a RefCell<SessionSequences>>,
+}
+
+impl ReceiptSource<'_> {
+    /// Returns the receipt for a statement that has produced all its rows and ends with `tag`. If
+    /// the rows are too large to log, the logged response is an 08007 error.
+    pub fn receipt(self, tag: CommandTag) -> Receipt {
+        let writer = self.rows.borrow();
+        let (tag, count) = tag.to_wire();
+        let response =
+            match writer.copy_rows(LOGGED_ROWS_BYTES_MAX) {
+                Some(rows) => ResponseKind::Rows {
+                    tag,
+                    count,
+                    types: writer.types().to_vec(),
+                    rows,
+                    warnings: Vec::new(),
+                    sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
+                },
+                None => ResponseKind::Failed(outcome_unknown().with_detail(
+                    "The statement committed, but the rows that it returned were lost.",
+                )),
+            };
+        Receipt { id: self.id, response: response.encode() }
+    }
+}
+
+/// A [`RowSink`] whose rows a [`ReceiptSource`] can read while the statement runs.
+pub struct SharedResultWriter<'a>(pub &'a RefCell<ResultWriter>);
+
+impl RowSink for SharedResultWriter<'_> {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.0.borrow_mut().row(values)
+    }
+
+    fn restart(&mut self) {
+        self.0.borrow_mut().restart();
+    }
+}

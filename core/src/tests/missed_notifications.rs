@@ -1,0 +1,77 @@
+//! Tests that a listener either receives every notification or is disconnected.
+
+use super::distributed::replica_sets;
+use super::*;
+
+const SENDER: ConnId = ConnId(11);
+const LISTENER: ConnId = ConnId(12);
+const BYSTANDER: ConnId = ConnId(13);
+const MISSED: &str = "terminating connection because it may have missed notifications";
+
+/// Returns clusters of one and of three replica sets, each with a sender on node 0 and a listener
+/// and a session that does not listen on node 2.
+fn clusters() -> [World; 2] {
+    [three_instances(), replica_sets(3)].map(|mut world| {
+        world.connect(0, SENDER);
+        world.connect(2, BYSTANDER);
+        listen(&mut world, LISTENER);
+        world
+    })
+}
+
+fn listen(world: &mut World, conn: ConnId) {
+    world.connect(2, conn);
+    world.expect(2, conn, &[("listen jobs", "LISTEN")]);
+}
+
+/// Checks that the listener was disconnected, but no other session, and that a new listener stays
+/// connected and is notified.
+fn assert_only_listener_was_disconnected(world: &mut World) {
+    assert!(world.received(2, LISTENER, MISSED), "{:?}", world.response(2, LISTENER));
+    world.expect(2, BYSTANDER, &[("select 1", "SELECT 1")]);
+    let (sender, listener) = (ConnId(21), ConnId(22));
+    world.connect(0, sender);
+    listen(world, listener);
+    world.expect(0, sender, &[("notify jobs, 'later'", "NOTIFY")]);
+    world.run(Duration::from_secs(12));
+    assert!(world.received(2, listener, "later") && !world.received(2, listener, MISSED));
+}
+
+fn lose_a_notification(world: &mut World) {
+    world.nodes[0].drops_outgoing = |body| matches!(body, Body::Request(_));
+    world.query(0, SENDER, "notify jobs, 'lost'");
+    world.run(Duration::from_millis(2_500));
+    assert!(world.received(0, SENDER, "NOTIFY"));
+    assert!(!world.received(2, LISTENER, "lost"));
+    world.nodes[0].drops_outgoing = |_| false;
+}
+
+#[test]
+fn listener_is_disconnected_after_a_lost_notification() {
+    for mut world in clusters() {
+        lose_a_notification(&mut world);
+        world.run(Duration::from_secs(2));
+        assert_only_listener_was_disconnected(&mut world);
+    }
+}
+
+#[test]
+fn listener_is_disconnected_if_the_sender_restarts_before_reporting_the_loss() {
+    for mut world in clusters() {
+        lose_a_notification(&mut world);
+        world.kill(0);
+        world.start(0);
+        world.run(Duration::from_secs(5));
+        assert_only_listener_was_disconnected(&mut world);
+    }
+}
+
+#[test]
+fn listener_on_an_isolated_instance_is_disconnected() {
+    for mut world in clusters() {
+        world.nodes[2].unreachable = vec![0, 1];
+        (0..2).for_each(|at| world.nodes[at].unreachable = vec![2]);
+        world.run(Duration::from_secs(13));
+        assert!(world.received(2, LISTENER, MISSED), "{:?}", world.response(2, LISTENER));
+    }
+}

@@ -1,0 +1,80 @@
+//! Tests that the log between two snapshots grows with the data, while the log in memory does not.
+
+use super::*;
+
+const CONN: ConnId = ConnId(7);
+const LOG_LIMIT: u64 = 64 << 10;
+const ROWS: usize = 500;
+const ROW_BYTES: usize = 2_000;
+
+/// Loads about 1 MB into each of the `sets` replica sets of `world`, whose snapshot interval starts
+/// at [`LOG_LIMIT`].
+fn load(world: &mut World, sets: usize) {
+    for node in &mut world.nodes {
+        node.config.limits.log_before_snapshot = LOG_LIMIT;
+        node.config.limits.data_before_log_growth = LOG_LIMIT;
+        node.instance.as_ref().unwrap().state.borrow_mut().config = node.config.clone();
+    }
+    world.connect(0, CONN);
+    let rows = ROWS * sets;
+    let insert = format!(
+        "insert into t select g, 0, repeat('x', {ROW_BYTES}) from generate_series(1, {rows}) g"
+    );
+    let create = "create table t (id int primary key, v int, pad text)";
+    world.expect(0, CONN, &[(create, "CREATE TABLE"), (&insert, "INSERT")]);
+}
+
+/// Updates the first `rows` rows once, five per statement. Returns the number of snapshots of its
+/// replica set that node 0 took meanwhile, and the largest size of its log in memory.
+fn update(world: &mut World, rows: usize) -> (usize, u64) {
+    let (mut snapshots, mut peak) = (BTreeSet::new(), 0);
+    for first in (1..=rows).step_by(5) {
+        let ids: Vec<String> = (first..first + 5).map(|id| id.to_string()).collect();
+        world.query(0, CONN, &format!("update t set v = v + 1 where id in ({})", ids.join(",")));
+        world.run(Duration::from_millis(40));
+        assert!(world.received(0, CONN, "UPDATE 5"), "{:?}", world.response(0, CONN));
+        world.state(0, |s| {
+            let node = s.shard.as_ref().unwrap().group.node();
+            snapshots.insert(node.snapshot().index);
+            peak = peak.max(node.log_bytes() as u64);
+        });
+    }
+    (snapshots.len() - 1, peak)
+}
+
+#[test]
+fn rewriting_the_data_twice_takes_about_two_snapshots() {
+    for (mut world, sets) in [(three_instances(), 1), (distributed::replica_sets(3), 3)] {
+        load(&mut world, sets);
+        let passes = [update(&mut world, ROWS * sets), update(&mut world, ROWS * sets)];
+        let snapshots: usize = passes.iter().map(|(snapshots, _)| snapshots).sum();
+        assert!((1..=3).contains(&snapshots), "{sets} sets: {passes:?}");
+        assert!(passes.iter().all(|(_, peak)| *peak <= 2 * LOG_LIMIT), "{sets} sets: {passes:?}");
+    }
+}
+
+#[test]
+fn follower_catches_up_after_its_entries_were_evicted() {
+    let mut world = three_instances();
+    load(&mut world, 1);
+    let leader = world.leaders(GroupId(1))[0];
+    let follower = (1..3).find(|at| *at != leader).unwrap();
+    world.kill(follower);
+    // Wait until the follower is offline, because the leader retains entries for active followers.
+    world.run(Duration::from_secs(8));
+    update(&mut world, ROWS / 5);
+    world.state(leader, |s| {
+        let node = s.shard.as_ref().unwrap().group.node();
+        assert!(node.first_index().0 > node.snapshot().index.0 + 1, "nothing was evicted");
+    });
+    world.start(follower);
+    world.run(Duration::from_secs(5));
+    let applied = |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
+    assert_eq!(applied(&world, follower), applied(&world, leader));
+    world.check_stores();
+    (0..3).for_each(|at| world.kill(at));
+    (0..3).for_each(|at| world.start(at));
+    world.run(Duration::from_secs(5));
+    world.connect(0, CONN);
+    world.expect(0, CONN, &[("select 'sum=' || sum(v) from t", "sum=100")]);
+}

@@ -1,0 +1,109 @@
+//! Snapshots that transactions on different instances share, through `pg_export_snapshot()` and
+//! `SET TRANSACTION SNAPSHOT`.
+//!
+//! The exporter takes a [global snapshot](super::global_snapshot). An importer then asks the leader
+//! of every replica set to pin it at the exporter's timestamp there. This needs no freeze, because
+//! the exporter's pins still protect the row versions and keep the buckets in place.
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
+use basalt_exec::Memory;
+use basalt_session::{Call, Transaction};
+use basalt_shard::transactions::transaction_lost;
+
+use super::global_snapshot::{self, call_expecting_done};
+use crate::rpc::message::ShardRequest;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The maximum number of attempts to take the snapshot for an export.
+const ATTEMPTS_MAX: u32 = 20;
+
+/// Returns the transaction of `call` if the statement exports its snapshot but it has none yet.
+pub fn pending_export<'c>(call: &'c Call<'_>) -> Option<&'c Transaction> {
+    let transaction = call.context.transaction.as_deref()?;
+    let is_pending = call.prepared.access.exports_snapshot && !transaction.has_global_snapshot();
+    is_pending.then_some(transaction)
+}
+
+/// Takes the global snapshot that the statement of `call` exports, if it needs one.
+///
+/// # Errors
+/// `0A000` if the transaction has written or locked rows, or `40001` if rows that it has read have
+/// changed since.
+pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    let Some(transaction) = pending_export(call) else { return Ok(()) };
+    if transaction.has_written() || transaction.has_locked() {
+        return Err(SqlError::unsupported("exporting a snapshot after writing or locking rows"));
+    }
+    let earlier = transaction.participants();
+    let deadline = instance.borrow().leader_wait_deadline();
+    transaction.begin_statement();
+    let mut attempts = 0;
+    loop {
+        let routes = instance.borrow().bucket_map.clone();
+        // The snapshot could not validate earlier reads on a replica set that has been drained.
+        if earlier.iter().any(|(group, _)| !routes.groups().contains(group)) {
+            return Err(transaction_lost());
+        }
+        let taken =
+            global_snapshot::take(instance, transaction, routes.groups(), Vec::new(), deadline)
+                .await;
+        attempts += 1;
+        // Until the client has seen a row, the transaction can start over.
+        let may_retry =
+            earlier.is_empty() && attempts < ATTEMPTS_MAX && instance.borrow().now.mono < deadline;
+        if taken.is_ok() || !may_retry {
+            return taken;
+        }
+        call.interrupt.check()?;
+        transaction.restart_statement();
+    }
+}
+
+/// Pins `transaction` at the snapshot of `exporter` on every replica set. Returns `false` if a
+/// leader does not have that snapshot, because the exporter has ended or lost it.
+///
+/// # Errors
+/// `40001` if a leader cannot be reached.
+pub async fn import(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    exporter: TransactionId,
+) -> SqlResult<bool> {
+    let (routes, deadline) = {
+        let state = instance.borrow();
+        (state.bucket_map.clone(), state.leader_wait_deadline())
+    };
+    transaction.next_attempt();
+    let import_on = |group: &GroupId| {
+        let transaction = transaction.progress(*group);
+        let request = ShardRequest::ImportSnapshot { transaction, exporter };
+        call_expecting_done(instance, *group, request, deadline)
+    };
+    let imported = wait::join(routes.groups().iter().map(import_on)).await;
+    routes.groups().iter().for_each(|group| transaction.record_response(*group));
+    match imported.into_iter().collect::<SqlResult<()>>() {
+        Ok(()) => transaction.take_global_snapshot(),
+        Err(error) if error.state == SqlState::UndefinedObject => return Ok(false),
+        Err(error) => return Err(error),
+    }
+    Ok(true)
+}
+
+impl State {
+    /// Pins the transaction that `progress` identifies at the snapshot of `exporter` on this
+    /// replica set.
+    ///
+    /// # Errors
+    /// `42704` if there is no such snapshot, or `40001`.
+    pub fn import_snapshot(
+        &mut self,
+        progress: TransactionProgress,
+        exporter: TransactionId,
+    ) -> SqlResult<()> {
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        let memory =
+            || Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        self.transactions.import_snapshot(shard, progress, exporter, self.now.mono, memory)
+    }
+}
