@@ -35,9 +35,9 @@
 //! # The snapshot interval
 //!
 //! A snapshot writes all data, so the log between two snapshots of a replica set grows with its
-//! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in memory
-//! keeps a fixed limit. Applied entries that no active follower needs are evicted from memory
-//! without a snapshot, and a follower that later turns out to need them causes one.
+//! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in
+//! memory keeps a fixed limit. Applied entries that no active follower needs are evicted from
+//! memory without a snapshot, and a follower that later turns out to need them causes one.
 //!
 //! # The bound on the WAL size
 //!

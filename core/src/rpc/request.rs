@@ -73,8 +73,8 @@ pub enum RequestKind {
     Notify(Vec<Notification>),
     /// Terminates the recipient's listening sessions, because they may have missed a notification.
     NotificationsLost,
-    /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id` with
-    /// those writes.
+    /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id`
+    /// with those writes.
     Write { group: GroupId, id: WriteId, request: Box<RequestKind> },
     /// Returns the response to the `Write` with this id, and ensures that it is not executed later.
     WriteOutcome { group: GroupId, id: WriteId },
