@@ -30,7 +30,7 @@
 //! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
 //! | `own_writes` | a statement's changes, as its volatile functions see them |
-//! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
@@ -60,10 +60,10 @@ mod dml_finalize;
 mod exchange;
 mod external_sort;
 mod foreign_key;
+mod foreign_key_values;
 mod hash_table;
 mod join;
 pub mod key_encoding;
-mod lock_rows;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
@@ -76,6 +76,7 @@ mod recursive_cte;
 mod scan;
 mod set_op;
 pub mod sink;
+mod skip_locked;
 mod sort;
 mod spill_file;
 pub mod storage_reader;
@@ -93,7 +94,7 @@ pub use memory::{Memory, Pool};
 pub use own_writes::OwnWrites;
 pub use sink::{NullSink, RowSink};
 pub use storage_reader::{
-    KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 

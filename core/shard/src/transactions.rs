@@ -48,6 +48,7 @@
 mod locking;
 mod own_ddl;
 mod read_committed;
+mod shared_snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

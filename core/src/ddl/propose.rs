@@ -209,8 +209,13 @@ impl State {
     fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
         let DdlRequest::AlterTable(request) = request else { return };
         let Call { prepared, params, context, .. } = *call;
-        let statement =
-            Statement { prepared, params, context, side_effects: &SideEffects::default() };
+        let statement = Statement {
+            prepared,
+            params,
+            context,
+            side_effects: &SideEffects::default(),
+            receipt: None,
+        };
         let calls = CallContext::new(CallMode::DryRun(self), statement);
         for alteration in &mut request.alterations {
             let TableAlteration::AddColumn(added) = alteration else { continue };

@@ -106,7 +106,13 @@ async fn first_row(instance: &InstanceHandle, sql: String) -> SqlResult<Option<V
         (context, prepared)
     };
     let side_effects = &SideEffects::default();
-    let statement = Statement { prepared: &prepared, params: &[], context: &context, side_effects };
+    let statement = Statement {
+        prepared: &prepared,
+        params: &[],
+        context: &context,
+        side_effects,
+        receipt: None,
+    };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(instance, statement, &Interrupt::default(), &mut rows).await?;
     Ok(rows.into_iter().next())

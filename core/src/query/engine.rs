@@ -8,7 +8,9 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{
+    CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+};
 use basalt_catalog::ddl::SchemaOp;
 use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::{CancelKey, scram};
@@ -28,18 +30,18 @@ use super::distributed::coordinator;
 use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
-use super::side_effects::{SideEffects, not_retried};
+use super::side_effects::SideEffects;
 use super::statement::Statement;
 use super::{forward, local};
 use crate::advisory::service;
 use crate::ddl::propose;
-use crate::errors::{failed, no_leader, outcome_unknown, starting};
+use crate::errors::{failed, no_leader, not_retried, outcome_unknown, starting};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::{broadcast, client};
+use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, own_ddl};
+use crate::txn::{commit, exported_snapshot, forwarded_write, own_ddl};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -118,6 +120,9 @@ impl Engine for InstanceEngine {
         if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
             return FastPathResult::MustWait;
         }
+        if exported_snapshot::pending_export(call).is_some() {
+            return FastPathResult::MustWait;
+        }
         let transaction = call.context.transaction.as_ref();
         if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
             && !reads_ring_only(call.prepared)
@@ -172,6 +177,14 @@ impl Engine for InstanceEngine {
 
     fn roll_back(&self, transaction: &Transaction) {
         commit::roll_back(&self.instance, transaction);
+    }
+
+    async fn import_snapshot(
+        &self,
+        transaction: &Transaction,
+        exporter: TransactionId,
+    ) -> SqlResult<bool> {
+        exported_snapshot::import(&self.instance, transaction, exporter).await
     }
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
@@ -245,8 +258,12 @@ impl Engine for InstanceEngine {
         service::release_on_end(&self.instance, pid, end)
     }
 
-    fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
-        broadcast::notify(&self.instance, notifications)
+    fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
+        notifications::notify(&self.instance, all)
+    }
+
+    fn lose_notifications(&self) {
+        self.instance.borrow_mut().lose_notifications();
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
@@ -359,6 +376,9 @@ async fn run_and_finish(
     effects: &SideEffects,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
+    if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
+        return ExecutionResult::Remote(failed(error));
+    }
     let mut ended = execute_on_leader(instance, call, effects, rows).await;
     if let ExecutionResult::Local((Err(error), _))
     | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
@@ -470,7 +490,8 @@ async fn execute_on_leader(
             Err(error) => return failed(error),
         };
         let response = if commits {
-            client::call_leader_interruptible(instance, group, request, deadline, call.interrupt)
+            let is_repeatable = !call.prepared.access.may_wait;
+            forwarded_write::call(instance, group, request, is_repeatable, deadline, call.interrupt)
                 .await
         } else {
             let pending = client::call_leader_once(instance, group, request, deadline);
@@ -511,6 +532,13 @@ async fn execute_on_leader(
             RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
             // The leader may have taken advisory locks or sent signals, and cannot undo that now.
             RpcOutcome::Unknown if call.prepared.access.may_wait => return failed(not_retried()),
+            // The leader is serving and has not executed the write, so retry without a delay.
+            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => {
+                attempts += 1;
+                if attempts < ATTEMPTS_MAX {
+                    deadline = instance.borrow().now.mono + timeout;
+                }
+            }
             _ => {
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
@@ -563,5 +591,11 @@ fn process_response(
 /// Combines the plan, parameters and session context of `call` with the record of its
 /// `side_effects` into an executable [`Statement`].
 fn statement_of<'a>(call: &Call<'a>, side_effects: &'a SideEffects) -> Statement<'a> {
-    Statement { prepared: call.prepared, params: call.params, context: call.context, side_effects }
+    Statement {
+        prepared: call.prepared,
+        params: call.params,
+        context: call.context,
+        side_effects,
+        receipt: None,
+    }
 }

@@ -1,6 +1,7 @@
 //! Forwarding of statements from a session's instance to a replica set's leader, and of their
 //! results back.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
@@ -12,12 +13,14 @@ use basalt_session::{
     Call, Interrupt, InterruptReason, RowWriter, SessionContext, SessionSequences,
     depends_on_schema,
 };
+use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
 use super::local;
 use super::planning::{SESSION_USER, refresh_catalog};
+use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
@@ -89,14 +92,15 @@ pub fn write_rows_to_client(
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything
-/// that it reflects is committed.
+/// that it reflects is committed. `id` identifies an autocommit write in the log.
 pub async fn run_forwarded(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let side_effects = SideEffects::default();
-    let response = run_until_committed(instance, forwarded, &side_effects, interrupt).await;
+    let response = run_until_committed(instance, forwarded, id, &side_effects, interrupt).await;
     let will_be_retried = match &response {
         ResponseKind::NotLeader(_) => true,
         ResponseKind::Failed(error) => {
@@ -117,11 +121,12 @@ pub async fn run_forwarded(
 async fn run_until_committed(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
     side_effects: &SideEffects,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let PendingResponse { response, wait, commits, _memory } =
-        match run_request(instance, forwarded, side_effects, interrupt).await {
+        match run_request(instance, forwarded, id, side_effects, interrupt).await {
             Ok(Some(pending)) => pending,
             Ok(None) => return ResponseKind::NotLeader(None),
             Err(error) => return ResponseKind::Failed(error),
@@ -178,6 +183,7 @@ impl PendingResponse {
 async fn run_request(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
+    id: Option<WriteId>,
     side_effects: &SideEffects,
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
@@ -187,19 +193,36 @@ async fn run_request(
     if !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }
-    let statement =
-        Statement { prepared: &prepared, params: &params, context: &context, side_effects };
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
-    let mut rows = ResultWriter::new(types, &instance.borrow().query.resources.results);
-    let executed = local::run(instance, statement, interrupt, &mut rows).await;
+    let rows = RefCell::new(ResultWriter::new(types, &instance.borrow().query.resources.results));
+    let sequences = prepared.access.uses_sequences.then_some(&*context.sequences);
+    let statement = Statement {
+        prepared: &prepared,
+        params: &params,
+        context: &context,
+        side_effects,
+        receipt: id.map(|id| ReceiptSource { id, rows: &rows, sequences, side_effects }),
+    };
+    let executed = local::run(instance, statement, interrupt, &mut SharedResultWriter(&rows)).await;
     let Some((result, wait)) = executed else { return Ok(None) };
+    // A write that outlasted its term could not be logged, but its sender can retry it.
+    let term = instance.borrow().leading_term().ok();
+    if result.is_err() && id.is_some_and(|id| Some(id.term) != term) {
+        return Ok(None);
+    }
     Ok(Some(match result {
         Ok(tag) => {
             let commits = forwarded.transaction.is_none() && !prepared.access.writes.is_empty();
-            let sequences =
-                prepared.access.uses_sequences.then(|| context.sequences.borrow().clone());
-            PendingResponse::with_rows(tag, rows, side_effects, wait, commits, sequences)
+            let sequences = sequences.map(|sequences| sequences.borrow().clone());
+            PendingResponse::with_rows(
+                tag,
+                rows.into_inner(),
+                side_effects,
+                wait,
+                commits,
+                sequences,
+            )
         }
         Err(error) => {
             let response = ResponseKind::Failed(error);

@@ -27,6 +27,7 @@ pub mod local;
 pub mod local_slice;
 pub mod planning;
 pub mod point_query;
+pub mod receipt_source;
 pub mod remote_sequences;
 pub mod route;
 pub mod scheduler;

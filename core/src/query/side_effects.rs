@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_cluster::activity::Activity;
 use basalt_session::settings::SettingOverrides;
 use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences};
@@ -24,6 +24,7 @@ use basalt_types::sequence::SequenceValue;
 
 use crate::advisory::functions::undo_acquire;
 use crate::advisory::message::LockScope;
+use crate::errors::not_retried;
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
 
@@ -208,15 +209,4 @@ impl SideEffects {
             *context.sequences.borrow_mut() = sequences;
         }
     }
-}
-
-/// Returns the `40001` error for a statement that would have to run again, but has or may have had
-/// an effect that cannot be undone.
-pub fn not_retried() -> SqlError {
-    SqlError::new(SqlState::SerializationFailure, "could not retry a statement with side effects")
-        .with_detail(
-            "The statement changed no rows, but its calls of setval, advisory lock or signal \
-             functions may have taken effect.",
-        )
-        .with_hint("Call such functions in a statement of their own.")
 }

@@ -7,6 +7,7 @@ use basalt_session::{Interrupt, SessionContext};
 use basalt_sysviews::virtual_table::{ACTIVITY_TABLE_OIDS, PG_SETTINGS, SettingRow};
 use basalt_types::Datum;
 
+use super::receipt_source::ReceiptSource;
 use super::side_effects::SideEffects;
 use crate::errors::starting;
 use crate::state::{InstanceHandle, State};
@@ -18,6 +19,8 @@ pub struct Statement<'a> {
     pub params: &'a [Datum],
     pub context: &'a SessionContext,
     pub side_effects: &'a SideEffects,
+    /// The source of the receipt to log, if this is an autocommit write of another instance.
+    pub receipt: Option<ReceiptSource<'a>>,
 }
 
 impl Statement<'_> {

@@ -31,8 +31,13 @@ impl State {
 
     fn placement(&self, call: &Call<'_>, of: &Prepared) -> SqlResult<Placement> {
         let (params, context, side_effects) = (call.params, call.context, &SideEffects::default());
-        let accessed =
-            self.predicted_access(&Statement { prepared: of, params, context, side_effects })?;
+        let accessed = self.predicted_access(&Statement {
+            prepared: of,
+            params,
+            context,
+            side_effects,
+            receipt: None,
+        })?;
         let name = |group: &GroupId| {
             let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
             let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{KeyRange, ScanPosition, ScanRequest, ScanSource};
+use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
 use bytes::Bytes;
 use itertools::Itertools;
 use xxhash_rust::xxh3::xxh3_128;
@@ -284,7 +284,10 @@ impl RemoteRowCache {
                 let (source, range, filter) =
                     (page.source, page.range.clone(), page.filter.clone());
                 let after = page.position.after.clone();
-                (page.table, LookupKind::Range { source, range, filter, after })
+                (
+                    page.table,
+                    LookupKind::Range { source, range, filter, after, first_rows: page.first_rows },
+                )
             }
         };
         Some(Lookup { table, version: self.version(table), kind })
@@ -476,6 +479,7 @@ pub struct PageKey {
     is_global: bool,
     range: KeyRange,
     filter: Option<Bytes>,
+    first_rows: Option<FirstRows>,
     /// Whether the scan bypasses the read set, because its rows will be locked.
     is_unchecked: bool,
     position: DistributedScanPosition,
@@ -490,6 +494,7 @@ impl PageKey {
             is_global: request.table.distribution_columns().is_empty(),
             range: request.range.clone(),
             filter: request.filter.clone(),
+            first_rows: position.first_rows,
             is_unchecked: request.skips_validation,
             position: DistributedScanPosition::load(position),
         }
