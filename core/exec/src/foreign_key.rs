@@ -12,6 +12,9 @@
 //! parent may have taken over the key.
 //!
 //! The child table is scanned once for all removed keys, unless an index can look up each key.
+//!
+//! If the rows are remote, each of these steps first announces its reads for all queued rows, so
+//! the number of round trips depends on the depth of a cascade and not on its width.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,16 +22,17 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::EvalContext;
-use basalt_plan::Arbiter;
+use basalt_expr::cast::convert;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
+use basalt_plan::{Arbiter, ColumnsRead, Physical};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
-use basalt_types::{Datum, RowWrite};
+use basalt_types::{Datum, RowWrite, typmod};
 
 use super::operator::{ExecNode, Row, open};
-use super::{CommandTag, ExecContext, ExecOutcome};
-use crate::constraint_errors;
-use crate::key_encoding::{KeyCoercion, coerce_key, hash_key};
+use super::{CommandTag, ConstraintLocks, ExecContext, ExecOutcome, constraint_locks};
+use crate::foreign_key_values::{KeyTypes, Side};
 use crate::write_set::{RowLocation, WriteSet};
+use crate::{constraint_errors, prefetch};
 
 /// The `SET CONSTRAINTS` state, which determines when each foreign key is checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,11 +107,45 @@ pub struct DeferredFkCheck {
 }
 
 impl DeferredFkCheck {
-    /// Fails with 23503 if the child row still exists and has no parent.
-    pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<()> {
+    /// Runs `checks` in order, with their remote reads batched. Returns the locks on the parents.
+    ///
+    /// # Errors
+    /// 23503 for the first child row that still exists and has no parent.
+    pub fn check_all(
+        checks: &[DeferredFkCheck],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<ConstraintLocks> {
+        checks.iter().for_each(|check| prefetch::announce(context, |context| check.check(context)));
+        for check in checks {
+            let now = ConstraintModes::all(ConstraintMode::Immediate);
+            let enforcer = FkEnforcer::new(&check.references, &mut Vec::new(), now);
+            let child = &enforcer.changes[check.references.keys[check.key].child];
+            if let Some(row) = child.stored_row(&check.location, context)? {
+                enforcer.announce_parent(check.key, &row, context);
+            }
+        }
+        let mut locks = ConstraintLocks::new();
+        for check in checks {
+            locks.extend(check.check(context)?);
+        }
+        Ok(locks)
+    }
+
+    /// Fails with 23503 if the child row still exists and has no parent. Otherwise returns the lock
+    /// on its parent, if any.
+    pub fn check(&self, context: &ExecContext<'_>) -> SqlResult<ConstraintLocks> {
         let now = ConstraintModes::all(ConstraintMode::Immediate);
         let mut now = FkEnforcer::new(&self.references, &mut Vec::new(), now);
-        now.check_child(self.key, &self.location, self.lost_parent, context)
+        now.check_child(self.key, &self.location, self.lost_parent, context)?;
+        Ok(now.changes[self.references.keys[self.key].parent].take_locks())
+    }
+
+    /// Adds the columns that this check depends on to `read`.
+    pub fn add_columns_to(&self, read: &mut ColumnsRead) {
+        let ForeignKeyPlan { tables, keys } = &*self.references;
+        let key = &keys[self.key];
+        read.add(&tables[key.child].table, key.columns.iter().copied());
+        read.add(&tables[key.parent].table, key.referenced.iter().copied());
     }
 
     /// Returns the definitions of the tables for which this check was planned.
@@ -135,15 +173,25 @@ pub struct FkEnforcer<'p> {
     /// row location `after`.
     direct_tables: Vec<usize>,
     after: Option<RowLocation>,
+    /// The number of `direct_tables` whose stored rows have been announced, and the last location
+    /// announced in the next one.
+    announced_tables: usize,
+    announced_after: Option<RowLocation>,
+    /// The written child rows whose remote parents have been announced but not checked, as (foreign
+    /// key position in the plan, row location).
+    parent_checks: VecDeque<(usize, RowLocation)>,
     /// The rows that a referential action such as CASCADE has changed and that must be checked in
     /// turn, as (table position in the plan, row location).
     cascaded: VecDeque<(usize, RowLocation)>,
     keys: Vec<KeyState>,
+    /// The column types of each foreign key in the plan, by position.
+    types: Vec<KeyTypes>,
     search: Option<ChildSearch<'p>>,
     /// The child rows to recheck for a parent at the end of the statement, as `NO ACTION` requires.
     /// Each is a (foreign key position in the plan, row location) pair.
     no_action_checks: VecDeque<(usize, RowLocation)>,
     writes: Vec<RowWrite>,
+    locks: ConstraintLocks,
 }
 
 impl FkEnforcer<'_> {
@@ -203,6 +251,10 @@ impl<'p> FkEnforcer<'p> {
             }
         });
         let changes = changes.collect();
+        let types = plan.keys.iter().map(|key| {
+            let (child, parent) = (&plan.tables[key.child].table, &plan.tables[key.parent].table);
+            KeyTypes::new(child, &key.columns, parent, &key.referenced)
+        });
         FkEnforcer {
             plan,
             modes,
@@ -210,11 +262,16 @@ impl<'p> FkEnforcer<'p> {
             changes,
             direct_tables,
             after: None,
+            announced_tables: 0,
+            announced_after: None,
+            parent_checks: VecDeque::new(),
             cascaded: VecDeque::new(),
             keys: plan.keys.iter().map(|_| KeyState::default()).collect(),
+            types: types.collect(),
             search: None,
             no_action_checks: VecDeque::new(),
             writes: Vec::new(),
+            locks: ConstraintLocks::new(),
         }
     }
 
@@ -227,8 +284,12 @@ impl<'p> FkEnforcer<'p> {
             }
             if let Some(search) = self.search.take() {
                 ready!(self.continue_search(search, context)?);
+            } else if let Some((table, location)) = self.next_unannounced(context) {
+                self.announce_stored(table, &location, context);
             } else if let Some((table, location)) = self.next_changed() {
                 self.check_change(table, &location, context)?;
+            } else if let Some((key, location)) = self.parent_checks.pop_front() {
+                self.check_child(key, &location, false, context)?;
             } else if let Some(key) = self.keys.iter().position(|key| !key.removed.is_empty()) {
                 self.begin_search(key, context)?;
             } else if let Some((key, location)) = self.no_action_checks.pop_front() {
@@ -248,20 +309,15 @@ impl<'p> FkEnforcer<'p> {
     }
 
     /// Handles the child row at `location` violating the foreign key at index `at` in the plan.
-    /// Fails with `error`, unless the check is deferred until commit or the statement will be
-    /// restarted after fetching remote rows. `lost_parent` is true if the parent was removed, and
-    /// false if the child was written without one.
+    /// Fails with `error`, unless the check is deferred until commit. `lost_parent` is true if the
+    /// parent was removed, and false if the child was written without one.
     fn fail_or_defer(
         &mut self,
         at: usize,
         location: &RowLocation,
         lost_parent: bool,
         error: SqlError,
-        context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        if context.reader.is_missing_rows() {
-            return Ok(());
-        }
         let FkConstraint { name, child, deferral, .. } = &self.plan.keys[at];
         let is_deferred = match self.modes.mode_for(&self.plan.tables[*child].table, name) {
             ConstraintMode::Immediate => false,
@@ -283,9 +339,59 @@ impl<'p> FkEnforcer<'p> {
         while let Some(changes) = self.changes.last_mut() {
             let outcome = ready!(changes.finish(tag, context.slice));
             self.writes.extend(outcome.writes);
+            constraint_locks::merge(&mut self.locks, outcome.locks);
             self.changes.pop();
         }
-        Poll::Ready(ExecOutcome { tag, writes: std::mem::take(&mut self.writes) })
+        let (writes, locks) = (std::mem::take(&mut self.writes), std::mem::take(&mut self.locks));
+        Poll::Ready(ExecOutcome { tag, writes, locks })
+    }
+
+    /// Returns the next row that the statement itself changed and whose stored version has not been
+    /// announced to a remote reader, as (table position in the plan, row location).
+    fn next_unannounced(&mut self, context: &ExecContext<'_>) -> Option<(usize, RowLocation)> {
+        while context.reader.is_remote() {
+            let table = *self.direct_tables.get(self.announced_tables)?;
+            self.announced_after = self.changes[table].next_location(self.announced_after.as_ref());
+            match &self.announced_after {
+                Some(location) => return Some((table, location.clone())),
+                None => self.announced_tables += 1,
+            }
+        }
+        None
+    }
+
+    /// Announces the read of the stored row at `location` in the table at index `table` in the plan.
+    fn announce_stored(&self, table: usize, location: &RowLocation, context: &ExecContext<'_>) {
+        prefetch::announce(context, |context| self.changes[table].stored_row(location, context));
+    }
+
+    /// Announces the lookup of the parent of the child `row` through the foreign key at index `at`.
+    fn announce_parent(&self, at: usize, row: &Row, context: &ExecContext<'_>) {
+        let key = &self.plan.keys[at];
+        prefetch::announce(context, |context| {
+            self.has_parent(at, &key_values(row, &key.columns), context)
+        });
+    }
+
+    /// Announces the lookups of the children of the `removed` keys of the foreign key at index `at`.
+    fn announce_children(
+        &self,
+        at: usize,
+        removed: &BTreeMap<Vec<u8>, RemovedKey>,
+        context: &ExecContext<'_>,
+    ) {
+        let key = &self.plan.keys[at];
+        let Physical::Scan(scan) = &key.children else { return };
+        if !key.finds_by_key || !context.reader.is_remote() {
+            return;
+        }
+        for removed in removed.values() {
+            if let Ok(Some(params)) =
+                self.types[at].counterpart(Side::Parent, &removed.values, &context.eval)
+            {
+                prefetch::announce_scan(scan, &params, context);
+            }
+        }
     }
 
     fn next_changed(&mut self) -> Option<(usize, RowLocation)> {
@@ -324,7 +430,7 @@ impl<'p> FkEnforcer<'p> {
             None if changes.origin_of(location).is_some() => None,
             None => now,
         };
-        self.check_as_parent(table, &stored, successor.as_ref())
+        self.check_as_parent(table, &stored, successor.as_ref(), context)
     }
 
     /// Checks that `row`, written at `location` in the table at index `table` in the plan, has a
@@ -341,7 +447,7 @@ impl<'p> FkEnforcer<'p> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.child == table) {
             let values = key_values(row, &key.columns);
             if key.may_lose_parents
-                && let Some(bytes) = encode_key(&self.changes[table], &key.columns, &values)?
+                && let Some(bytes) = self.types[at].encode(Side::Child, &values, &context.eval)?
             {
                 context.memory.reserve_key(&bytes)?;
                 self.keys[at].written_children.entry(bytes).or_default().push(location.clone());
@@ -351,9 +457,13 @@ impl<'p> FkEnforcer<'p> {
                 && self.changes[table].origin_of(location).is_some();
             let is_new = may_be_deferred
                 || before.is_none_or(|before| key_values(before, &key.columns) != values);
-            if is_new && !self.has_parent(key, &values, context)? {
+            if is_new && context.reader.is_remote() {
+                context.memory.reserve_key(&location.1)?;
+                self.announce_parent(at, row, context);
+                self.parent_checks.push_back((at, location.clone()));
+            } else if is_new && !self.has_parent(at, &values, context)? {
                 let error = self.no_parent(key, row);
-                self.fail_or_defer(at, location, false, error, context)?;
+                self.fail_or_defer(at, location, false, error)?;
             }
         }
         Ok(())
@@ -367,6 +477,7 @@ impl<'p> FkEnforcer<'p> {
         table: usize,
         row: &Row,
         new_values: Option<&Row>,
+        context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.parent == table) {
             let values = key_values(row, &key.referenced);
@@ -374,7 +485,7 @@ impl<'p> FkEnforcer<'p> {
             if new_values.as_ref() == Some(&values) {
                 continue;
             }
-            let bytes = encode_key(&self.changes[table], &key.referenced, &values)?;
+            let bytes = self.types[at].encode(Side::Parent, &values, &context.eval)?;
             let Some(bytes) = bytes else { continue };
             if self.keys[at].handled.insert(bytes.clone()) {
                 self.keys[at].removed.insert(bytes, RemovedKey { values, new_values });
@@ -384,21 +495,23 @@ impl<'p> FkEnforcer<'p> {
     }
 
     /// Returns whether a child row whose referencing columns hold `values` satisfies the foreign
-    /// key `key`, taking the statement's own writes to the parent table into account.
+    /// key at index `at` in the plan, taking the statement's own writes to the parent table into
+    /// account.
     fn has_parent(
         &self,
-        key: &FkConstraint,
+        at: usize,
         values: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<bool> {
-        has_parent(
-            &self.changes[key.parent],
-            &key.referenced,
-            key.arbiter,
-            key.match_full,
-            values,
-            context,
-        )
+        let key = &self.plan.keys[at];
+        let parent = ParentKey {
+            rows: &self.changes[key.parent],
+            columns: &key.referenced,
+            arbiter: key.arbiter,
+            types: &self.types[at],
+            match_full: key.match_full,
+        };
+        parent.is_satisfied_by(values, context)
     }
 
     fn no_parent(&self, key: &FkConstraint, row: &Row) -> SqlError {
@@ -413,17 +526,24 @@ impl<'p> FkEnforcer<'p> {
         let key = &self.plan.keys[at];
         let removed = std::mem::take(&mut self.keys[at].removed);
         for (bytes, removed) in &removed {
+            let (child, parent) = (&self.changes[key.child], self.changes[key.parent].table());
+            child.require_lock(constraint_locks::removed_key(
+                child.table(),
+                &key.columns,
+                parent,
+                &key.referenced,
+                &removed.values,
+            )?);
             let locations = self.keys[at].written_children.get(bytes).cloned().unwrap_or_default();
             for location in locations {
                 let row = self.changes[key.child].current_row(&location, context)?;
                 let Some(row) = row else { continue };
-                if key_values(&row, &key.columns) == removed.values
-                    || self.refers(key, &row, bytes)?
-                {
+                if self.referenced_key(at, &row, context)?.as_ref() == Some(bytes) {
                     self.apply_action(at, location, row, removed, context)?;
                 }
             }
         }
+        self.announce_children(at, &removed, context);
         let remaining =
             if key.finds_by_key { removed.keys().cloned().collect() } else { VecDeque::new() };
         let operator = (!key.finds_by_key).then(|| open(&key.children));
@@ -431,12 +551,16 @@ impl<'p> FkEnforcer<'p> {
         Ok(())
     }
 
-    /// Returns whether the child `row` references, through the foreign key `key`, the parent key
-    /// whose encoding is `bytes`.
-    fn refers(&self, key: &FkConstraint, row: &Row, bytes: &[u8]) -> SqlResult<bool> {
-        let values = key_values(row, &key.columns);
-        let own = encode_key(&self.changes[key.child], &key.columns, &values)?;
-        Ok(own.as_deref() == Some(bytes))
+    /// Returns the encoding of the parent key that the child `row` references through the foreign
+    /// key at index `at` in the plan, or `None` if it references none.
+    fn referenced_key(
+        &self,
+        at: usize,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Vec<u8>>> {
+        let values = key_values(row, &self.plan.keys[at].columns);
+        self.types[at].encode(Side::Child, &values, &context.eval)
     }
 
     fn continue_search(
@@ -453,14 +577,13 @@ impl<'p> FkEnforcer<'p> {
         }
         let Some(operator) = &mut search.operator else { return Ok(Poll::Ready(())) };
         let wanted = search.remaining.front().and_then(|bytes| search.removed.get(bytes));
-        let child = self.changes[key.child].table();
-        let params = wanted.map_or(Ok(Vec::new()), |removed| {
-            coerce_to_child(&removed.values, &key.columns, child)
-        });
+        let params = wanted.map_or(Ok(Some(Vec::new())), |removed| {
+            self.types[search.key].counterpart(Side::Parent, &removed.values, &context.eval)
+        })?;
         let found = match params {
-            // The key is out of range for the child's column type, so no child matches.
-            Err(()) => None,
-            Ok(params) => {
+            // The child's column type cannot represent the key, so no child matches.
+            None => None,
+            Some(params) => {
                 let eval = EvalContext { params: &params, ..context.eval };
                 match operator.next(&ExecContext { eval, ..*context }) {
                     Poll::Pending => {
@@ -479,8 +602,7 @@ impl<'p> FkEnforcer<'p> {
         };
         for row in rows {
             let location = self.changes[key.child].locate(&row, context)?;
-            let values = key_values(&row, &key.columns);
-            let bytes = encode_key(&self.changes[key.child], &key.columns, &values)?;
+            let bytes = self.referenced_key(search.key, &row, context)?;
             let removed = bytes.and_then(|bytes| search.removed.get(&bytes));
             // Children in the write set were handled when the search started.
             if let Some(removed) =
@@ -505,14 +627,19 @@ impl<'p> FkEnforcer<'p> {
     ) -> SqlResult<()> {
         let key = &self.plan.keys[at];
         let action = if removed.new_values.is_some() { &key.on_update } else { &key.on_delete };
+        self.announce_stored(key.child, &location, context);
         let mut new = row.clone();
         match (action, &removed.new_values) {
             (FkAction::NoAction, _) => {
+                self.announce_parent(at, &row, context);
                 context.memory.reserve_key(&location.1)?;
                 self.no_action_checks.push_back((at, location));
                 return Ok(());
             }
-            (FkAction::Restrict, _) => return Err(self.still_referenced(key, &row)),
+            (FkAction::Restrict, _) => {
+                self.note_child(key, &location, context);
+                return Err(self.still_referenced(key, &row));
+            }
             (FkAction::Cascade, None) => {
                 self.changes[key.child].delete(location.clone(), context)?;
                 self.cascaded.push_back((key.child, location));
@@ -520,15 +647,17 @@ impl<'p> FkEnforcer<'p> {
             }
             (FkAction::Cascade, Some(now)) => {
                 let child = self.changes[key.child].table();
-                for (value, column) in now.iter().zip(&key.columns) {
-                    let at = usize::from(*column);
-                    new[at] = match coerce_key(value.clone(), child.columns[at].ty) {
-                        KeyCoercion::Exact(value) => value,
-                        KeyCoercion::Null => Datum::Null,
-                        KeyCoercion::Below | KeyCoercion::Above => {
-                            return Err(constraint_errors::out_of_range(child, at));
-                        }
-                    };
+                let parent = self.changes[key.parent].table();
+                for ((value, own), other) in now.iter().zip(&key.columns).zip(&key.referenced) {
+                    let from = parent.columns[usize::from(*other)].ty;
+                    let to = &child.columns[usize::from(*own)];
+                    let value = convert(value.clone(), from, to.ty, &context.eval.text())?;
+                    new[usize::from(*own)] = typmod::apply(to.ty, to.typmod, value, false)?;
+                }
+                if key_values(&new, &key.columns) == key_values(&row, &key.columns) {
+                    // The assignment rounded the new key back to the removed one.
+                    self.no_action_checks.push_back((at, location));
+                    return Ok(());
                 }
             }
             (FkAction::Set(assignments), _) => {
@@ -566,14 +695,21 @@ impl<'p> FkEnforcer<'p> {
         let Some(row) = self.changes[key.child].current_row(location, context)? else {
             return Ok(());
         };
-        if self.has_parent(key, &key_values(&row, &key.columns), context)? {
+        if self.has_parent(at, &key_values(&row, &key.columns), context)? {
             return Ok(());
         }
         let error = match lost_parent {
             true => self.still_referenced(key, &row),
             false => self.no_parent(key, &row),
         };
-        self.fail_or_defer(at, location, lost_parent, error, context)
+        let checked = self.fail_or_defer(at, location, lost_parent, error);
+        checked.inspect_err(|_| self.note_child(key, location, context))
+    }
+
+    /// Reports the child row that violates `key` to the reader, because the violation is not final
+    /// if a concurrent transaction is about to delete or update that row.
+    fn note_child(&self, key: &FkConstraint, location: &RowLocation, context: &ExecContext<'_>) {
+        context.reader.note_conflict(self.changes[key.child].table(), location.0, &location.1);
     }
 
     fn still_referenced(&self, key: &FkConstraint, row: &Row) -> SqlError {
@@ -589,66 +725,37 @@ impl<'p> FkEnforcer<'p> {
     }
 }
 
-/// Returns whether a child with these key values satisfies a foreign key: either `parent` has a row
-/// with the values in the referenced `columns`, or a value is NULL. With `match_full`, NULLs are
-/// accepted only if all values are NULL.
-pub fn has_parent(
-    parent: &WriteSet<'_>,
-    columns: &[ColumnIndex],
-    arbiter: Arbiter,
-    match_full: bool,
-    values: &[Datum],
-    context: &ExecContext<'_>,
-) -> SqlResult<bool> {
-    let nulls = values.iter().filter(|value| value.is_null()).count();
-    if nulls > 0 {
-        return Ok(!match_full || nulls == values.len());
-    }
-    let table = parent.table();
-    let mut row = vec![Datum::Null; table.columns.len()];
-    for (value, column) in values.iter().zip(columns) {
-        let at = usize::from(*column);
-        match coerce_key(value.clone(), table.columns[at].ty) {
-            KeyCoercion::Exact(value) => row[at] = value,
-            _ => return Ok(false),
+/// The referenced side of a foreign key.
+pub struct ParentKey<'a, 'p> {
+    pub rows: &'a WriteSet<'p>,
+    /// The referenced columns.
+    pub columns: &'a [ColumnIndex],
+    /// The unique key on the referenced columns.
+    pub arbiter: Arbiter,
+    pub types: &'a KeyTypes,
+    pub match_full: bool,
+}
+
+impl ParentKey<'_, '_> {
+    /// Returns whether a child with these key values satisfies the foreign key: either the parent
+    /// has a row with equal values, or a value is NULL. With `match_full`, NULLs are accepted only
+    /// if all values are NULL.
+    pub fn is_satisfied_by(&self, values: &[Datum], context: &ExecContext<'_>) -> SqlResult<bool> {
+        let nulls = values.iter().filter(|value| value.is_null()).count();
+        if nulls > 0 {
+            return Ok(!self.match_full || nulls == values.len());
         }
+        let Some(key) = self.types.counterpart(Side::Child, values, &context.eval)? else {
+            return Ok(false);
+        };
+        let mut row = vec![Datum::Null; self.rows.table().columns.len()];
+        for (value, column) in key.into_iter().zip(self.columns) {
+            row[usize::from(*column)] = value;
+        }
+        self.rows.has_row_with(self.arbiter, &row, context)
     }
-    parent.has_row_with(arbiter, &row, context)
 }
 
 fn key_values(row: &Row, columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
-}
-
-/// Encodes `values`, which belong to `columns` of the table that `changes` writes to, so that equal
-/// parent and child keys have equal bytes. Returns `None` if any value is NULL.
-fn encode_key(
-    changes: &WriteSet<'_>,
-    columns: &[ColumnIndex],
-    values: &[Datum],
-) -> SqlResult<Option<Vec<u8>>> {
-    let mut bytes = Vec::new();
-    for (column, value) in columns.iter().zip(values) {
-        if !hash_key(changes.table().columns[usize::from(*column)].ty, value, &mut bytes)? {
-            return Ok(None);
-        }
-    }
-    Ok(Some(bytes))
-}
-
-/// Coerces the key `values` of a parent row to the types of the referencing `columns` of `child`.
-/// Returns `Err` if a value is NULL or out of range for its column, so that no child row can
-/// reference the key.
-fn coerce_to_child(
-    values: &[Datum],
-    columns: &[ColumnIndex],
-    child: &TableDef,
-) -> Result<Vec<Datum>, ()> {
-    let fitted = values.iter().zip(columns).map(|(value, column)| {
-        match coerce_key(value.clone(), child.columns[usize::from(*column)].ty) {
-            KeyCoercion::Exact(value) => Ok(value),
-            _ => Err(()),
-        }
-    });
-    fitted.collect()
 }

@@ -27,26 +27,31 @@
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
-//! | `exchange` | gathering the results of fragments |
+//! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
-//! | `foreign_key`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
+//! | `own_writes` | a statement's changes, as its volatile functions see them |
+//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
+//! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
 //! # Invariants
 //!
 //! - Execution never modifies stored rows. A statement that fails returns no writes.
 //! - Operators yield when the slice is exhausted, and resume where they stopped.
+//! - A read or a volatile function may suspend the statement's fiber, so neither is called while
+//!   rows are borrowed from storage.
 //! - Buffered rows count against the statement's memory limit. An operator that reaches the limit
 //!   spills to disk or fails.
 //!
 //! # Boundaries
 //!
-//! This crate must not know about Raft, commits or the wire protocol, or whether a [`Reader`] is
-//! local or remote.
+//! This crate must not know about Raft, commits or the wire protocol, or how a [`Reader`]
+//! obtains its rows.
 
 mod aggregate;
 mod apply;
 pub mod constraint_errors;
+pub mod constraint_locks;
 pub mod constraint_queries;
 mod count_star;
 mod distinct;
@@ -55,20 +60,23 @@ mod dml_finalize;
 mod exchange;
 mod external_sort;
 mod foreign_key;
+mod foreign_key_values;
 mod hash_table;
 mod join;
 pub mod key_encoding;
-mod lock_rows;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
 pub mod operator;
+mod own_writes;
 pub mod point_query;
+mod prefetch;
 mod project_set;
 mod recursive_cte;
 mod scan;
 mod set_op;
 pub mod sink;
+mod skip_locked;
 mod sort;
 mod spill_file;
 pub mod storage_reader;
@@ -80,11 +88,13 @@ mod vectorized_plan;
 mod window;
 mod write_set;
 
+pub use constraint_locks::ConstraintLocks;
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
+pub use own_writes::OwnWrites;
 pub use sink::{NullSink, RowSink};
 pub use storage_reader::{
-    KeyRange, ROWS_PENDING, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 pub use time_slice::Slice;
 
@@ -124,6 +134,8 @@ pub struct ExecContext<'a> {
     pub virtual_cache: &'a VirtualRows,
     /// The row counters for `EXPLAIN ANALYZE`, or `None` for a normal execution.
     pub instrumentation: Option<&'a Instrumentation>,
+    /// The statement's changes so far, or `None` if no volatile function reads them.
+    pub own_writes: Option<OwnWrites<'a>>,
 }
 
 /// The rows of materialized CTEs, keyed by the parameter number that identifies each CTE.
@@ -150,6 +162,15 @@ pub struct ExecOutcome {
     pub tag: CommandTag,
     /// At most one write per row. The writes to each table are ordered by bucket and key.
     pub writes: Vec<RowWrite>,
+    /// The locks that the writes need in addition to those on their own rows.
+    pub locks: ConstraintLocks,
+}
+
+impl ExecOutcome {
+    /// Creates the outcome of a statement that wrote nothing.
+    pub fn without_writes(tag: CommandTag) -> ExecOutcome {
+        ExecOutcome { tag, writes: Vec::new(), locks: ConstraintLocks::new() }
+    }
 }
 
 /// The command tag of a statement that the executor runs, with its row count.
@@ -385,7 +406,7 @@ impl<'p> Execution<'p> {
         };
         ready!(self.run_subqueries(true, reader, eval, slice))?;
         if self.changes.is_empty() && self.finisher.is_none() {
-            return Poll::Ready(Ok(ExecOutcome { tag, writes: Vec::new() }));
+            return Poll::Ready(Ok(ExecOutcome::without_writes(tag)));
         }
         let Execution {
             prepared,
@@ -401,8 +422,17 @@ impl<'p> Execution<'p> {
         let eval =
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
+        let own_writes = None;
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
+        };
         let changes = &mut self.changes;
         let finisher = self.finisher.get_or_insert_with(|| {
             DmlFinisher::new(
@@ -440,15 +470,17 @@ impl<'p> Execution<'p> {
         let eval =
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let instrumentation = instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
         let work = match work {
             Some(work) => work,
             None => match &prepared.plan {
-                Plan::Query(plan) => work.insert(MainExec::Query { operator: open(plan), rows: 0 }),
+                Plan::Query(plan) => {
+                    let mut operator = open(plan);
+                    operator.expect_rows(usize::MAX);
+                    work.insert(MainExec::Query { operator, rows: 0 })
+                }
                 Plan::Point(plan) => {
                     let mut buffer = point_query::KeyBuffer::default();
-                    let row = point_query::execute(plan, context.eval.params, reader, &mut buffer)?;
+                    let row = point_query::execute(plan, eval.params, reader, &mut buffer)?;
                     let sent = point_query::send(plan, row.as_deref(), sink)?;
                     return Poll::Ready(Ok(CommandTag::Select(sent)));
                 }
@@ -469,6 +501,17 @@ impl<'p> Execution<'p> {
                     }
                 },
             },
+        };
+        let own_writes = visible_writes(prepared, changes);
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
         };
         let tag = match work {
             MainExec::Query { operator, rows } => {
@@ -549,8 +592,17 @@ impl<'p> Execution<'p> {
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let (memory, cte_rows, virtual_cache) = (&self.memory, &self.cte_rows, &self.virtual_cache);
         let instrumentation = self.instrumentation.as_ref();
-        let context =
-            ExecContext { reader, eval, memory, slice, cte_rows, virtual_cache, instrumentation };
+        let own_writes = visible_writes(self.prepared, &self.changes);
+        let context = ExecContext {
+            reader,
+            eval,
+            memory,
+            slice,
+            cte_rows,
+            virtual_cache,
+            instrumentation,
+            own_writes,
+        };
         let rows = match running {
             RunningSubquery::Query(query) => return query.poll_result(&context),
             RunningSubquery::Dml(change, rows) => {
@@ -563,6 +615,11 @@ impl<'p> Execution<'p> {
         }
         Poll::Ready(Ok(SubqueryResult::Rows(rows)))
     }
+}
+
+/// Returns the `finished` write sets of a statement, if its volatile functions read them.
+fn visible_writes<'a>(prepared: &Prepared, finished: &'a [WriteSet<'a>]) -> Option<OwnWrites<'a>> {
+    prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None })
 }
 
 fn is_query(subquery: &Subquery) -> bool {

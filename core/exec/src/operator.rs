@@ -17,14 +17,15 @@ use super::ExecContext;
 use super::aggregate::HashAggregateExec;
 use super::apply::ApplyExec;
 use super::join::{HashJoinExec, NestedLoopJoinExec};
-use super::lock_rows::LockRowsExec;
 use super::memory::row_bytes;
 use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
+use super::skip_locked::LockRowsExec;
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
 use crate::exchange::GatherExec;
 use crate::mark_join::MarkJoinExec;
+use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
 use crate::recursive_cte::RecursiveUnionExec;
 use crate::set_op::{DistinctExec, SetOpExec};
@@ -44,6 +45,10 @@ pub trait Operator {
     /// statement must yield.
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>>;
 
+    /// Tells the operator, before the first call of [`Operator::next`], that its consumer will read
+    /// at least `count` rows if there are that many.
+    fn expect_rows(&mut self, _count: usize) {}
+
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer needs
     /// only the first `wanted` rows in the order of `columns`. Returns the number of leading
     /// columns that [`Operator::narrow_range`] can use, or 0 if narrowing has no effect.
@@ -55,6 +60,11 @@ pub trait Operator {
     /// [`Operator::push_top_n`], and also rows equal to them if `excludes_equal`. It may still
     /// return such rows.
     fn narrow_range(&mut self, _values: &[Datum], _excludes_equal: bool) {}
+
+    /// Tells the operator, before the first call of [`Operator::next`], that it may omit all but
+    /// the first `wanted` rows in the order of `columns`, or in its own order if that is empty.
+    /// Unlike [`Operator::push_top_n`], this does not pass through operators that remove rows.
+    fn keep_first(&mut self, _columns: &[(usize, KeyOrder)], _wanted: usize) {}
 
     /// Returns the number of bytes that the operator has written to temporary files.
     fn disk_bytes(&self) -> u64 {
@@ -97,6 +107,11 @@ pub struct ExecNode<'p> {
 }
 
 impl ExecNode<'_> {
+    /// Tells the operator that its consumer will read at least `count` rows if there are that many.
+    pub fn expect_rows(&mut self, count: usize) {
+        self.operator.expect_rows(count);
+    }
+
     /// Tells the operator that its consumer needs only the first `wanted` rows in the sort order
     /// given by `columns`. Returns the number of leading sort columns by which the operator can
     /// skip rows, or 0 if it cannot skip any.
@@ -108,6 +123,12 @@ impl ExecNode<'_> {
     /// equal to the cutoff if `excludes_equal` is set.
     pub fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
         self.operator.narrow_range(values, excludes_equal);
+    }
+
+    /// Allows the operator to omit all but the first `wanted` rows in the order of `columns`, or in
+    /// its own order if that is empty.
+    pub fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        self.operator.keep_first(columns, wanted);
     }
 
     /// Returns the operator's next batch of rows, `None` at the end, or `Pending` if the statement
@@ -158,6 +179,7 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
             pending: Vec::new().into_iter(),
             deferred_error: DeferredError::default(),
             row_at_a_time: is_limited && exprs.iter().any(Expr::is_volatile),
+            lookahead: None,
         }),
         Physical::HashJoin(join) => Box::new(HashJoinExec::new(join)),
         Physical::NestedLoop(join) => Box::new(NestedLoopJoinExec::new(join)),
@@ -176,7 +198,9 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys, top.as_ref()))
         }
-        Physical::LockRows { input, tables } => Box::new(LockRowsExec::new(open(input), tables)),
+        Physical::LockRows { input, tables, top } => {
+            Box::new(LockRowsExec::new(input, tables, top.as_ref()))
+        }
         Physical::Limit { input, limit, offset } => {
             Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))
         }
@@ -298,6 +322,9 @@ impl Operator for ValuesExec<'_> {
         if !rows.is_empty() && context.slice.is_exhausted() {
             return Poll::Pending;
         }
+        if self.at == 0 && context.reader.is_remote() {
+            announce_nextval(rows.iter().flatten(), 1, context);
+        }
         let mut rows = rows.iter().take(BATCH_ROWS);
         let batch = collect_batch(context, &mut self.deferred_error, || {
             let row = rows.next()?;
@@ -365,13 +392,34 @@ struct ProjectExec<'p> {
     pending: std::vec::IntoIter<Row>,
     deferred_error: DeferredError,
     row_at_a_time: bool,
+    /// The input rows that were read ahead, to fetch their values of a remote sequence together.
+    lookahead: Option<Box<Lookahead>>,
+}
+
+impl ProjectExec<'_> {
+    fn next_input(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let exprs = self.exprs;
+        if self.row_at_a_time
+            || !Lookahead::applies(context)
+            || !announce_nextval(exprs, 0, context)
+        {
+            return self.input.next(context);
+        }
+        self.lookahead.get_or_insert_default().next(&mut self.input, context, |batch| {
+            announce_nextval(exprs, batch.len(), context);
+        })
+    }
 }
 
 impl Operator for ProjectExec<'_> {
+    fn expect_rows(&mut self, count: usize) {
+        self.input.expect_rows(count);
+    }
+
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
         self.deferred_error.raise()?;
         if self.pending.len() == 0 {
-            let Some(batch) = ready!(self.input.next(context))? else {
+            let Some(batch) = ready!(self.next_input(context))? else {
                 return Poll::Ready(Ok(None));
             };
             self.pending = batch.into_iter();
@@ -400,6 +448,16 @@ impl Operator for ProjectExec<'_> {
             _ => None,
         });
         self.input.push_top_n(&below.collect::<Vec<_>>(), wanted)
+    }
+
+    fn keep_first(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) {
+        let below = columns.iter().map(|(at, order)| match &self.exprs[*at] {
+            Expr::Column { index, .. } => Some((*index, *order)),
+            _ => None,
+        });
+        if let Some(below) = below.collect::<Option<Vec<_>>>() {
+            self.input.keep_first(&below, wanted);
+        }
     }
 
     fn narrow_range(&mut self, values: &[Datum], excludes_equal: bool) {
@@ -491,7 +549,10 @@ impl Operator for LimitExec<'_> {
             Some(left) => left,
             None => {
                 let skip = offset_value(self.offset, context)?;
-                self.remaining.insert((skip, limit_value(self.limit, context)?))
+                let limit = limit_value(self.limit, context)?;
+                self.input
+                    .expect_rows(usize::try_from(skip.saturating_add(limit)).unwrap_or(usize::MAX));
+                self.remaining.insert((skip, limit))
             }
         };
         while *to_return > 0 {

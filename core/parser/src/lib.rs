@@ -69,7 +69,8 @@ pub use parameterize::{Parameterized, parameterize};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use token_rewrite::{
-    DropColumnProperty, as_drop_action, in_list_elements, split_frame_exclusion, with_ties,
+    DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
+    with_ties,
 };
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -193,6 +194,15 @@ pub fn parse_name(text: &str) -> SqlResult<identifiers::QualifiedName> {
     }
     // Clear the span, because it does not refer to the statement's text.
     Ok(identifiers::QualifiedName { span: sqlparser::tokenizer::Span::empty(), ..name })
+}
+
+/// Parses `text` as a comma-separated list of unqualified names, and returns them case-folded.
+pub fn parse_names(text: &str) -> SqlResult<Vec<String>> {
+    let source = Source::new(text);
+    let tokens = lexer::tokens(&source)?;
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    let names = cursor.names()?;
+    if cursor.at_end() { Ok(names) } else { Err(cursor.unexpected()) }
 }
 
 /// Creates a parser for `tokens` whose recursion is bounded. Returns `54001` if the AST would be

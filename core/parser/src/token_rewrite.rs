@@ -8,9 +8,10 @@
 //! | `fetch first (n) rows only`, `… with ties` | `limit (n)`, `limit "$with ties"(n)`, see [`with_ties`] |
 //! | `identity (start 5 minvalue 1)` | `identity (minvalue 1 start 5)` |
 //! | `insert into t (values …)` | `insert into t values …` |
+//! | `insert into t (with …)` | `insert into t with …` |
 //! | a query `(values …)` in an expression | `(select * from (values …) as "*VALUES*")` |
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
-//! | `for no key update`, `for key share` | `for update`, `for share` |
+//! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share`, see [`lock_clauses`] |
 //! | `for update of a, b` | `for update of a for update of b` |
 //! | `delete from t *`, `update only t` | `delete from t`, `update t` (there is no table inheritance) |
 //! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, removed |
@@ -35,7 +36,7 @@
 //! `TABLE t` is rewritten separately, in [`super::table_query`].
 
 use sqlparser::ast::{
-    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, OrderByExpr, Value,
+    Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, LockClause, OrderByExpr, Value,
 };
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan, Word};
@@ -64,6 +65,20 @@ pub fn in_list_elements(list: &[Expr]) -> &[Expr] {
         }
         all => all,
     }
+}
+
+/// The table name in the sentinel clause that precedes `FOR KEY SHARE` and `FOR NO KEY UPDATE`.
+const KEY_LOCK_SENTINEL: &str = "$key";
+
+/// Returns a query's locking clauses as the user wrote them, each with whether it contained the
+/// word `KEY`, which selects the weaker variant of its lock mode.
+pub fn lock_clauses(locks: &[LockClause]) -> impl Iterator<Item = (&LockClause, bool)> {
+    let is_sentinel = |lock: &LockClause| {
+        let name = lock.of.as_ref().and_then(|name| name.0.first()?.as_ident());
+        name.is_some_and(|name| name.value == KEY_LOCK_SENTINEL)
+    };
+    let follows_sentinel = std::iter::once(false).chain(locks.iter().map(is_sentinel));
+    locks.iter().zip(follows_sentinel).filter(move |(lock, _)| !is_sentinel(lock))
 }
 
 /// Applies all rewrites to the tokens of a statement, so that sqlparser can parse them.
@@ -269,6 +284,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::FETCH if at > 0 => self.fetch(at),
             Keyword::IDENTITY if self.is(at + 1, &Token::LParen) => self.identity(at),
             Keyword::VALUES if at > 0 && self.is(at - 1, &Token::LParen) => self.values(at - 1),
+            Keyword::WITH if at > 0 && self.is(at - 1, &Token::LParen) => self.insert_with(at - 1),
             Keyword::FOR => self.lock(at),
             Keyword::DELETE if self.keyword(at + 1) == Keyword::FROM => self.star(at + 2),
             Keyword::UPDATE if at == 0 || self.is(at - 1, &Token::RParen) => self.star(at + 1),
@@ -599,6 +615,29 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
+    /// Rewrites `INSERT INTO t (WITH …)`, which sqlparser would parse as a column list. `open` is
+    /// the index of the parenthesis before `WITH`.
+    fn insert_with(&mut self, open: usize) {
+        let Some(last) = (0..open).rfind(|at| !self.is(*at, &Token::LParen)) else { return };
+        let mut table =
+            if self.follows(last, &[Keyword::AS]) { last.saturating_sub(2) } else { last };
+        while table > 1 && self.is(table - 1, &Token::Period) {
+            table -= 2;
+        }
+        if !self.follows(table, &[Keyword::INSERT, Keyword::INTO]) {
+            return;
+        }
+        let Some(close) = self.closing(open) else { return };
+        let ends_source = matches!(self.keyword(close + 1), Keyword::ON | Keyword::RETURNING)
+            || matches!(self.tokens.get(close + 1), None | Some(Token::SemiColon | Token::RParen));
+        if open == last + 1 && ends_source {
+            self.remove(open);
+            self.remove(close);
+        } else {
+            self.wrap_in_select(open, close, "?");
+        }
+    }
+
     /// Returns whether sqlparser always parses the parenthesis at `open` as the start of a query,
     /// judging by the preceding keyword.
     fn begins_query(&self, open: usize) -> bool {
@@ -668,16 +707,19 @@ impl<'a> TokenRewriter<'a> {
         if self.follows(at + 3, &[Keyword::READ, Keyword::ONLY]) {
             return (at..at + 3).for_each(|at| self.remove(at));
         }
-        let mut end = at + 1;
-        while matches!(self.keyword(end), Keyword::NO | Keyword::KEY) {
-            end += 1;
-        }
-        let strength = match self.keyword(end) {
-            Keyword::UPDATE => "UPDATE",
-            Keyword::SHARE => "SHARE",
+        let (strength, end) = match [1, 2, 3].map(|offset| self.keyword(at + offset)) {
+            [Keyword::UPDATE, ..] => ("UPDATE", at + 1),
+            [Keyword::SHARE, ..] => ("SHARE", at + 1),
+            [Keyword::KEY, Keyword::SHARE, _] => ("SHARE", at + 2),
+            [Keyword::NO, Keyword::KEY, Keyword::UPDATE] => ("UPDATE", at + 3),
             _ => return,
         };
-        (at + 1..end).for_each(|at| self.remove(at));
+        let mut sentinel = Vec::new();
+        if end > at + 1 {
+            sentinel = vec![word("FOR"), word("SHARE"), word("OF"), name(KEY_LOCK_SENTINEL)];
+            self.insert(at, sentinel.clone());
+            (at + 1..end).for_each(|at| self.remove(at));
+        }
         if self.keyword(end + 1) != Keyword::OF {
             return;
         }
@@ -692,8 +734,8 @@ impl<'a> TokenRewriter<'a> {
             _ => &[],
         };
         for comma in commas {
-            let words = policy.iter().copied().chain(["FOR", strength, "OF"]);
-            self.replace(comma, words.map(word).collect());
+            let ended = policy.iter().copied().map(word).chain(sentinel.clone());
+            self.replace(comma, ended.chain(["FOR", strength, "OF"].map(word)).collect());
         }
     }
 
@@ -915,9 +957,12 @@ mod tests {
                 "select 1 where 1 in ((select 1) union (select 2))",
                 "SELECT 1 WHERE 1 IN ((SELECT 1) UNION (SELECT 2))",
             ),
-            ("select 1 from t for no key update", "SELECT 1 FROM t FOR UPDATE"),
             (
-                "select 1 from a, b for key share of a, b",
+                "select 1 from t for no key update",
+                "SELECT 1 FROM t FOR SHARE OF \"$key\" FOR UPDATE",
+            ),
+            (
+                "select 1 from a, b for share of a, b",
                 "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",
             ),
             ("delete from t * where a = 1", "DELETE FROM t WHERE a = 1"),

@@ -92,6 +92,7 @@ impl ClientStream {
                     reason @ (InterruptReason::Shutdown
                     | InterruptReason::Terminated
                     | InterruptReason::LocksLost
+                    | InterruptReason::NotificationsLost
                     | InterruptReason::LoginTimedOut
                     | InterruptReason::IdleInTransaction
                     | InterruptReason::IdleSession),

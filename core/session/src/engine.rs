@@ -146,6 +146,20 @@ pub trait Engine: 'static {
     /// Rolls back a transaction, discarding its writes and releasing its locks.
     fn roll_back(&self, transaction: &Transaction);
 
+    /// Makes `transaction`, which has not accessed any rows, read the snapshot that the transaction
+    /// `exporter` has exported. Returns `false` if there is no such snapshot.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 40001 if a replica set's leader cannot be reached.
+    fn import_snapshot(
+        &self,
+        transaction: &Transaction,
+        exporter: TransactionId,
+    ) -> impl Future<Output = SqlResult<bool>> {
+        let _ = (transaction, exporter);
+        async { Ok(false) }
+    }
+
     /// Releases the row locks acquired by the statements that `ROLLBACK TO` has rolled back.
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
         let _ = transaction;
@@ -212,6 +226,10 @@ pub trait Engine: 'static {
         let _ = notifications;
         async {}
     }
+
+    /// Terminates all listening sessions in the cluster, because a transaction that may have
+    /// committed could not send its notifications.
+    fn lose_notifications(&self) {}
 
     /// Forwards a cancel request to the instance that hosts the session identified by `key`.
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()>;
@@ -286,6 +304,10 @@ pub struct Transaction {
     /// was restarted before the client saw any result.
     void_attempts: Cell<(u64, u64)>,
     reads: Cell<ReadConsistency>,
+    is_read_committed: Cell<bool>,
+    /// Whether consecutive statements at READ COMMITTED share one global snapshot, because they
+    /// implement a single statement of the client.
+    shares_snapshot: Cell<bool>,
     /// Upper estimates of the rows and bytes written through other instances.
     written: Cell<(usize, usize)>,
     /// Whether the transaction also involves other replica sets. Set only when it is reconstructed
@@ -329,6 +351,9 @@ struct ParticipantState {
     /// The numbers of the statements that the participant executed, each with whether it may have
     /// written.
     statements: Vec<(u64, bool)>,
+    /// Whether the replica set joined before the current statement. Maintained only at READ
+    /// COMMITTED.
+    is_established: bool,
 }
 
 impl ParticipantState {
@@ -351,6 +376,8 @@ impl Transaction {
             statement_first_attempt: Cell::new(0),
             void_attempts: Cell::default(),
             reads: Cell::default(),
+            is_read_committed: Cell::new(false),
+            shares_snapshot: Cell::new(false),
             written: Cell::default(),
             has_other_participants: Cell::new(false),
             participants: RefCell::default(),
@@ -371,13 +398,17 @@ impl Transaction {
         transaction.attempt.set(progress.attempt);
         transaction.void_attempts.set(progress.void_attempts);
         transaction.has_other_participants.set(progress.has_other_participants);
+        transaction.is_read_committed.set(progress.is_read_committed);
+        if progress.has_global_snapshot {
+            transaction.take_global_snapshot();
+        }
         let last = (progress.last_statement > 0)
             .then_some((progress.last_statement, progress.has_written));
         let (first_answered, statements) = (progress.first_answered, last.into_iter().collect());
         transaction
             .participants
             .borrow_mut()
-            .insert(group, ParticipantState { first_answered, statements });
+            .insert(group, ParticipantState { first_answered, statements, is_established: true });
         transaction
     }
 
@@ -417,7 +448,57 @@ impl Transaction {
             has_written: part.is_some_and(ParticipantState::has_written),
             has_other_participants: self.has_other_participants.get()
                 || parts.keys().any(|other| *other != group),
+            is_read_committed: self.is_read_committed.get(),
+            has_global_snapshot: self.has_global_snapshot(),
         }
+    }
+
+    /// Returns whether the transaction runs at READ COMMITTED instead of SERIALIZABLE.
+    pub fn is_read_committed(&self) -> bool {
+        self.is_read_committed.get()
+    }
+
+    /// Sets the isolation level for a statement that is about to run. The level must not change
+    /// after the first query.
+    pub fn enter_statement(&self, is_read_committed: bool) {
+        self.is_read_committed.set(is_read_committed);
+        if is_read_committed {
+            self.participants.borrow_mut().values_mut().for_each(|part| part.is_established = true);
+        }
+    }
+
+    /// Removes the participants that joined during the last statement, which was a query at READ
+    /// COMMITTED that locked nothing. The transaction no longer depends on them, so it survives
+    /// their leader changes and commits without them.
+    pub fn forget_new_participants(&self) {
+        if self.has_global_snapshot() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, part| {
+            if !part.is_established {
+                self.record_request(*group);
+            }
+            part.is_established || part.has_written()
+        });
+    }
+
+    /// Returns the replica sets that may hold state for the transaction but are not participants.
+    pub fn bystanders(&self) -> Vec<GroupId> {
+        let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());
+        contacted.iter().copied().filter(|group| !parts.contains_key(group)).collect()
+    }
+
+    /// Makes the following statements at READ COMMITTED share one global snapshot or, with `false`,
+    /// ends the sharing.
+    pub fn set_shares_snapshot(&self, shares: bool) {
+        self.shares_snapshot.set(shares);
+        self.drop_global_snapshot();
+    }
+
+    /// Returns whether the next statement must take a global snapshot and leave it in place for the
+    /// statements that [share](Transaction::set_shares_snapshot) it.
+    pub fn needs_shared_snapshot(&self) -> bool {
+        self.shares_snapshot.get() && !self.has_global_snapshot()
     }
 
     /// Returns the participating replica sets, each with whether it may have writes.
@@ -627,7 +708,7 @@ pub struct SessionContext {
     pub channels: Rc<Channels>,
     /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
-    /// Whether the session is on another instance, in which case its settings are read-only.
+    /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.
     pub transaction: Option<Rc<Transaction>>,
@@ -732,6 +813,8 @@ pub enum InterruptReason {
     Terminated,
     /// The session's advisory locks were lost and may now be held by other sessions.
     LocksLost,
+    /// The session listens on a channel and may have missed a notification.
+    NotificationsLost,
     /// The client did not authenticate in time.
     LoginTimedOut,
     /// `idle_in_transaction_session_timeout` expired.
@@ -758,6 +841,10 @@ impl InterruptReason {
             InterruptReason::LocksLost => (
                 SqlState::AdminShutdown,
                 "terminating connection because its advisory locks could not be kept",
+            ),
+            InterruptReason::NotificationsLost => (
+                SqlState::AdminShutdown,
+                "terminating connection because it may have missed notifications",
             ),
             InterruptReason::LoginTimedOut => {
                 (SqlState::QueryCanceled, "canceling authentication due to timeout")

@@ -12,7 +12,7 @@ use basalt_types::Datum;
 
 use super::engine::SessionContext;
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
-use crate::listen_notify;
+use crate::{exported_snapshot, listen_notify};
 
 /// A function provider that layers the session's functions over the catalog's.
 #[derive(Clone, Copy)]
@@ -72,6 +72,9 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
             Some(set_config(functions, setting, value, local))
         }
         ("pg_notify", [channel, payload]) => Some(notify(context, channel, payload)),
+        ("pg_export_snapshot", []) => {
+            Some(Ok(Datum::text(exported_snapshot::identifier(context.transaction.as_deref()))))
+        }
         ("pg_listening_channels", []) => {
             let names = context.channels.names().into_iter();
             Some(Ok(Datum::Array(names.map(Datum::text).collect())))
@@ -82,10 +85,6 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
 
 /// Implements `pg_notify(channel, payload)`. NULL is treated as an empty string.
 fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResult<Datum> {
-    if context.is_remote {
-        let feature = "pg_notify() in a statement that runs on another instance";
-        return Err(SqlError::unsupported(feature).with_hint("Use NOTIFY, or SELECT it alone."));
-    }
     let text = |datum: &Datum| match datum {
         Datum::Text(text) => text.to_string(),
         _ => String::new(),
@@ -138,10 +137,6 @@ fn set_config(
     }
     let shown = Datum::text(&*trial.show(name)?.1);
     if takes_effect {
-        if context.is_remote {
-            let feature = "set_config() in a statement that runs on another instance";
-            return Err(SqlError::unsupported(feature).with_hint("Use SET, or SELECT it alone."));
-        }
         *settings = trial;
     }
     Ok(shown)

@@ -30,6 +30,7 @@
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
+//! | [`session_changes`] | the changes that a forwarded statement makes to its session |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
 //!
@@ -51,6 +52,7 @@ mod copy;
 mod cursors;
 pub mod engine;
 mod execution;
+mod exported_snapshot;
 mod extended_query;
 mod fairness;
 pub mod functions;
@@ -68,6 +70,7 @@ mod prepare_cursor;
 mod query_text;
 pub mod result_rows;
 pub mod sequences;
+pub mod session_changes;
 pub mod sessions;
 pub mod settings;
 mod simple_query;
@@ -90,6 +93,7 @@ pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
+pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
 pub use utility::write_command;

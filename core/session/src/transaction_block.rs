@@ -10,8 +10,8 @@
 //! The statements of one simple `Query`, or those before one `Sync`, form an implicit block. Schema
 //! and privilege changes are part of the transaction like any other statement.
 //!
-//! Every isolation level is accepted, and every transaction is strictly serializable, which
-//! satisfies all of PostgreSQL's levels.
+//! A block is strictly serializable unless it requests READ COMMITTED or READ UNCOMMITTED before
+//! its first query.
 //!
 //! The transaction's read set and writes are stored with the rows. See [`Transaction`].
 
@@ -31,6 +31,7 @@ use super::client_stream::IdleLimit;
 use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag, Transaction};
 use super::execution::{self, RowDestination};
 use super::settings::SettingOverrides;
+use crate::exported_snapshot;
 use crate::listen_notify::{self, ChannelAction};
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
@@ -185,6 +186,11 @@ impl<E: Engine> Session<E> {
         let timeout = self.settings.borrow().timeouts().statement;
         let mut committed =
             execution::commit(&mut self.client, &*self.engine, &block.transaction, timeout).await;
+        if let Err(error) = &committed
+            && error.state == SqlState::TransactionResolutionUnknown
+        {
+            self.abandon_channel_actions(&block.channel_actions, error);
+        }
         if !block.channel_actions.is_empty() && committed.is_ok() {
             let applied = self.apply_channel_actions(block.channel_actions).await;
             committed = committed.and_then(|tag| applied.map(|()| tag));
@@ -326,11 +332,13 @@ impl<E: Engine> Session<E> {
                     channel_actions_len: actions,
                     locks,
                 });
+                self.settings.borrow_mut().set_has_savepoint(true);
                 Ok(tag("SAVEPOINT"))
             }
             SessionStmt::Release { savepoint } => {
                 let (block, at) = self.find_savepoint(savepoint, "RELEASE SAVEPOINT")?;
                 block.savepoints.truncate(at);
+                self.settings.borrow_mut().set_has_savepoint(at > 0);
                 self.cursors.release(at);
                 Ok(tag("RELEASE"))
             }
@@ -385,6 +393,7 @@ impl<E: Engine> Session<E> {
                 self.set_modes(*modes)?;
                 Ok(tag("SET"))
             }
+            SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),
             SessionStmt::Listen { channel } => {
                 self.queue_channel_actions(Some(ChannelAction::Listen(channel.clone()))).await?;
                 Ok(tag("LISTEN"))
@@ -424,6 +433,22 @@ impl<E: Engine> Session<E> {
             None => self.start_block(BlockState::Open),
         }
         self.set_modes(modes)
+    }
+
+    /// Executes `SET TRANSACTION SNAPSHOT`.
+    async fn import_snapshot(&self, identifier: &str) -> SqlResult<()> {
+        let block = self.block.as_ref().ok_or_else(|| only_in_block("SET TRANSACTION SNAPSHOT"))?;
+        let has_savepoint = !block.savepoints.is_empty();
+        exported_snapshot::check_importer(
+            &block.transaction,
+            has_savepoint,
+            &self.settings.borrow(),
+        )?;
+        let exporter = exported_snapshot::exporter(identifier)?;
+        match self.engine.import_snapshot(&block.transaction, exporter).await? {
+            true => Ok(()),
+            false => Err(exported_snapshot::invalid_identifier(identifier)),
+        }
     }
 
     /// Sets the isolation level, access mode and deferrable mode of the current transaction.

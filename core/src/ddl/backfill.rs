@@ -25,8 +25,10 @@ use bytes::Bytes;
 use super::message::{DraftRequest, Installation};
 use super::owners::{Owners, Placement};
 use super::ring_view::RingView;
-use crate::query::async_calls::{AsyncCallState, Statement};
+use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest};
 use crate::state::State;
 use crate::wait;
@@ -101,9 +103,10 @@ async fn read_page(
     after: Option<(basalt_base::BucketId, Vec<u8>)>,
 ) -> SqlResult<LookupResult> {
     let (source, range) = (ScanSource::AllBuckets, KeyRange::default());
-    let kind = LookupKind::Range { source, range, filter: None, after };
+    let kind = LookupKind::Range { source, range, filter: None, after, first_rows: None };
     let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
-    let request = ShardRequest::Read { transaction: owners.transaction.progress(group), lookups };
+    let (transaction, columns) = (owners.transaction.progress(group), Default::default());
+    let request = ShardRequest::Read { transaction, columns, lookups };
     owners.transaction.record_request(group);
     let ResponseKind::LookupResults(mut pages) = owners.send(group, request).await? else {
         return Err(SqlError::internal("unexpected response type"));
@@ -141,13 +144,14 @@ impl State {
     ) -> SqlResult<Vec<RowWrite>> {
         let Call { prepared, params, context, .. } = *call;
         let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
-        let async_calls = &AsyncCallState::default();
-        let statement = Statement { prepared, params, context, async_calls };
+        let side_effects = &SideEffects::default();
+        let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);
         let (slice, memory) = (&Slice::unlimited(), &self.statement_memory());
         let (cte_rows, virtual_cache) = (&CteRows::new(), &VirtualRows::default());
         self.charge_rows(rows.len());
-        let (writes, _) = self.with_eval_context(&ring, &statement, time, slice, |eval| {
+        let calls = CallContext::new(CallMode::DryRun(self), statement);
+        let writes = calls.evaluate(time, slice, |eval| {
             let context = ExecContext {
                 reader,
                 eval,
@@ -156,9 +160,13 @@ impl State {
                 cte_rows,
                 virtual_cache,
                 instrumentation: None,
+                own_writes: None,
             };
             rows.iter().filter_map(|row| rewrite.convert(row, &context).transpose()).collect()
         });
+        if calls.was_stopped.get() {
+            return Err(SqlError::unsupported("a function with side effects in a table rewrite"));
+        }
         writes
     }
 }
@@ -219,8 +227,14 @@ pub async fn validate_key(owners: Owners<'_>, call: &Call<'_>, key: &Constraint)
     let prepared = owners.instance.borrow_mut().prepare(&context, &sql, &[])?;
     let tables: Vec<TableId> = prepared.access.tables().collect();
     owners.install(tables).await?;
-    let async_calls = &AsyncCallState::default();
-    let statement = Statement { prepared: &prepared, params: &[], context: &context, async_calls };
+    let side_effects = &SideEffects::default();
+    let statement = Statement {
+        prepared: &prepared,
+        params: &[],
+        context: &context,
+        side_effects,
+        receipt: None,
+    };
     let mut rows: Vec<Vec<Datum>> = Vec::new();
     coordinator::run(owners.instance, statement, owners.interrupt, &mut rows).await?;
     rows.pop().map_or(Ok(()), |values| Err(key.violation(&columns, values)))

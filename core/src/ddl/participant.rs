@@ -288,7 +288,7 @@ impl State {
             }
         }
         let write = RowWrite { table: storage, ..sequences::write_of(&table, value, buckets)? };
-        self.commit(&[write]).map(|_| values)
+        self.commit(&[write], None).map(|_| values)
     }
 
     /// Takes one step toward fencing `tables` for the transaction, and returns whether that is done.
@@ -327,7 +327,7 @@ impl State {
         let checked = self.check_deferred_fks_if(id, |check| {
             check.tables().any(|used| used.id == table) && check.tables().all(is_current)
         });
-        checked.map_err(pending_checks_error)
+        checked.map(drop).map_err(pending_checks_error)
     }
 }
 

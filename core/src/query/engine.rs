@@ -8,7 +8,9 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{
+    CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+};
 use basalt_catalog::access::Required;
 use basalt_catalog::catalog::Access;
 use basalt_exec::{CommandTag, RowSink};
@@ -23,24 +25,26 @@ use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::privilege::Privileges;
 
-use super::async_calls::{AsyncCallState, Statement};
 use super::attempt::StatementResult;
+use super::call_context::{CallContext, CallMode};
 use super::distributed::coordinator;
 use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
+use super::side_effects::SideEffects;
+use super::statement::Statement;
 use super::{forward, local, login};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
-use crate::errors::{failed, no_leader, outcome_unknown};
+use crate::errors::{failed, no_leader, not_retried, outcome_unknown};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::{broadcast, client};
+use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, table_admission};
+use crate::txn::{commit, exported_snapshot, forwarded_write, table_admission};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -135,6 +139,9 @@ impl Engine for InstanceEngine {
         if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
             return FastPathResult::MustWait;
         }
+        if exported_snapshot::pending_export(call).is_some() {
+            return FastPathResult::MustWait;
+        }
         let transaction = call.context.transaction.as_ref();
         let uses = table_admission::uses_of(&call.prepared.access);
         if state.blocked_table(transaction.map(|own| own.id()), uses).is_some() {
@@ -145,13 +152,13 @@ impl Engine for InstanceEngine {
         {
             return FastPathResult::MustWait;
         }
-        let access = AsyncCallState::default();
-        if state.route(&statement_of(call, &access)) != Route::One(state.own_group()) {
+        let effects = SideEffects::default();
+        if state.route(&statement_of(call, &effects)) != Route::One(state.own_group()) {
             return FastPathResult::MustWait;
         }
         let local_result = match state.try_point(call, rows) {
             Some(local_result) => local_result,
-            None => match local::try_run(state, statement_of(call, &access), rows) {
+            None => match local::try_run(state, statement_of(call, &effects), rows) {
                 Poll::Ready(local_result) => local_result,
                 Poll::Pending => return FastPathResult::MustWait,
             },
@@ -169,7 +176,8 @@ impl Engine for InstanceEngine {
         call: &'a Call<'a>,
         rows: &'a mut RowWriter<'_>,
     ) -> impl Future<Output = Outcome> + 'a {
-        execute(&self.instance, call, rows)
+        // The future is large, and would otherwise enlarge every future of the session.
+        Box::pin(execute(&self.instance, call, rows))
     }
 
     fn begin(&self) -> Transaction {
@@ -203,6 +211,14 @@ impl Engine for InstanceEngine {
             true => ddl::commit::roll_back(&self.instance, transaction),
             false => commit::roll_back(&self.instance, transaction),
         }
+    }
+
+    async fn import_snapshot(
+        &self,
+        transaction: &Transaction,
+        exporter: TransactionId,
+    ) -> SqlResult<bool> {
+        exported_snapshot::import(&self.instance, transaction, exporter).await
     }
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
@@ -275,8 +291,12 @@ impl Engine for InstanceEngine {
         service::release_on_end(&self.instance, pid, end)
     }
 
-    fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
-        broadcast::notify(&self.instance, notifications)
+    fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
+        notifications::notify(&self.instance, all)
+    }
+
+    fn lose_notifications(&self) {
+        self.instance.borrow_mut().lose_notifications();
     }
 
     fn forward_cancel(&self, key: CancelKey) -> impl Future<Output = ()> {
@@ -332,20 +352,21 @@ impl State {
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
     let began = instance.borrow().now.mono;
-    let access = AsyncCallState::default();
+    let effects = SideEffects::default();
     let outcome = match &call.prepared.plan {
         Plan::Ddl(..) | Plan::Access(_) => Outcome {
             result: Box::pin(ddl::statement::execute(instance, call)).await,
             barrier: None,
         },
-        Plan::AlterSystem(_) => {
-            Outcome { result: ddl::statement::alter_system(instance, call).await, barrier: None }
-        }
-        _ => match run_and_finish(instance, call, &access, rows).await {
+        Plan::AlterSystem(_) => Outcome {
+            result: Box::pin(ddl::statement::alter_system(instance, call)).await,
+            barrier: None,
+        },
+        _ => match run_and_finish(instance, call, &effects, rows).await {
             ExecutionResult::Local(local_result) => {
                 let mut outcome = instance.borrow_mut().outcome(local_result, call, began);
                 if let Ok(done) = &mut outcome.result {
-                    done.notices = as_notices(access.take_warnings());
+                    done.notices = as_notices(effects.take_warnings());
                 }
                 return outcome;
             }
@@ -379,18 +400,26 @@ impl ExecutionResult {
     }
 }
 
-/// Runs the statement of `call` [on the leader](execute_on_leader), with the async call state
-/// `access`, and sends its result to `rows`. Afterward, an autocommit statement releases its
+/// Runs the statement of `call` [on the leader](execute_on_leader), records its side
+/// `effects`, and sends its result to `rows`. Afterward, an autocommit statement releases its
 /// transaction-level advisory locks. A statement in a transaction
 /// [validates](coordinator::validate_reads) the transaction's reads, and returns an error instead
 /// of its rows if that fails.
 async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &AsyncCallState,
+    effects: &SideEffects,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
-    let ended = execute_on_leader(instance, call, access, rows).await;
+    if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
+        return ExecutionResult::Remote(failed(error));
+    }
+    let mut ended = execute_on_leader(instance, call, effects, rows).await;
+    if let ExecutionResult::Local((Err(error), _))
+    | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
+    {
+        Box::pin(effects.after_failure(instance, call.context, error)).await;
+    }
     let Some(transaction) = &call.context.transaction else {
         let pid = call.context.values.backend_pid;
         service::release_on_end(instance, pid, LockReleaseScope::Transaction { after_mark: 0 })
@@ -418,7 +447,7 @@ const ATTEMPTS_MAX: u32 = 5;
 async fn execute_on_leader(
     instance: &InstanceHandle,
     call: &Call<'_>,
-    access: &AsyncCallState,
+    effects: &SideEffects,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
@@ -443,11 +472,16 @@ async fn execute_on_leader(
         }
         let route = match is_distributed {
             true => Route::Several,
-            false => instance.borrow().route(&statement_of(call, access)),
+            false => instance.borrow().route(&statement_of(call, effects)),
         };
         let Route::One(group) = route else {
-            let done =
-                coordinator::run(instance, statement_of(call, access), call.interrupt, rows).await;
+            let done = Box::pin(coordinator::run(
+                instance,
+                statement_of(call, effects),
+                call.interrupt,
+                rows,
+            ))
+            .await;
             if matches!(&done, Err(error) if error.is_bucket_not_owned())
                 && instance.borrow().now.mono < deadline
             {
@@ -456,7 +490,7 @@ async fn execute_on_leader(
                 wait::pause(instance).await;
                 continue;
             }
-            let notices = as_notices(access.take_warnings());
+            let notices = as_notices(effects.take_warnings());
             let result = done.map(|tag| CommandCompletion { tag: tag.into(), notices });
             return ExecutionResult::Remote(Outcome { result, barrier: None });
         };
@@ -471,7 +505,7 @@ async fn execute_on_leader(
         // Use a new attempt number, because an earlier unanswered request may still be delivered.
         call.context.transaction.iter().for_each(|transaction| transaction.next_attempt());
         if runs_locally {
-            match local::run(instance, statement_of(call, access), call.interrupt, rows).await {
+            match local::run(instance, statement_of(call, effects), call.interrupt, rows).await {
                 Some((Err(error), _)) if error.is_bucket_not_owned() => {
                     is_distributed = true;
                     rows.restart();
@@ -489,12 +523,16 @@ async fn execute_on_leader(
                 }
             }
         }
+        if let Err(error) = effects.roll_back(instance, call.context).await {
+            return failed(error);
+        }
         let request = match forward::build_request(group, call) {
             Ok(request) => request,
             Err(error) => return failed(error),
         };
         let response = if commits {
-            client::call_leader_interruptible(instance, group, request, deadline, call.interrupt)
+            let is_repeatable = !call.prepared.access.may_wait;
+            forwarded_write::call(instance, group, request, is_repeatable, deadline, call.interrupt)
                 .await
         } else {
             let pending = client::call_leader_once(instance, group, request, deadline);
@@ -508,7 +546,10 @@ async fn execute_on_leader(
         };
         match response {
             RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
-                let result = process_response(call, group, response, rows);
+                let state = instance.borrow();
+                let session =
+                    CallContext::new(CallMode::FastPath(&state), statement_of(call, effects));
+                let result = process_response(call, &session, group, response, rows);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
@@ -530,6 +571,15 @@ async fn execute_on_leader(
                 return failed(error);
             }
             RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
+            // The leader may have taken advisory locks or sent signals, and cannot undo that now.
+            RpcOutcome::Unknown if call.prepared.access.may_wait => return failed(not_retried()),
+            // The leader is serving and has not executed the write, so retry without a delay.
+            RpcOutcome::Response(ResponseKind::LogPosition { .. }) => {
+                attempts += 1;
+                if attempts < ATTEMPTS_MAX {
+                    deadline = instance.borrow().now.mono + timeout;
+                }
+            }
             _ => {
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
@@ -540,23 +590,27 @@ async fn execute_on_leader(
 }
 
 /// Processes the response of `group`'s leader to a forwarded statement: sends the rows to `sink`
-/// and updates the session's sequence state and the transaction's progress.
+/// and updates the transaction's progress. The statement's changes to its session are repeated
+/// through `session`.
 ///
 /// # Errors
 /// `08007` if an autocommit write was executed but its result rows cannot be delivered.
 fn process_response(
     call: &Call<'_>,
+    session: &CallContext<'_>,
     group: GroupId,
     response: ResponseKind,
     sink: &mut RowWriter<'_>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences } = response else {
+    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes } = response
+    else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
-        *call.context.sequences.borrow_mut() = sequences;
+        *session.statement.side_effects.change_sequences(call.context) = sequences;
     }
-    let delivered = forward::write_rows_to_client(sink, &types, &rows);
+    let delivered =
+        changes.apply(session).and_then(|()| forward::write_rows_to_client(sink, &types, &rows));
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
         Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),
@@ -575,8 +629,14 @@ fn process_response(
     done
 }
 
-/// Combines the plan, parameters and session context of `call` with the async call state
-/// `async_calls` into an executable [`Statement`].
-fn statement_of<'a>(call: &Call<'a>, async_calls: &'a AsyncCallState) -> Statement<'a> {
-    Statement { prepared: call.prepared, params: call.params, context: call.context, async_calls }
+/// Combines the plan, parameters and session context of `call` with the record of its
+/// `side_effects` into an executable [`Statement`].
+fn statement_of<'a>(call: &Call<'a>, side_effects: &'a SideEffects) -> Statement<'a> {
+    Statement {
+        prepared: call.prepared,
+        params: call.params,
+        context: call.context,
+        side_effects,
+        receipt: None,
+    }
 }

@@ -5,7 +5,8 @@
 //!
 //! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
 //! an empty database that records the buckets accessed. The result is a lower bound, because real
-//! rows can lead to further buckets.
+//! rows can lead to further buckets, and because the dry run stops at the first function call that
+//! has a side effect.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -19,8 +20,9 @@ use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
-use super::async_calls::{AsyncCallState, Statement};
+use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
+use super::statement::Statement;
 use crate::ddl::ring_view::RingView;
 use crate::state::State;
 
@@ -37,6 +39,9 @@ impl State {
     pub fn route(&self, statement: &Statement<'_>) -> Route {
         if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
             // Only this instance has the catalog that the statement was planned against.
+            return Route::Several;
+        }
+        if statement.context.transaction.as_ref().is_some_and(|own| own.needs_shared_snapshot()) {
             return Route::Several;
         }
         if let Some(only) = self.bucket_map.sole_owner() {
@@ -88,8 +93,8 @@ impl State {
         Ok((recorder.buckets.into_inner(), scans_all_buckets))
     }
 
-    fn dry_run_routing(&self, statement: &Statement<'_>) -> SqlResult<BucketRecorder<'_>> {
-        let ring = RingView::new(self.ring.as_ref(), statement.context.transaction.as_deref())?;
+    fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
+        let ring = self.ring_for(statement.context)?;
         let recorder = BucketRecorder {
             ring,
             buckets: RefCell::default(),
@@ -98,10 +103,8 @@ impl State {
         let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
-        // Use throwaway state, because async calls are resolved only during real execution.
-        let statement = Statement { async_calls: &AsyncCallState::default(), ..*statement };
         let time = self.now.wall.since_2000();
-        self.with_eval_context(&recorder.ring, &statement, time, &slice, |eval| {
+        CallContext::new(CallMode::DryRun(self), *statement).evaluate(time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
         Ok(recorder)

@@ -338,6 +338,8 @@ mod tests {
             void_attempts: (1, 2),
             has_written: false,
             has_other_participants: true,
+            is_read_committed: true,
+            has_global_snapshot: false,
         }
     }
 
@@ -457,6 +459,7 @@ mod tests {
                 rows: rows.finish().0,
                 warnings: vec![SqlError::new(SqlState::Warning, "careful")],
                 sequences: None,
+                changes: basalt_session::SessionChanges::default(),
             },
         }));
         round_trip(Body::Response(Response {

@@ -129,7 +129,7 @@ fn check_in_slices(name: &str, script: &str) {
 
 /// Checks that the constraint scripts give the same results with a time slice of one row, so that
 /// every stage of a statement makes progress. Scripts that show sequence values are excluded,
-/// because a statement that restarts to fetch more values leaves gaps.
+/// because a statement that reserves more values can leave gaps.
 #[test]
 fn short_slices_do_not_change_constraint_results() {
     check_in_slices("foreign_keys.txt", include_str!("scripts/foreign_keys.txt"));
@@ -190,6 +190,29 @@ fn queries_over_replica_sets_script() {
         session.run("create schema public");
         golden::check_results(name, script, |statement| session.run(statement));
     }
+}
+
+/// Runs the golden script `script`, from the file `name`, on one replica set and on three.
+fn check_on_one_and_three_sets(name: &str, script: &str) {
+    for mut session in [Session::new(), Session::in_world(distributed::replica_sets(3))] {
+        golden::check_rows(name, script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn cross_type_keys_script() {
+    check_on_one_and_three_sets("cross_type_keys.txt", include_str!("scripts/cross_type_keys.txt"));
+}
+
+#[test]
+fn distribution_script() {
+    check_on_one_and_three_sets("distribution.txt", include_str!("scripts/distribution.txt"));
+    check("distribution_drop.txt", include_str!("scripts/distribution_drop.txt"));
+}
+
+#[test]
+fn query_sources_script() {
+    check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
 }
 
 #[test]

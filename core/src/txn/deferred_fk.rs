@@ -2,23 +2,24 @@
 //!
 //! A row's parent may be on any replica set. The coordinator therefore collects the rows with
 //! pending checks and looks up their parents like a final distributed statement of the transaction,
-//! whose reads are validated at commit. If one replica set owns all data, its leader runs the
-//! checks locally instead.
+//! and locks them. If one replica set owns all data, its leader runs the checks locally instead.
 
 use crate::ddl::ring_view::RingView;
-use basalt_base::{SqlError, SqlResult, TableId, Timestamp, UserId};
-use basalt_exec::{DeferredFkCheck, Memory, Slice};
+use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_exec::{DeferredFkCheck, Slice};
 use basalt_parser::identifiers::QualifiedName;
+use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
-use basalt_shard::reader::StoreReader;
 use basalt_types::schema::{TableDef, TableRef};
 use std::collections::BTreeMap;
 
-use crate::errors::starting;
+use super::coordinator;
 use crate::query::distributed::fetch::RemoteExecutor;
-use crate::query::distributed::row_cache::{DistributedReader, RemoteRowCache};
+use crate::query::distributed::reader::DistributedReader;
+use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::query::fiber::FiberHost;
 use crate::rpc::message::WaitingSession;
-use crate::state::{InstanceHandle, State};
+use crate::state::InstanceHandle;
 use crate::wait::{self, next_turn};
 
 /// The number of rows that are checked per turn.
@@ -60,7 +61,11 @@ pub async fn check(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    check_if(instance, transaction, |_| true, interrupt).await
+    if transaction.has_deferred_checks() {
+        check_if(instance, transaction, |_| true, interrupt).await?;
+        transaction.next_statement();
+    }
+    Ok(())
 }
 
 /// Runs the transaction's deferred checks that were planned for any of `tables`. They are skipped
@@ -102,16 +107,25 @@ async fn check_if(
     basalt_runtime::sometimes!("transaction: distributed deferred foreign key check");
     let deadline = instance.borrow().leader_wait_deadline();
     let waiter = WaitingSession { pid: 0, timeout_ms: None };
-    let executor = RemoteExecutor { instance, transaction, waiter, interrupt };
+    let mut access = TableAccess::default();
+    checks.iter().for_each(|pending| pending.add_columns_to(&mut access.columns_read));
+    let executor = RemoteExecutor { instance, transaction, access: &access, waiter, interrupt };
     transaction.begin_statement();
     loop {
         transaction.next_attempt();
-        match executor.check_deferred_keys(&checks).await {
+        let mut checked = executor.check_deferred_keys(&checks).await;
+        if transaction.is_read_committed() && coordinator::depends_on_reads(&checked) {
+            let valid = coordinator::validate_participants(instance, transaction, interrupt).await;
+            checked = valid.and(checked);
+        }
+        // Waiting for a lock can take longer than the deadline.
+        let may_retry = |error: &SqlError| match error.is_statement_outdated() {
+            true => transaction.is_read_committed() || instance.borrow().now.mono < deadline,
+            false => error.is_bucket_not_owned() && instance.borrow().now.mono < deadline,
+        };
+        match checked {
             // A bucket is migrating, or a parent row was concurrently inserted or deleted.
-            Err(error)
-                if (error.is_bucket_not_owned() || error.is_statement_outdated())
-                    && instance.borrow().now.mono < deadline =>
-            {
+            Err(error) if may_retry(&error) => {
                 transaction.restart_statement();
                 wait::pause(instance).await;
             }
@@ -123,45 +137,26 @@ async fn check_if(
 impl RemoteExecutor<'_> {
     async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
         let cache = RemoteRowCache::new(&self.instance.borrow());
+        let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
         for chunk in checks.chunks(ROWS_PER_TURN) {
-            loop {
-                self.interrupt.check()?;
-                let result = self.instance.borrow().check_against_cache(&cache, chunk);
-                if cache.has_misses() {
-                    self.fetch_missing(&cache).await?;
-                    continue;
-                }
-                if cache.is_incomplete.get() {
-                    return Err(SqlError::bucket_not_owned());
-                }
-                match result {
-                    Ok(()) => break,
-                    Err(error) => return Err(self.confirm_error(&cache, error).await),
-                }
+            self.interrupt.check()?;
+            let (internal, memory) = {
+                let state = self.instance.borrow();
+                (state.internal_context(), state.statement_memory())
+            };
+            let checked = host.run_unlimited(|fiber| {
+                let reader =
+                    DistributedReader { fiber, executor: self, cache: &cache, statement: None };
+                internal.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
+                    DeferredFkCheck::check_all(chunk, context)
+                })
+            });
+            match checked.await? {
+                Ok(parents) => self.lock_constraints(&cache, parents).await?,
+                Err(error) => return Err(self.confirm_error(&cache, error).await),
             }
             next_turn(self.instance).await;
         }
         Ok(())
-    }
-}
-
-impl State {
-    /// Runs the deferred foreign key `checks` against the remote rows in `cache`, and fails with
-    /// the first error. Rows that are not cached are recorded as misses, for the caller to fetch
-    /// before it tries again.
-    fn check_against_cache(
-        &self,
-        cache: &RemoteRowCache,
-        checks: &[DeferredFkCheck],
-    ) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Err(starting()) };
-        let local_reader = StoreReader::new(None, &ring.state, UserId(0), &[], Timestamp::MAX);
-        let reader = DistributedReader { local: local_reader, cache };
-        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
-        self.with_reader(&reader, &memory, &Slice::unlimited(), |context| {
-            // Run every check before failing, so that all cache misses are fetched in one round.
-            let result: Vec<SqlResult<()>> = checks.iter().map(|row| row.check(context)).collect();
-            result.into_iter().collect()
-        })
     }
 }

@@ -26,7 +26,8 @@ use basalt_consensus::raft::ProposeError;
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest};
 use basalt_runtime::{Completion, Now};
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::LockKey;
+use basalt_shard::row_locks::{LockRequest, write_locks};
+use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
 use basalt_types::RowWrite;
@@ -74,7 +75,7 @@ pub enum LargeCommitOutcome {
     /// This instance lost leadership.
     LeadershipLost,
     /// Another transaction holds the lock on this row.
-    Blocked(LockKey),
+    Blocked(LockRequest),
     /// The commit failed with this error.
     Failed(SqlError),
 }
@@ -124,29 +125,45 @@ impl<'a> LargeCommit<'a> {
         }
     }
 
-    /// Checks that no transaction other than `lock_owner` has locked any of the rows in `writes`.
+    /// Checks that no transaction other than `lock_owner` holds a lock that conflicts with
+    /// `requests` or `writes`.
     ///
     /// # Errors
     /// [`LargeCommitOutcome::Blocked`], or the errors of [`LargeCommit::begin`].
     pub async fn check_locks(
         &self,
+        mut requests: impl Iterator<Item = LockRequest>,
         writes: &[RowWrite],
         lock_owner: Option<TransactionId>,
     ) -> Result<(), LargeCommitOutcome> {
-        for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
+        let mut batches = writes.chunks(ROWS_CHECKED_PER_TURN);
+        loop {
+            let others: Vec<_> = requests.by_ref().take(ROWS_CHECKED_PER_TURN).collect();
+            let batch = batches.next().unwrap_or_default();
+            if others.is_empty() && batch.is_empty() {
+                return Ok(());
+            }
             self.next_turn().await?;
             let state = self.instance.borrow();
-            let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
+            let store = &state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?.store;
+            let rows = batch.iter().flat_map(|write| write_locks(store, write)).chain(others);
             if let Some(row) = state.transactions.locks.first_conflict(rows, lock_owner) {
                 return Err(LargeCommitOutcome::Blocked(row));
             }
         }
-        Ok(())
     }
 
-    /// Commits `writes`, which must contain at most one write per row.
-    pub async fn commit(self, writes: Vec<RowWrite>) -> LargeCommitOutcome {
-        let decide = |shard: &mut ShardReplica, now| shard.decide_intents(now, true);
+    /// Commits `writes`, which must contain at most one write per row. `receipt` is set if another
+    /// instance forwarded them.
+    pub async fn commit(
+        self,
+        writes: Vec<RowWrite>,
+        receipt: Option<&Receipt>,
+    ) -> LargeCommitOutcome {
+        let decide = |shard: &mut ShardReplica, now| match receipt {
+            Some(receipt) => shard.commit_forwarded(now, receipt, None),
+            None => shard.decide_intents(now, true),
+        };
         match self.write(writes, decide).await {
             Ok(index) => LargeCommitOutcome::Committed(index),
             Err(end) => end,
@@ -247,12 +264,13 @@ impl<'a> LargeCommit<'a> {
 pub async fn commit_large_transaction(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    receipt: Option<&Receipt>,
     interrupt: &Interrupt,
 ) -> LargeCommitOutcome {
     match lock_and_collect_writes(instance, progress, interrupt).await {
         Ok((commit, writes)) => {
             basalt_runtime::sometimes!("transaction: large multi-statement commit");
-            commit.commit(writes).await
+            commit.commit(writes, receipt).await
         }
         Err(end) => end,
     }
@@ -273,7 +291,7 @@ pub async fn lock_and_collect_writes<'a>(
         let (transactions, shard) =
             state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
         let validated = transactions.validate(shard, progress).map(drop);
-        validated.and_then(|()| state.check_deferred_fks(progress.id, &[]))
+        validated.and_then(|()| state.check_deferred_fks(progress.id, &[])).map(drop)
     };
     may_commit.map_err(LargeCommitOutcome::Failed)?;
     let mut writes = Vec::new();
@@ -290,7 +308,8 @@ pub async fn lock_and_collect_writes<'a>(
         }
         let shard = state.shard.as_ref().ok_or(LargeCommitOutcome::LeadershipLost)?;
         let batch = shard.without_noop_deletes(batch);
-        shard.check_writes(&batch, progress.id).map_err(LargeCommitOutcome::Failed)?;
+        let checked = state.transactions.check_writes(shard, &batch, progress.id);
+        checked.map_err(LargeCommitOutcome::Failed)?;
         writes.extend(batch);
     }
     Ok((commit, writes))

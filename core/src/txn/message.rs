@@ -6,7 +6,8 @@ use basalt_base::{
     BucketId, CatalogVersion, GroupId, IndexId, TableId, TransactionId, TransactionProgress, Wire,
     wire_struct,
 };
-use basalt_exec::{KeyRange, ScanSource};
+use basalt_exec::{FirstRows, KeyRange, ScanSource};
+use basalt_plan::{ColumnsRead, RowLock};
 use basalt_session::SessionContext;
 use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
@@ -18,11 +19,11 @@ use crate::ddl::message::DraftRequest;
 /// migration modules describe the order in which these are sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardRequest {
-    /// Reads rows at the transaction's snapshot and adds them to its read set.
-    Read { transaction: TransactionProgress, lookups: Vec<Lookup> },
+    /// Reads rows at the transaction's snapshot and adds their `columns` to its read set.
+    Read { transaction: TransactionProgress, columns: ColumnsRead, lookups: Vec<Lookup> },
     /// Like `Read`, but for rows that will be locked afterward: they are not added to the read set,
-    /// and range lookups skip rows locked by other transactions.
-    ReadUnchecked { transaction: TransactionProgress, lookups: Vec<Lookup> },
+    /// and range lookups skip rows that could not be locked in `mode`.
+    ReadUnchecked { transaction: TransactionProgress, mode: RowLock, lookups: Vec<Lookup> },
     /// Executes an encoded plan fragment at the transaction's snapshot.
     RunFragment { transaction: TransactionProgress, part: Bytes },
     /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
@@ -33,18 +34,18 @@ pub enum ShardRequest {
         is_last: bool,
         writes: Vec<RowWrite>,
     },
-    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. `shares`
-    /// selects shared mode. With no rows, only releases the locks of rolled-back statements.
+    /// Locks the given rows, identified by table, bucket and key, waiting if necessary. With no
+    /// rows, only releases the locks of rolled-back statements.
     Lock {
         transaction: TransactionProgress,
         waiter: WaitingSession,
-        shares: bool,
+        mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
     /// Locks each of the given rows that is available immediately, and reports which were locked.
     TryLock {
         transaction: TransactionProgress,
-        shares: bool,
+        mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
     /// Returns the row lock waits at this leader, for deadlock detection.
@@ -55,7 +56,8 @@ pub enum ShardRequest {
     /// Prepares a transaction (phase one of two-phase commit). The primary participant `primary`
     /// decides the outcome.
     Prepare { transaction: TransactionProgress, primary: GroupId },
-    /// Checks that the transaction's read set on this replica set is unchanged.
+    /// Checks that the transaction's read set on this replica set is unchanged. At READ COMMITTED,
+    /// this covers only the current statement, whose snapshot is then released.
     Validate { transaction: TransactionProgress },
     /// Locks a table, or prepares storage for an uncommitted schema change.
     Draft(DraftRequest),
@@ -79,6 +81,8 @@ pub enum ShardRequest {
     /// Pins the transaction's snapshot at the current time, after applying the prepared
     /// transactions that have already committed on their primary.
     PinSnapshot { transaction: TransactionProgress },
+    /// Pins the transaction's snapshot at the global snapshot of the transaction `exporter`.
+    ImportSnapshot { transaction: TransactionProgress, exporter: TransactionId },
     /// Ends a `Freeze`. Fails if the freeze expired or leadership changed in between.
     Thaw { transaction: TransactionId },
     /// Migrates buckets to another replica set.
@@ -112,6 +116,8 @@ pub enum LookupKind {
         /// An encoded filter expression to push down, as in `ScanRequest`.
         filter: Option<Bytes>,
         after: Option<(BucketId, Vec<u8>)>,
+        /// The rows after which the scan is done, or `None` to scan the whole range.
+        first_rows: Option<FirstRows>,
     },
 }
 
@@ -172,7 +178,7 @@ impl Wire for LookupKind {
                 bucket.write(w);
                 w.bytes(key);
             }
-            LookupKind::Range { source, range, filter, after } => {
+            LookupKind::Range { source, range, filter, after, first_rows } => {
                 w.u8(2);
                 let (tag, source_id) = match source {
                     ScanSource::AllBuckets => (1, 0),
@@ -185,6 +191,7 @@ impl Wire for LookupKind {
                 w.option(range.end.as_deref(), Writer::bytes);
                 filter.write(w);
                 write_position(after.as_ref(), w);
+                first_rows.write(w);
             }
         }
     }
@@ -202,7 +209,8 @@ impl Wire for LookupKind {
                 let start = r.bytes()?.to_vec();
                 let end = r.option(|r| Ok(r.bytes()?.to_vec()))?;
                 let (range, filter) = (KeyRange { start, end }, Wire::read(r)?);
-                LookupKind::Range { source, range, filter, after: read_position(r)? }
+                let (after, first_rows) = (read_position(r)?, Wire::read(r)?);
+                LookupKind::Range { source, range, filter, after, first_rows }
             }
             tag => return r.unknown_tag(tag),
         })
@@ -251,18 +259,20 @@ macro_rules! put {
 impl Wire for ShardRequest {
     fn write(&self, w: &mut Writer) {
         match self {
-            ShardRequest::Read { transaction, lookups } => put!(w, 1, transaction, lookups),
+            ShardRequest::Read { transaction, columns, lookups } => {
+                put!(w, 1, transaction, columns, lookups)
+            }
             ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes } => {
                 put!(w, 2, transaction, waiter, part, is_last, writes);
             }
-            ShardRequest::ReadUnchecked { transaction, lookups } => {
-                put!(w, 20, transaction, lookups)
+            ShardRequest::ReadUnchecked { transaction, mode, lookups } => {
+                put!(w, 20, transaction, mode, lookups)
             }
-            ShardRequest::Lock { transaction, waiter, shares, rows } => {
-                put!(w, 11, transaction, waiter, shares, rows);
+            ShardRequest::Lock { transaction, waiter, mode, rows } => {
+                put!(w, 11, transaction, waiter, mode, rows);
             }
-            ShardRequest::TryLock { transaction, shares, rows } => {
-                put!(w, 21, transaction, shares, rows);
+            ShardRequest::TryLock { transaction, mode, rows } => {
+                put!(w, 21, transaction, mode, rows);
             }
             ShardRequest::RunFragment { transaction, part } => put!(w, 16, transaction, part),
             ShardRequest::ListWaits => put!(w, 18),
@@ -271,6 +281,9 @@ impl Wire for ShardRequest {
             ShardRequest::PinBuckets { transaction } => put!(w, 17, transaction),
             ShardRequest::ListCommitted { transactions } => put!(w, 13, transactions),
             ShardRequest::PinSnapshot { transaction } => put!(w, 14, transaction),
+            ShardRequest::ImportSnapshot { transaction, exporter } => {
+                put!(w, 40, transaction, exporter)
+            }
             ShardRequest::Thaw { transaction } => put!(w, 15, transaction),
             ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
@@ -288,7 +301,11 @@ impl Wire for ShardRequest {
 
     fn read(r: &mut Reader) -> CodecResult<ShardRequest> {
         Ok(match r.u8()? {
-            1 => ShardRequest::Read { transaction: Wire::read(r)?, lookups: Wire::read(r)? },
+            1 => ShardRequest::Read {
+                transaction: Wire::read(r)?,
+                columns: Wire::read(r)?,
+                lookups: Wire::read(r)?,
+            },
             2 => ShardRequest::BufferWrites {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
@@ -299,15 +316,17 @@ impl Wire for ShardRequest {
             11 => ShardRequest::Lock {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
-                shares: Wire::read(r)?,
+                mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
-            20 => {
-                ShardRequest::ReadUnchecked { transaction: Wire::read(r)?, lookups: Wire::read(r)? }
-            }
+            20 => ShardRequest::ReadUnchecked {
+                transaction: Wire::read(r)?,
+                mode: Wire::read(r)?,
+                lookups: Wire::read(r)?,
+            },
             21 => ShardRequest::TryLock {
                 transaction: Wire::read(r)?,
-                shares: Wire::read(r)?,
+                mode: Wire::read(r)?,
                 rows: Wire::read(r)?,
             },
             3 => ShardRequest::Prepare { transaction: Wire::read(r)?, primary: Wire::read(r)? },
@@ -326,6 +345,10 @@ impl Wire for ShardRequest {
             12 => ShardRequest::Freeze { transaction: Wire::read(r)?, tables: Wire::read(r)? },
             13 => ShardRequest::ListCommitted { transactions: Wire::read(r)? },
             14 => ShardRequest::PinSnapshot { transaction: Wire::read(r)? },
+            40 => ShardRequest::ImportSnapshot {
+                transaction: Wire::read(r)?,
+                exporter: Wire::read(r)?,
+            },
             15 => ShardRequest::Thaw { transaction: Wire::read(r)? },
             17 => ShardRequest::PinBuckets { transaction: Wire::read(r)? },
             16 => ShardRequest::RunFragment { transaction: Wire::read(r)?, part: Wire::read(r)? },
@@ -347,7 +370,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let filter = Some(Bytes::from_static(b"f"));
     let range = |source| {
         let (range, filter) = (range.clone(), filter.clone());
-        lookup(LookupKind::Range { source, range, filter, after: None })
+        let first_rows = Some(FirstRows { count: 16, backwards: true });
+        lookup(LookupKind::Range { source, range, filter, after: None, first_rows })
     };
     let key = lookup(LookupKind::Key { bucket: BucketId(1), key: b"k".to_vec() });
     let lookups: Vec<Lookup> = ranges.map(range).into_iter().chain([key]).collect();
@@ -364,11 +388,15 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         rows: writes.clone(),
     };
     vec![
-        ShardRequest::Read { transaction, lookups: lookups.clone() },
-        ShardRequest::ReadUnchecked { transaction, lookups },
+        ShardRequest::Read {
+            transaction,
+            columns: ColumnsRead::default(),
+            lookups: lookups.clone(),
+        },
+        ShardRequest::ReadUnchecked { transaction, mode: RowLock::NoKeyUpdate, lookups },
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
-        ShardRequest::Lock { transaction, waiter, shares: true, rows: rows.clone() },
-        ShardRequest::TryLock { transaction, shares: false, rows },
+        ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
+        ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
         ShardRequest::ListWaits,
         ShardRequest::AbortWaiter { transaction: id, wait: 3 },
         ShardRequest::Prepare { transaction, primary: other },
@@ -382,6 +410,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },
         ShardRequest::PinSnapshot { transaction },
+        ShardRequest::ImportSnapshot { transaction, exporter: id },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },
         ShardRequest::IngestRows { schema: CatalogVersion(4), arrival },

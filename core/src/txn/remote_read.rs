@@ -5,14 +5,15 @@ use super::table_admission::wait_for_tables;
 use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
+use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
-use basalt_plan::layout_of;
+use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
-use basalt_shard::row_locks::Locker;
+use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::inline_key::Key;
@@ -30,6 +31,10 @@ use crate::wait::{respond_when_committed, yield_if_slice_spent};
 /// size.
 const PAGE_ROWS: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
+/// The number of rows examined, and the bytes of rows found, after which a response omits the
+/// remaining lookups of its request. The coordinator sends them again.
+const RESPONSE_ROWS: usize = SLICE_ROWS;
+const RESPONSE_BYTES: usize = 4 << 20;
 /// The number of consecutive fully filtered pages to skip before responding with an empty page and
 /// the scan position.
 const EMPTY_PAGES_MAX: usize = 100;
@@ -38,12 +43,12 @@ const STEP_ROWS: usize = 16;
 
 /// How a transaction protects the rows that it reads from concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReadMode {
-    /// The rows are added to the read set and validated at commit.
-    Checked,
-    /// The rows that the statement needs are locked afterward. Range scans omit rows that are
-    /// locked by others.
-    Unchecked,
+pub enum ReadMode<'a> {
+    /// These columns of the rows are added to the read set and validated later.
+    Checked(&'a ColumnsRead),
+    /// The rows that the statement needs are locked afterward, in this mode. Range scans omit rows
+    /// on which others hold conflicting locks.
+    Unchecked(RowLock),
 }
 
 /// Executes `lookups` on this replica set for the transaction that `progress` describes, and
@@ -56,7 +61,7 @@ pub async fn read(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     mut lookups: Vec<Lookup>,
-    mode: ReadMode,
+    mode: ReadMode<'_>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let mut pages = 0;
@@ -95,6 +100,10 @@ pub async fn read(
     }
 }
 
+fn row_bytes(found: &LookupResult) -> usize {
+    found.rows.iter().map(Bytes::len).sum()
+}
+
 /// The outcome of one attempt to execute lookups.
 enum LookupOutcome {
     Found(Vec<LookupResult>, Option<LogIndex>),
@@ -107,9 +116,9 @@ impl State {
         &mut self,
         progress: TransactionProgress,
         lookups: &[Lookup],
-        mode: ReadMode,
+        mode: ReadMode<'_>,
     ) -> SqlResult<LookupOutcome> {
-        let skips_validation = mode == ReadMode::Unchecked;
+        let skips_validation = matches!(mode, ReadMode::Unchecked(_));
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_sequence = |table: &TableId| {
             store.and_then(|store| store.table(*table)).is_some_and(|t| t.sequence().is_some())
@@ -127,37 +136,50 @@ impl State {
         let overlay = TxnOverlay { writes, reads: &reads, locking: None };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
+        let reader = match mode {
+            ReadMode::Checked(columns) => reader.with_columns(columns),
+            ReadMode::Unchecked(_) => reader,
+        };
         let mut found = Vec::with_capacity(lookups.len());
-        let mut scanned = 0;
+        let (mut scanned, mut bytes) = (0, 0);
         for lookup in lookups {
+            bytes += found.last().map_or(0, row_bytes);
+            if scanned >= RESPONSE_ROWS || bytes >= RESPONSE_BYTES {
+                break;
+            }
             let table = self.stored_table(progress.id, lookup.table, lookup.version);
             let table = &*table.ok_or_else(SqlError::table_changed)?;
             found.push(match &lookup.kind {
                 LookupKind::Key { bucket, key } => {
                     scanned += 1;
                     let row = match mode {
-                        ReadMode::Checked => reader.get(table, *bucket, key)?,
-                        ReadMode::Unchecked => reader.get_unvalidated(table, *bucket, key)?,
+                        ReadMode::Checked(_) => reader.get(table, *bucket, key)?,
+                        ReadMode::Unchecked(_) => reader.get_unvalidated(table, *bucket, key)?,
                     };
                     let rows = row.into_iter().collect();
                     LookupResult { rows, done: true, ..LookupResult::default() }
                 }
-                LookupKind::Range { source, range, filter, after } => {
+                LookupKind::Range { source, range, filter, after, first_rows } => {
                     let (source, range, filter) = (*source, range.clone(), filter.clone());
                     let request = ScanRequest { table, source, range, skips_validation, filter };
                     let served = shard.ledger.owned_count(ring.state.default_bucket_count());
                     let buckets = u16::try_from(served).unwrap_or(u16::MAX);
                     let schema = shard.schema;
-                    let (mut found, count) = scan_page(&reader, &request, after.clone())?;
-                    scanned += count;
-                    if skips_validation && self.transactions.locks.count() > 0 {
-                        scanned += found.rows.len();
-                        self.remove_locked_rows(
-                            &mut found.rows,
-                            table,
-                            Locker::for_statement(progress),
-                        )?;
-                    }
+                    let position = ScanPosition {
+                        after: after.clone(),
+                        done: false,
+                        backwards: first_rows.is_some_and(|first| first.backwards),
+                        first_rows: *first_rows,
+                    };
+                    let skips_locked = skips_validation && self.transactions.locks.count() > 0;
+                    let retain = |rows: &mut Vec<Bytes>| match mode {
+                        ReadMode::Unchecked(mode) if skips_locked => {
+                            self.remove_locked_rows(rows, table, progress.id, mode)
+                        }
+                        _ => Ok(()),
+                    };
+                    let (found, count) = scan_page(&reader, &request, position, retain)?;
+                    scanned += if skips_locked { 2 * count } else { count };
                     LookupResult { buckets, schema, ..found }
                 }
             });
@@ -179,13 +201,14 @@ impl State {
 }
 
 impl State {
-    /// Removes from `rows`, which are encoded rows of `table`, the ones that `locker` could not
-    /// lock. This spares the coordinator a failed lock request.
+    /// Removes from `rows`, which are encoded rows of `table`, the ones that the transaction `id`
+    /// could not lock in `mode`. This spares the coordinator a failed lock request.
     fn remove_locked_rows(
         &self,
         rows: &mut Vec<Bytes>,
         table: &TableDef,
-        locker: Locker,
+        id: TransactionId,
+        mode: RowLock,
     ) -> SqlResult<()> {
         let Some(ring) = &self.ring else { return Ok(()) };
         let layout = layout_of(table);
@@ -195,7 +218,7 @@ impl State {
             let count = || ring.state.bucket_count(table);
             let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
             let key = Key::new(&key_encoding::primary_key(table, &values)?);
-            if self.is_row_available(&(table.id, bucket, key), locker) {
+            if self.is_row_available(&LockRequest { key: (table.id, bucket, key), mode }, id) {
                 available.push(row);
             }
         }
@@ -204,27 +227,30 @@ impl State {
     }
 }
 
-/// Scans one page of the range in `request` and applies its filter. The scan resumes after the
-/// bucket and key `after`, or starts at the beginning if that is `None`. Returns the page and the
-/// number of rows examined.
+/// Scans one page of the range in `request` from `position`, and applies its filter and then
+/// `retain`, which may remove further rows. Returns the page and the number of rows examined.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
-    after: Option<(basalt_base::BucketId, Vec<u8>)>,
+    mut position: ScanPosition,
+    retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
-    let mut position = ScanPosition { after, ..ScanPosition::default() };
+    let wanted = position.first_rows.map_or(usize::MAX, |first| first.count as usize);
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
     let layout = layout_of(request.table);
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
     while !position.done && scanned < PAGE_ROWS && bytes < PAGE_BYTES {
-        let before = rows.len();
-        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut rows)?.max(1);
+        let mut step = Vec::with_capacity(STEP_ROWS);
+        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut step)?.max(1);
         if let Some(filter) = &filter {
-            apply_filter(&mut rows, before, &layout, filter);
+            apply_filter(&mut step, &layout, filter);
         }
-        bytes += rows[before..].iter().map(|row| row.len()).sum::<usize>();
+        retain(&mut step)?;
+        bytes += step.iter().map(|row| row.len()).sum::<usize>();
+        rows.append(&mut step);
+        position.done |= rows.len() >= wanted;
     }
     let found = LookupResult {
         rows,
@@ -235,18 +261,14 @@ fn scan_page(
     Ok((found, scanned))
 }
 
-/// Removes the rows from index `from` on that do not satisfy `filter`. A row whose evaluation fails
-/// is kept, because the coordinator evaluates the filter again and reports the error.
-fn apply_filter(rows: &mut Vec<Bytes>, from: usize, layout: &RowLayout, filter: &Expr) {
+/// Removes the rows that do not satisfy `filter`. A row whose evaluation fails is kept, because the
+/// coordinator evaluates the filter again and reports the error.
+fn apply_filter(rows: &mut Vec<Bytes>, layout: &RowLayout, filter: &Expr) {
     let passes = |row: &Bytes| {
         with_detached_context(STEPS_MAX, |context| {
             let row = RowRef::new(layout, row)?;
             filter.eval_condition(&row, context)
         })
     };
-    let mut at = 0;
-    rows.retain(|row| {
-        at += 1;
-        at <= from || passes(row).unwrap_or(true)
-    });
+    rows.retain(|row| passes(row).unwrap_or(true));
 }

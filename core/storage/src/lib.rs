@@ -9,12 +9,14 @@
 //! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
 //! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
 //! | [`secondary`] | secondary indexes |
+//! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
 //! | `intents` | the provisional rows of large transactions |
 //! | [`wal`] | the write-ahead log and its recovery |
 //! | [`snapshot`], `dropped_buckets` | Raft snapshots, taken without blocking writes |
 //! | [`spill`] | temporary files for operators that exceed their memory budget |
 //! | [`disk`], `read_ahead` | submission of disk operations |
 //! | `deque`, [`ordered_map`], `sorted_runs` | supporting data structures |
+//! | `row_changes` | comparison of row versions, for validation and locking |
 //! | `verify`, `model_disk` | consistency checks and a crash model, for tests |
 //!
 //! # Invariants
@@ -34,6 +36,7 @@
 mod btree;
 mod bucket_trees;
 mod deque;
+mod detached_bucket;
 pub mod disk;
 mod dropped_buckets;
 pub mod inline_key;
@@ -44,6 +47,7 @@ pub mod model_disk;
 mod mvcc_tree;
 pub mod ordered_map;
 mod read_ahead;
+mod row_changes;
 mod scan;
 pub mod secondary;
 pub mod snapshot;
@@ -60,6 +64,7 @@ pub mod wal;
 pub use btree::AllVisibleRows;
 pub use disk::DiskHandle;
 pub use ordered_map::{ALL_KEYS, KeyRange};
+pub use row_changes::UniqueKeyChanges;
 pub use scan::BucketScan;
 pub use spill::{SpillFile, SpillSpace};
 pub use store::{GcPin, Store};

@@ -111,6 +111,7 @@ impl TestDb {
             search_path: &self.search_path,
             user: UserId(1),
             style: FormatSettings::defaults(),
+            checks_function_bodies: true,
         }
     }
 
@@ -239,7 +240,7 @@ impl TestDb {
         let row = point_query::execute(plan, params, self, &mut point_query::KeyBuffer::default())?;
         let mut rows: Vec<Vec<Datum>> = Vec::new();
         let sent = point_query::send(plan, row.as_deref(), &mut rows)?;
-        Ok((rows, ExecOutcome { tag: CommandTag::Select(sent), writes: Vec::new() }))
+        Ok((rows, ExecOutcome::without_writes(CommandTag::Select(sent))))
     }
 
     /// Returns the number of time slices that the statement `text` takes when each slice may
@@ -271,6 +272,7 @@ impl TestDb {
                 cte_rows,
                 virtual_cache: &VirtualRows::default(),
                 instrumentation: None,
+                own_writes: None,
             };
             let mut operator = open(plan);
             let mut batches = Vec::new();
@@ -446,6 +448,9 @@ impl TestDb {
         let mut columns = create.columns.clone();
         let mut primary_key = create.primary_key.clone();
         if primary_key.is_empty() {
+            if let DistributionRequest::Sharded { columns, .. } = &create.distribution {
+                primary_key.clone_from(columns);
+            }
             primary_key.push(columns.len() as u16);
             let key = ColumnDef::plain("_rowid", SqlType::Uuid, -1);
             columns.push(ColumnDef { nullable: false, hidden: true, ..key });

@@ -14,8 +14,8 @@ use super::constraints::{
 use super::drop::describe_relation;
 use super::relation_names::NameAllocator;
 use super::resolve::{
-    add_hidden_key, check_column, check_key, check_relation_name, hidden_key_value,
-    undefined_column, undefined_table_column,
+    HIDDEN_KEY_COLUMN, add_hidden_key, check_column, check_key, check_relation_name,
+    hidden_key_value, missing_distribution_column, undefined_column, undefined_table_column,
 };
 use super::sequences::referenced_sequences;
 use super::table_builder::{ColumnValueSource, TableBuilder};
@@ -309,6 +309,12 @@ impl Resolver<'_> {
 
     /// Drops the primary key and replaces it with a hidden key column.
     pub(super) fn drop_primary_key(&self, builder: &mut TableBuilder) -> SqlResult<()> {
+        // A table that is distributed by columns but has no primary key already has a hidden key.
+        if let Some(replaced) = builder.table.column(HIDDEN_KEY_COLUMN)
+            && !builder.table.has_primary_key()
+        {
+            builder.drop_column(replaced);
+        }
         let mut with_key = builder.table.columns.clone();
         add_hidden_key(&mut with_key)?;
         let Some(column) = with_key.pop() else { return Ok(()) };
@@ -319,18 +325,23 @@ impl Resolver<'_> {
             let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
             table.primary_key_name = names.choose(&table.name, "", "pkey");
         }
-        table.primary_key = vec![key];
         let index = table.primary_key_id;
         table.constraints.deferrable.retain(|deferrable| *deferrable != index);
-        if let Distribution::Sharded { columns, .. } = &mut table.distribution {
-            *columns = vec![key];
+        let old = std::mem::replace(&mut table.primary_key, vec![key]);
+        match &mut table.distribution {
+            // The default distribution follows the primary key.
+            Distribution::Sharded { columns, .. } if *columns == old => *columns = vec![key],
+            Distribution::Sharded { columns, .. } => {
+                drop(table.primary_key.splice(0..0, columns.clone()))
+            }
+            Distribution::Global => {}
         }
         builder.has_new_key = true;
         Ok(())
     }
 
     /// Replaces a table's hidden primary key with one on `columns`. Fails with 42P16 if the table
-    /// already has a declared primary key.
+    /// already has a declared primary key, or if `columns` lack a declared distribution column.
     pub(super) fn set_primary_key(
         &self,
         builder: &mut TableBuilder,
@@ -358,10 +369,13 @@ impl Resolver<'_> {
             Some(name) => names.claim(name)?,
             None => table.primary_key_name.clone(),
         };
-        if let Distribution::Sharded { columns: by, .. } = &mut table.distribution
-            && by.iter().any(|column| hidden.contains(column) || !columns.contains(column))
-        {
-            *by = columns.to_vec();
+        if let Distribution::Sharded { columns: by, .. } = &mut table.distribution {
+            if by.iter().any(|column| hidden.contains(column)) {
+                *by = columns.to_vec();
+            } else if let Some(missing) = by.iter().find(|column| !columns.contains(column)) {
+                let missing = &table.columns[usize::from(*missing)].name;
+                return Err(missing_distribution_column(&table.name, missing));
+            }
         }
         table.primary_key = columns.to_vec();
         hidden.into_iter().for_each(|column| builder.drop_column(column));
@@ -592,7 +606,8 @@ fn not_identity_column_error(column: &str, table: &TableDef) -> SqlError {
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
     if table.primary_key.contains(&position) {
-        let message = format!("column \"{column}\" is in a primary key");
+        let key = if table.has_primary_key() { "primary" } else { "distribution" };
+        let message = format!("column \"{column}\" is in a {key} key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }
     if table.columns[usize::from(position)].identity.is_some() {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId};
-use basalt_types::SqlType;
+use basalt_expr::foreign_key_types::comparison_type;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, ForeignKeyDef, RelationKind, TableDef, TableRef,
@@ -253,20 +253,10 @@ fn referenced_key(
     }
 }
 
-/// Maps a type to its key encoding class. Types in the same class encode equal values as identical
-/// keys.
-fn key_class(ty: SqlType) -> SqlType {
-    match ty {
-        SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
-        SqlType::Text | SqlType::Varchar => SqlType::Text,
-        other => other,
-    }
-}
-
-/// Fails with 42804 unless the referencing column `own` and the referenced `parent_column` encode
-/// equal values as identical keys. `key` is the foreign key's name, for the error message.
+/// Fails with 42804 unless the referencing column `own` can be compared with the referenced
+/// `parent_column`. `key` is the foreign key's name, for the error message.
 pub(super) fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef) -> SqlResult<()> {
-    if key_class(own.ty) == key_class(parent_column.ty) {
+    if comparison_type(own.ty, parent_column.ty).is_some() {
         return Ok(());
     }
     let message = format!("foreign key constraint \"{key}\" cannot be implemented");

@@ -26,9 +26,9 @@ mod comment;
 mod constraint;
 mod copy;
 mod create_like;
-mod create_schema;
 mod create_table;
 mod create_table_as;
+mod ddl_dispatch;
 mod default_deparse;
 mod delete;
 mod dml;
@@ -54,6 +54,7 @@ mod sequence;
 mod set_returning;
 mod sql_function;
 mod statement;
+mod storage_parameters;
 mod stored_expression;
 mod subquery;
 mod temporary_tables;
@@ -138,6 +139,8 @@ pub struct BindContext<'a> {
     pub user: UserId,
     /// The session settings used to parse date, time and interval literals.
     pub style: &'a FormatSettings,
+    /// The `check_function_bodies` setting: whether `CREATE FUNCTION` validates the body.
+    pub checks_function_bodies: bool,
 }
 
 /// The state for binding one statement.
@@ -177,6 +180,9 @@ pub struct Binder<'a> {
     in_cte: bool,
     /// Whether the binder is inside a branch that `CASE` or `COALESCE` may skip.
     in_branch: bool,
+    /// Whether the binder is inside the body of a `VOLATILE` function that may be called after the
+    /// statement has started to write.
+    in_volatile_call: bool,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
@@ -315,6 +321,7 @@ impl<'a> Binder<'a> {
             allows_modifying_cte: false,
             in_cte: false,
             in_branch: false,
+            in_volatile_call: false,
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
             view_stack: Vec::new(),

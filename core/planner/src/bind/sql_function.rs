@@ -30,7 +30,9 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Ddl, Logical};
-use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionReturn, Parameter};
+use basalt_types::function_def::{
+    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter,
+};
 use basalt_types::{Datum, SqlType, quote_identifier};
 use sqlparser::ast::{self, Statement, TableAlias};
 use sqlparser::tokenizer::Span;
@@ -168,7 +170,7 @@ impl Binder<'_> {
         let Some(ty) = def.returns.ty else {
             return Err(SqlError::unsupported(format_args!("a row of {} as a value", def.name)));
         };
-        let (mut bound, arguments) = self.function_query(&def)?;
+        let (mut bound, arguments) = self.per_row_function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
         if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
             self.charge_substituted_size(&value, &arguments, &args)?;
@@ -264,13 +266,7 @@ impl Binder<'_> {
             }
         });
         done?;
-        let mut is_correlated = false;
-        for arg in args {
-            arg.walk(&mut |part| {
-                is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
-            });
-        }
-        Ok(Correlation { arguments: Vec::new(), is_correlated })
+        Ok(Correlation { arguments: Vec::new(), is_correlated: reads_outer_row(args) })
     }
 
     /// Inlines a call to a SQL function in `FROM`. Returns the plan of its rows and a scope with
@@ -282,7 +278,14 @@ impl Binder<'_> {
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         let SqlCall { def, args } = call;
-        let (mut bound, arguments) = self.function_query(&def)?;
+        // An uncorrelated call produces all its rows before the statement has written any.
+        let (mut bound, arguments) = match reads_outer_row(&args) {
+            true => self.per_row_function_query(&def)?,
+            false => self.function_query(&def)?,
+        };
+        // A function that does not return a set yields one row of NULLs if its body yields none.
+        let may_be_empty = def.is_strict || single_value(&bound.plan).is_none();
+        let adds_null_row = !def.returns.is_set && may_be_empty;
         if !def.returns.is_set {
             bound.plan = first_row(bound.plan);
         }
@@ -292,8 +295,9 @@ impl Binder<'_> {
         let Correlation { arguments, .. } =
             self.pass_arguments(&mut bound.plan, arguments, &args)?;
         let mut plan = bound.plan;
-        if !arguments.is_empty() {
-            let join = Join::new(JoinKind::Inner, Logical::one_row(), plan, Vec::new());
+        if adds_null_row || !arguments.is_empty() {
+            let kind = if adds_null_row { JoinKind::Left } else { JoinKind::Inner };
+            let join = Join::new(kind, Logical::one_row(), plan, Vec::new());
             plan = Logical::Join(Join { arguments, ..join });
         }
         bound.plan = plan;
@@ -304,6 +308,19 @@ impl Binder<'_> {
         let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
         scope.tables.iter_mut().for_each(|table| table.is_scalar = is_scalar);
         Ok((plan, scope))
+    }
+
+    /// Binds a function's body like [`Binder::function_query`], for a call that is evaluated per
+    /// row. A `VOLATILE` body sees the changes that the statement has made for earlier rows.
+    fn per_row_function_query(
+        &mut self,
+        def: &FunctionDef,
+    ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
+        let saved = self.in_volatile_call;
+        self.in_volatile_call |= def.volatility == FunctionVolatility::Volatile;
+        let bound = self.function_query(def);
+        self.in_volatile_call = saved;
+        bound
     }
 
     /// Binds a function's body and coerces its output to the declared return type.
@@ -531,7 +548,10 @@ impl Binder<'_> {
             body,
             query,
         };
-        self.check_function(&def)?;
+        // As in PostgreSQL, the setting applies only to a body that is given as a string.
+        if self.context.checks_function_bodies || body != FunctionBody::Text {
+            self.check_function(&def)?;
+        }
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
         Ok(Ddl::new("CREATE FUNCTION", request))
     }
@@ -676,6 +696,17 @@ fn argument_positions(def: &FunctionDef, count: usize, names: &[String]) -> Opti
     let is_given = |at: usize| positions.contains(&at) || def.parameters[at].default.is_some();
     let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
     fits.then_some(positions)
+}
+
+/// Returns whether any of `args` refers to a row of an enclosing query.
+fn reads_outer_row(args: &[Expr]) -> bool {
+    let mut is_correlated = false;
+    for arg in args {
+        arg.walk(&mut |part| {
+            is_correlated |= matches!(part, Expr::Param { index, .. } if *index >= OUTER_PARAM);
+        });
+    }
+    is_correlated
 }
 
 /// Returns a scope with one column per function parameter. Unnamed parameters are called `$1`, `$2`

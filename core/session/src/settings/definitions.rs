@@ -167,7 +167,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "default_transaction_isolation",
         "serializable",
         ISOLATION,
-        "Default isolation level; every level is strictly serializable.",
+        "Isolation level of new transactions.",
     ),
     reported(
         "default_transaction_read_only",
@@ -299,8 +299,8 @@ static COMMON_SETTINGS: &[Setting] = &[
     row(
         "session_replication_role",
         "origin",
-        SettingKind::Enum(&["origin", "replica", "local"]),
-        "Not used: there are no triggers.",
+        SettingKind::Only { accepted: &["origin", "local"], canonical: "origin" },
+        "Foreign keys are always enforced.",
     ),
     reported(
         "standard_conforming_strings",

@@ -1,38 +1,39 @@
 //! The coordinator's requests to replica sets during a distributed statement: fetching rows,
 //! running fragments, locking rows and buffering writes.
 
-use crate::ddl::message::SequenceOperation;
-use crate::ddl::owners::Owners;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId};
-use basalt_plan::TableAccess;
+use basalt_base::{GroupId, SqlError, SqlResult};
+use basalt_exec::ConstraintLocks;
+use basalt_exec::constraint_locks::{REMOVED_KEYS, UNIQUE_VALUES};
+use basalt_plan::{RowLock, TableAccess};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator};
+use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
 use crate::errors;
-use crate::query::async_resolve::query_sequence;
 use crate::rpc::client;
-use crate::rpc::message::{
-    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
-};
+use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::row_codec::ResultRows;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::wait::{self, next_turn, unless_interrupted};
 
 /// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_PER_TURN: usize = 5_000;
-/// The maximum number of keys in one lookup or lock request.
+/// The maximum number of keys in one lock request.
 const LOOKUPS_MAX: usize = 1_000;
 
 /// The context in which a distributed statement sends requests to replica sets.
 pub struct RemoteExecutor<'a> {
     pub instance: &'a InstanceHandle,
     pub transaction: &'a Transaction,
+    /// The statement's row lock mode and the columns that it depends on.
+    pub access: &'a TableAccess,
     pub waiter: WaitingSession,
     pub interrupt: &'a Interrupt,
 }
@@ -54,8 +55,9 @@ impl RemoteExecutor<'_> {
         }
     }
 
-    /// Executes `lookups` on the leader of `group`, and returns one result per lookup. With
-    /// `is_unchecked`, the rows are not added to the read set, because they will be locked instead.
+    /// Executes `lookups` on the leader of `group`, and returns the results of at least the first
+    /// one, in order. With `is_unchecked`, the rows are not added to the read set, because they will
+    /// be locked instead.
     async fn read(
         &self,
         group: GroupId,
@@ -65,11 +67,14 @@ impl RemoteExecutor<'_> {
         let count = lookups.len();
         let transaction = self.transaction.progress(group);
         let request = match is_unchecked {
-            true => ShardRequest::ReadUnchecked { transaction, lookups },
-            false => ShardRequest::Read { transaction, lookups },
+            true => ShardRequest::ReadUnchecked { transaction, mode: self.lock_mode(), lookups },
+            false => {
+                let columns = self.access.columns_read.clone();
+                ShardRequest::Read { transaction, columns, lookups }
+            }
         };
         match self.call(group, request).await? {
-            ResponseKind::LookupResults(found) if found.len() == count => {
+            ResponseKind::LookupResults(found) if (1..=count).contains(&found.len()) => {
                 self.transaction.record_response(group);
                 Ok(found)
             }
@@ -77,26 +82,25 @@ impl RemoteExecutor<'_> {
         }
     }
 
-    /// Fetches the next page of a range scan. At the start of a scan, fetches the first page of
-    /// every replica set concurrently.
-    pub async fn fetch_page(&self, cache: &RemoteRowCache, page: PageKey) -> SqlResult<()> {
-        let pages = cache.pages_to_fetch(&page);
-        let read = async |page: &PageKey| {
-            let (group, lookup) = cache.lookup_of(page)?;
-            let found = self.read(group, vec![lookup], page.is_unchecked).await?;
-            Ok((group, found.into_iter().next().unwrap_or_default()))
+    /// Fetches the first queued reads of each replica set into `cache`, concurrently and with one
+    /// round trip. Reads that do not fit in it remain queued.
+    pub async fn fetch_queued(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        let read = async |mut batch: ReadBatch| {
+            let lookups = std::mem::take(&mut batch.lookups);
+            let found = self.read(batch.queue.group, lookups, batch.queue.is_unchecked).await?;
+            cache.store(batch, found);
+            Ok(())
         };
-        let found = wait::join(pages.iter().map(read)).await;
-        for (page, found) in pages.into_iter().zip(found) {
-            let (group, found) = found?;
-            cache.add_page(page, group, found);
-        }
-        Ok(())
+        wait::join(cache.take_batches().into_iter().map(read)).await.into_iter().collect()
     }
 
-    /// Executes the encoded plan fragment `part` on every replica set and stores the results in
-    /// `cache`. Fails with a retryable error if the responses do not cover all buckets.
-    pub async fn run_fragment(&self, cache: &RemoteRowCache, part: Bytes) -> SqlResult<()> {
+    /// Executes the encoded plan fragment `part` on every replica set, stores the results in
+    /// `cache` and returns them. Fails with a retryable error if they do not cover all buckets.
+    pub async fn run_fragment(
+        &self,
+        cache: &RemoteRowCache,
+        part: &Bytes,
+    ) -> SqlResult<Rc<[ResultRows]>> {
         let run = async |group: GroupId| {
             let transaction = self.transaction.progress(group);
             let response =
@@ -117,100 +121,87 @@ impl RemoteExecutor<'_> {
             return Err(SqlError::bucket_not_owned());
         }
         basalt_runtime::sometimes!("statement: fragment executed on every replica set");
-        cache.fragment_results.borrow_mut().insert(part, all.into());
+        let all: Rc<[ResultRows]> = all.into();
+        cache.fragment_results.borrow_mut().insert(part.clone(), all.clone());
+        Ok(all)
+    }
+
+    /// Tries the row locks that are queued in `cache`, and stores the results there.
+    pub async fn try_queued_locks(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        let tried = self.try_lock(cache, cache.take_queued_locks()).await?;
+        cache.store_locks(tried);
         Ok(())
     }
 
-    /// Fetches all ranges and keys that the last attempt missed in the cache, and tries the row
-    /// locks that it requested.
-    pub async fn fetch_missing(&self, cache: &RemoteRowCache) -> SqlResult<()> {
-        for (range, ()) in cache.ranges.missing.take() {
-            let mut page = range.clone();
-            let mut all = Vec::new();
-            loop {
-                let (group, lookup) = cache.lookup_of(&page)?;
-                let found = self.read(group, vec![lookup], page.is_unchecked).await?;
-                let found = found.into_iter().next().unwrap_or_default();
-                let next = cache.advance_scan(&page, group, &found);
-                all.extend(found.rows);
-                match next {
-                    Some(next) => page.position = next,
-                    None => break,
-                }
-            }
-            cache.ranges.values.borrow_mut().insert(range, all);
-        }
-        self.fetch_keys(cache, false).await?;
-        self.fetch_keys(cache, true).await?;
-        let wanted = cache.locks.missing.take();
-        if wanted.is_empty() {
-            return Ok(());
-        }
-        let tried = self.try_lock(cache, wanted.into_keys().collect(), false).await?;
-        cache.locks.values.borrow_mut().extend(tried);
-        // Discard the unchecked rows, because they may have changed before they were locked.
-        cache.unchecked_rows.values.borrow_mut().clear();
-        cache.ranges.values.borrow_mut().retain(|range, _| !range.is_unchecked);
-        Ok(())
+    fn lock_mode(&self) -> RowLock {
+        self.access.row_lock_mode().unwrap_or(RowLock::Update)
     }
 
-    /// Fetches into `cache` the rows whose keys the last attempt missed, from all replica sets
-    /// concurrently. `is_unchecked` selects the misses for rows that will be locked instead of
-    /// being added to the read set.
-    async fn fetch_keys(&self, cache: &RemoteRowCache, is_unchecked: bool) -> SqlResult<()> {
-        let rows = if is_unchecked { &cache.unchecked_rows } else { &cache.rows };
-        let mut by_group: BTreeMap<GroupId, Vec<(RowKey, CatalogVersion)>> = BTreeMap::new();
-        for (key, version) in rows.missing.take() {
-            let group = cache.owner(key.1);
-            by_group.entry(group).or_default().push((key, version));
-        }
-        let read = async |group: GroupId, keys: Vec<(RowKey, CatalogVersion)>| {
-            for chunk in keys.chunks(LOOKUPS_MAX) {
-                let lookup = |((table, bucket, key), version): &(RowKey, CatalogVersion)| {
-                    let request = LookupKind::Key { bucket: *bucket, key: key.clone() };
-                    Lookup { table: *table, version: *version, kind: request }
-                };
-                let found =
-                    self.read(group, chunk.iter().map(lookup).collect(), is_unchecked).await?;
-                for ((key, _), found) in chunk.iter().zip(found) {
-                    let row = found.rows.into_iter().next();
-                    rows.values.borrow_mut().insert(key.clone(), row);
-                }
-            }
-            Ok(())
-        };
-        let reads = by_group.into_iter().map(|(group, keys)| read(group, keys));
-        wait::join(reads).await.into_iter().collect()
-    }
-
-    /// Locks the rows that a `SELECT … FOR UPDATE` or `FOR SHARE` has collected in `cache`, one
-    /// replica set at a time. `touches` gives the lock mode and whether to wait.
+    /// Locks the rows that a locking clause has collected in `cache`, one replica set at a time.
+    /// `touches` tells whether to wait.
     ///
     /// # Errors
     /// `55P03` if a row is locked and the statement specifies `NOWAIT`.
     pub async fn lock(&self, cache: &RemoteRowCache, touches: &TableAccess) -> SqlResult<()> {
-        let (found, shares) = (cache.rows_to_lock.take(), touches.has_only_shared_locks());
+        let found = cache.rows_to_lock.take();
         if touches.fails_if_locked {
-            let tried = self.try_lock(cache, found, shares).await?;
+            let tried = self.try_lock(cache, found).await?;
             let taken = tried.into_iter().find(|(_, is_locked)| !is_locked);
             return taken
                 .map_or(Ok(()), |(row, _)| Err(self.instance.borrow().row_locked_error(row.0)));
         }
-        self.wait_for_locks(cache, found, shares).await
+        self.wait_for_locks(cache, found, self.lock_mode()).await
+    }
+
+    /// Takes the `locks` that a statement's constraint checks rely on, in the order of the replica
+    /// sets, so that writers of the same unique value queue up instead of deadlocking.
+    pub async fn lock_constraints(
+        &self,
+        cache: &RemoteRowCache,
+        locks: ConstraintLocks,
+    ) -> SqlResult<()> {
+        // Otherwise, validating the reads that searched for children detects new ones.
+        let checks_removed_keys =
+            self.transaction.is_read_committed() && self.transaction.has_global_snapshot();
+        let (mut parents, mut values, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        for (count, (table, bucket, key)) in locks.into_iter().enumerate() {
+            if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
+                next_turn(self.instance).await;
+            }
+            let list = match bucket {
+                UNIQUE_VALUES => &mut values,
+                REMOVED_KEYS if checks_removed_keys => &mut removed,
+                REMOVED_KEYS => continue,
+                _ => &mut parents,
+            };
+            list.push((table, (bucket, Bytes::from(key))));
+        }
+        for group in &cache.groups {
+            self.lock_on(*group, &values, RowLock::Update).await?;
+            self.lock_on(*group, &removed, RowLock::KeyShare).await?;
+        }
+        self.wait_for_locks(cache, parents, RowLock::KeyShare).await
     }
 
     async fn wait_for_locks(
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
-        shares: bool,
+        mode: RowLock,
     ) -> SqlResult<()> {
         for (group, found) in group_by_owner(cache, rows) {
-            for rows in found.chunks(LOOKUPS_MAX) {
-                let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-                let rows = rows.to_vec();
-                self.call(group, ShardRequest::Lock { transaction, waiter, shares, rows }).await?;
-            }
+            self.lock_on(group, &found, mode).await?;
+        }
+        Ok(())
+    }
+
+    /// Locks `rows` on the leader of `group`, waiting if necessary.
+    async fn lock_on(&self, group: GroupId, rows: &[RowLocator], mode: RowLock) -> SqlResult<()> {
+        for rows in rows.chunks(LOOKUPS_MAX) {
+            let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
+            let rows = rows.to_vec();
+            self.call(group, ShardRequest::Lock { transaction, waiter, mode, rows }).await?;
+            self.transaction.record_response(group);
         }
         Ok(())
     }
@@ -228,7 +219,7 @@ impl RemoteExecutor<'_> {
         }
         let confirmed = async {
             if let Some(row) = cache.conflicting_row.take() {
-                self.wait_for_locks(cache, vec![row], false).await?;
+                self.wait_for_locks(cache, vec![row], RowLock::NoKeyUpdate).await?;
             }
             let mut parts = self.transaction.participants();
             if self.transaction.has_consistent_reads() || parts.len() == 1 {
@@ -256,14 +247,14 @@ impl RemoteExecutor<'_> {
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
-        shares: bool,
     ) -> SqlResult<Vec<(RowLocator, bool)>> {
+        let mode = self.lock_mode();
         let mut tried = Vec::with_capacity(rows.len());
         for (group, wanted) in group_by_owner(cache, rows) {
             for rows in wanted.chunks(LOOKUPS_MAX) {
                 let (transaction, rows) = (self.transaction.progress(group), rows.to_vec());
                 let count = rows.len();
-                let request = ShardRequest::TryLock { transaction, shares, rows: rows.clone() };
+                let request = ShardRequest::TryLock { transaction, mode, rows: rows.clone() };
                 match self.call(group, request).await? {
                     ResponseKind::RowsLocked(taken) if taken.len() == count => {
                         self.transaction.record_response(group);
@@ -306,36 +297,6 @@ impl RemoteExecutor<'_> {
             self.transaction.record_execution(group, true);
         }
         Ok(())
-    }
-
-    /// Fetches the next `count` values of `sequence` from the replica set that owns it.
-    pub async fn fetch_sequence_values(
-        &self,
-        sequence: TableId,
-        count: usize,
-    ) -> SqlResult<Vec<i64>> {
-        let owners = Owners {
-            instance: self.instance,
-            transaction: self.transaction,
-            interrupt: self.interrupt,
-        };
-        if owners.has_changed(sequence) {
-            return owners
-                .change_sequence(sequence, SequenceOperation::Next { count: count as u64 })
-                .await;
-        }
-        let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
-        let deadline = self.instance.borrow().leader_wait_deadline();
-        loop {
-            match query_sequence(self.instance, sequence, &next, deadline, self.interrupt).await {
-                // Retrying is safe, because sequences may have gaps.
-                Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
-                    basalt_runtime::sometimes!("statement: sequence fetch retried");
-                    wait::pause(self.instance).await;
-                }
-                values => return values,
-            }
-        }
     }
 }
 

@@ -1,0 +1,138 @@
+//! The sequence operations of a distributed statement, which run as internal statements on the
+//! replica set that owns the sequence.
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_runtime::Mono;
+use basalt_session::SessionContext;
+use basalt_shard::sequences;
+use basalt_types::sequence::SequenceValue;
+use basalt_types::{Datum, SqlType, quote_identifier};
+
+use super::fiber::FiberHost;
+use crate::ddl::message::SequenceOperation;
+use crate::ddl::owners::Owners;
+use crate::errors::{self, outcome_unknown};
+use crate::rpc::client;
+use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// Allocates the next `count` values of `sequence` for a statement of the session `context`.
+///
+/// # Errors
+/// `57P03` if the sequence's replica set has no leader, or the error of `nextval`.
+pub async fn next_values(
+    host: FiberHost<'_>,
+    context: &SessionContext,
+    sequence: TableId,
+    count: usize,
+) -> SqlResult<Vec<i64>> {
+    if let Some(owners) = draft_owners(host, context, sequence) {
+        let operation = SequenceOperation::Next { count: count as u64 };
+        return owners.change_sequence(sequence, operation).await;
+    }
+    let instance = host.instance;
+    let next = |name: &str| format!("SELECT nextval({name}) FROM generate_series(1, {count})");
+    let deadline = instance.borrow().leader_wait_deadline();
+    loop {
+        match query_sequence(instance, context, sequence, &next, deadline).await {
+            // Retrying is safe, because sequences may have gaps.
+            Err(error) if error.state == SqlState::TransactionResolutionUnknown => {
+                basalt_runtime::sometimes!("statement: sequence fetch retried");
+                wait::pause(instance).await;
+            }
+            values => return values,
+        }
+    }
+}
+
+/// Sets `sequence` to `value` for a statement of the session `context`.
+///
+/// # Errors
+/// `08007` if the outcome is unknown, `57P03` if the sequence's replica set has no leader, or the
+/// error of `setval`.
+pub async fn set_value(
+    host: FiberHost<'_>,
+    context: &SessionContext,
+    sequence: TableId,
+    value: SequenceValue,
+) -> SqlResult<()> {
+    let SequenceValue { last, is_called } = value;
+    if let Some(owners) = draft_owners(host, context, sequence) {
+        let operation = SequenceOperation::Set { last, is_called };
+        return owners.change_sequence(sequence, operation).await.map(drop);
+    }
+    let instance = host.instance;
+    let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
+    let deadline = instance.borrow().leader_wait_deadline();
+    query_sequence(instance, context, sequence, &set, deadline).await.map(drop)
+}
+
+/// Returns the handle for draft requests if the session's transaction has created or altered
+/// `sequence`.
+fn draft_owners<'a>(
+    FiberHost { instance, interrupt, .. }: FiberHost<'a>,
+    context: &'a SessionContext,
+    sequence: TableId,
+) -> Option<Owners<'a>> {
+    let owners = Owners { instance, transaction: context.transaction.as_deref()?, interrupt };
+    owners.has_changed(sequence).then_some(owners)
+}
+
+/// Runs a query on the replica set that owns `sequence`, and returns its single `bigint` column.
+/// `query` builds the SQL from the sequence's name as a quoted literal.
+///
+/// # Errors
+/// `08007` if the outcome is unknown, or `57P03` if no leader executed the query by `deadline`.
+async fn query_sequence(
+    instance: &InstanceHandle,
+    context: &SessionContext,
+    sequence: TableId,
+    query: &dyn Fn(&str) -> String,
+    deadline: Mono,
+) -> SqlResult<Vec<i64>> {
+    let (group, statement) =
+        instance.borrow_mut().build_sequence_query(context, sequence, query)?;
+    let request = RequestKind::Statement { group, statement };
+    match client::call_leader(instance, group, request, deadline).await {
+        RpcOutcome::Response(ResponseKind::Rows { rows, .. }) => {
+            let mut values = Vec::new();
+            rows.for_each_row(&[SqlType::Int8], |row| {
+                values.extend(row.iter().filter_map(|value| match value {
+                    Datum::Int8(value) => Some(*value),
+                    _ => None,
+                }));
+                Ok(())
+            })?;
+            Ok(values)
+        }
+        RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
+        RpcOutcome::NotExecuted => Err(errors::no_leader(group)),
+        _ => Err(outcome_unknown()),
+    }
+}
+
+impl State {
+    /// Builds an internal statement on the sequence `id`, and returns it with the replica set that
+    /// owns the sequence. `query` produces the SQL text from the sequence's name as a quoted
+    /// literal.
+    fn build_sequence_query(
+        &mut self,
+        context: &SessionContext,
+        id: TableId,
+        query: &dyn Fn(&str) -> String,
+    ) -> SqlResult<(GroupId, ForwardedStatement)> {
+        let ring = self.ring_for(context)?;
+        let table = ring.catalog.by_id(id).ok_or_else(SqlError::table_changed)?;
+        let (bucket, _) = sequences::row_location(table, ring.bucket_count(table))?;
+        let group = self.bucket_map.owner(bucket);
+        let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
+        let mut forwarded =
+            ForwardedStatement::as_superuser(query(&format!("'{}'", name.replace('\'', "''"))));
+        let context = self.forwarded_context(&forwarded)?;
+        let prepared = self.prepare(&context, &forwarded.sql, &[])?;
+        forwarded.definitions.clone_from(&prepared.access.definitions);
+        Ok((group, forwarded))
+    }
+}
