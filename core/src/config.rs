@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::limits;
+use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
 use basalt_consensus::group::GroupTiming;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
+use basalt_shard::TURN_ROWS;
 use serde::{Deserialize, Serialize};
 
 /// The configuration of one instance, as given to `basalt run`.
@@ -78,6 +80,14 @@ pub struct Limits {
     /// simulation behaves like a large table in production.
     #[serde(default = "slice_rows")]
     pub slice_rows: usize,
+    /// The maximum number of rows in one log entry, at least 1. Larger commits and bucket
+    /// migrations use several entries.
+    pub entry_rows: usize,
+    /// The approximate number of rows that a leader examines for one page of a remote scan, at
+    /// least 1.
+    pub page_rows: usize,
+    /// The number of buckets in the default tier. Used only when bootstrapping a cluster.
+    pub buckets: u16,
 }
 
 fn slice_rows() -> usize {
@@ -113,6 +123,9 @@ pub struct Times {
     pub report: Duration,
     /// How long a statement waits for a leader before it fails.
     pub leader_wait_timeout: Duration,
+    /// How long a prepared participant waits for the coordinator before it asks the primary for the
+    /// outcome. The primary waits as long before it redelivers a commit decision.
+    pub in_doubt_timeout: Duration,
     /// The interval between attempts to join a cluster.
     pub join_retry: Duration,
 }
@@ -133,6 +146,9 @@ impl Default for Limits {
             scram_iterations: scram::DEFAULT_ITERATIONS,
             uncommitted: uncommitted_max(),
             slice_rows: slice_rows(),
+            entry_rows: TURN_ROWS,
+            page_rows: 1_024,
+            buckets: DEFAULT_BUCKET_COUNT,
         }
     }
 }
@@ -179,6 +195,7 @@ impl Default for Times {
             group: GroupTiming::default(),
             report: Duration::from_millis(250),
             leader_wait_timeout: Duration::from_secs(10),
+            in_doubt_timeout: Duration::from_secs(1),
             join_retry: Duration::from_millis(250),
         }
     }

@@ -114,7 +114,8 @@ impl State {
         let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
         let boot = BootId(rng.fork("requests").next_u64());
-        let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work);
+        let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work)
+            .with_entry_rows(config.limits.entry_rows);
         State {
             memory_sample: MemorySample::default(),
             config,

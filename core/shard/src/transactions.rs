@@ -105,6 +105,8 @@ pub struct Transactions {
     begun: BTreeSet<u64>,
     /// Transactions that block outgoing bucket migrations, with the time at which each pin expires.
     bucket_pins: BTreeMap<TransactionId, Mono>,
+    /// The maximum number of rows in one log entry, or `None` for [`TURN_ROWS`].
+    entry_rows: Option<usize>,
 }
 
 /// The leader's state of one open transaction.
@@ -367,6 +369,12 @@ impl Transactions {
         Transactions { next: first >> 1, locks, ..Transactions::default() }
     }
 
+    /// Sets the number of written rows above which a transaction commits in several log entries.
+    #[must_use]
+    pub fn with_entry_rows(self, rows: usize) -> Transactions {
+        Transactions { entry_rows: Some(rows), ..self }
+    }
+
     /// Allocates a transaction id without registering it, as needed for lock waits. `instance` is
     /// the local instance.
     pub fn next_id(&mut self, instance: InstanceId) -> TransactionId {
@@ -459,7 +467,8 @@ impl Transactions {
             let keys = |writes: &Store| -> u64 {
                 writes.tables().map(|table| writes.table_keys(table.id)).sum()
             };
-            open.write_bytes > TURN_BYTES || keys(&open.writes) > TURN_ROWS as u64
+            let entry_rows = self.entry_rows.unwrap_or(TURN_ROWS);
+            open.write_bytes > TURN_BYTES || keys(&open.writes) > entry_rows as u64
         };
         self.open.get(&id).is_some_and(is_large)
     }

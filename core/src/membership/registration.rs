@@ -70,6 +70,7 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
 fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
     let mut tier = Tier::default_with_factor(state.config.replication_factor);
     tier.name = state.config.tier.clone();
+    tier.bucket_count = state.config.limits.buckets;
     let replicaset = ReplicasetSeed {
         id: identity.group,
         name: state.config.replicaset_name.clone().unwrap_or_else(|| format!("{}_1", tier.name)),

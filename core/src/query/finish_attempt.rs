@@ -180,7 +180,7 @@ impl State {
         if let Some(end) = self.lock_result_rows(attempt, wait) {
             return end;
         }
-        if is_large(&outcome.writes) {
+        if is_large(&outcome.writes, self.config.limits.entry_rows) {
             return AttemptOutcome::Large(outcome);
         }
         if attempt.transaction.is_some() {
@@ -219,7 +219,7 @@ pub async fn buffer_large_writes(
         {
             return AttemptOutcome::LeadershipLost;
         }
-        let batch: Vec<RowWrite> = writes.by_ref().take(basalt_shard::TURN_ROWS).collect();
+        let batch: Vec<RowWrite> = writes.by_ref().take(state.config.limits.entry_rows).collect();
         let rows = batch.iter().flat_map(|write| state.lock_keys_of(write));
         if let Some(row) = state.transactions.locks.first_conflict(rows, attempt.lock_owner) {
             return AttemptOutcome::Blocked(row);

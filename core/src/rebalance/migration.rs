@@ -31,7 +31,7 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::{
     BucketChange, BucketOwnership, MigrationPart, OwnershipState, PreparedTransaction,
 };
-use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
+use basalt_shard::{ShardReplica, TURN_BYTES};
 use basalt_storage::{ALL_KEYS, Store};
 use basalt_types::RowWrite;
 
@@ -742,7 +742,7 @@ async fn send_rows(
                 if !state.is_at_schema(schema) {
                     return Err(migration_error("the tables have changed"));
                 }
-                rows_after(shard, &buckets, last.as_ref())
+                rows_after(shard, &buckets, last.as_ref(), state.config.limits.entry_rows)
             };
             last = rows.last().cloned();
             if basalt_runtime::canary!(MoveDropsRow) && rows.len() > 20 {
@@ -768,13 +768,14 @@ async fn send_rows(
     Ok(attempt)
 }
 
-/// Returns the next batch of rows to migrate, sized for one log entry, and whether it is the final
-/// batch. `buckets` are the leaving buckets, whose epochs are ignored. The batch starts after the
-/// row `last`, or at the beginning if that is `None`.
+/// Returns the next batch of rows to migrate, at most `entry_rows` of them, and whether it is the
+/// final batch. `buckets` are the leaving buckets, whose epochs are ignored. The batch starts after
+/// the row `last`, or at the beginning if that is `None`.
 fn rows_after(
     shard: &ShardReplica,
     buckets: &[(BucketId, u32)],
     last: Option<&RowWrite>,
+    entry_rows: usize,
 ) -> (Vec<RowWrite>, bool) {
     let (mut rows, mut bytes) = (Vec::new(), 0);
     let begun = last.map(|last| (last.table, last.bucket));
@@ -788,7 +789,7 @@ fn rows_after(
             let range = (start, ALL_KEYS.1);
             for (key, seen) in shard.store.scan(table, *bucket, range, Timestamp::MAX) {
                 let Some(row) = seen.row else { continue };
-                if rows.len() >= TURN_ROWS || bytes >= TURN_BYTES {
+                if rows.len() >= entry_rows || bytes >= TURN_BYTES {
                     return (rows, false);
                 }
                 bytes += key.len() + row.len();

@@ -38,8 +38,8 @@ use std::time::Duration;
 use basalt_base::{GroupId, SqlResult};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
+use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::read_conflict;
-use basalt_shard::{TURN_BYTES, TURN_ROWS};
 
 use crate::errors::outcome_unknown;
 use crate::rpc::client::{call_shard, outcome_to_error};
@@ -48,8 +48,7 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
-/// How long a prepared participant waits for the coordinator before it asks the primary for the
-/// outcome.
+/// The timeout for a request that delivers or queries the outcome of a prepared transaction.
 pub const IN_DOUBT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Commits a transaction that has participants on several replica sets.
@@ -157,9 +156,10 @@ async fn send_keepalives(
     primary: GroupId,
     prepared: &[GroupId],
 ) -> Infallible {
+    let timeout = instance.borrow().config.times.in_doubt_timeout;
     loop {
-        wait::pause_for(instance, IN_DOUBT_TIMEOUT / 4).await;
-        let deadline = instance.borrow().now.mono + IN_DOUBT_TIMEOUT / 2;
+        wait::pause_for(instance, timeout / 4).await;
+        let deadline = instance.borrow().now.mono + timeout / 2;
         let keepalive = |group: &GroupId| {
             let transaction = transaction.progress(*group);
             call_shard(instance, *group, ShardRequest::Prepare { transaction, primary }, deadline)
@@ -263,6 +263,8 @@ impl State {
     /// several log entries.
     fn may_be_large(&self, transaction: &Transaction) -> bool {
         let (rows, bytes) = transaction.written();
-        rows > TURN_ROWS || bytes > TURN_BYTES || self.transactions.is_large(transaction.id())
+        rows > self.config.limits.entry_rows
+            || bytes > TURN_BYTES
+            || self.transactions.is_large(transaction.id())
     }
 }

@@ -16,8 +16,8 @@ use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::wait;
 
-/// The interval between scans of the prepared transactions and commit decisions.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of scans of the prepared transactions and commit decisions per in-doubt timeout.
+const POLLS_PER_TIMEOUT: u32 = 2;
 /// The number of decisions that each of the scanning, redelivery and cleanup steps processes per
 /// turn.
 pub const DECISIONS_PER_TURN: usize = 5_000;
@@ -39,7 +39,8 @@ pub fn advance(instance: &InstanceHandle) {
         if now.mono < *next_poll || !shard.may_serve(now) {
             return;
         }
-        *next_poll = now.mono + POLL_INTERVAL;
+        let timeout = state.config.times.in_doubt_timeout;
+        *next_poll = now.mono + timeout / POLLS_PER_TIMEOUT;
         waiting.retain(|(_, waiter)| !waiter.is_abandoned());
         last_contact.retain(|id, _| {
             matches!(shard.ledger.transaction(*id), Some(TwoPhaseRecord::Prepared(_)))
@@ -47,7 +48,7 @@ pub fn advance(instance: &InstanceHandle) {
         let mut in_doubt = Vec::new();
         for (id, prepared) in shard.ledger.prepared() {
             let age = now.mono.since(*last_contact.entry(id).or_insert(now.mono));
-            if age >= IN_DOUBT_TIMEOUT
+            if age >= timeout
                 && !basalt_runtime::canary!(NeverResolveInDoubt)
                 && resolving.insert(id)
             {
@@ -56,7 +57,7 @@ pub fn advance(instance: &InstanceHandle) {
         }
         decisions.scan_ledger(now.mono, &shard.ledger);
         let limit = REDELIVERIES_MAX.saturating_sub(resolving.len());
-        let redeliveries = decisions.take_undelivered(now.mono, &shard.ledger, limit);
+        let redeliveries = decisions.take_undelivered(now.mono, timeout, &shard.ledger, limit);
         resolving.extend(redeliveries.iter().map(|(id, _)| *id));
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
@@ -94,18 +95,18 @@ impl CommitDecisions {
         self.scan_cursor = next;
     }
 
-    /// Dequeues up to `limit` overdue decisions that are not known to be delivered, each with its
-    /// other participants.
+    /// Dequeues up to `limit` decisions that are at least `after` old and not known to be
+    /// delivered, each with its other participants.
     fn take_undelivered(
         &mut self,
         now: Mono,
+        after: Duration,
         ledger: &Ledger,
         limit: usize,
     ) -> Vec<(TransactionId, Vec<GroupId>)> {
         let mut undelivered = Vec::new();
         for _ in 0..DECISIONS_PER_TURN {
-            let is_due =
-                |(since, _): &&(Mono, TransactionId)| now.since(*since) >= IN_DOUBT_TIMEOUT;
+            let is_due = |(since, _): &&(Mono, TransactionId)| now.since(*since) >= after;
             let next =
                 self.undelivered.front().filter(is_due).filter(|_| undelivered.len() < limit);
             let Some((_, id)) = next.copied() else { break };
@@ -145,7 +146,7 @@ async fn query_primary(
     let (is_removed, deadline) = {
         let state = instance.borrow();
         let timeout = if basalt_runtime::canary!(AbortUnilaterally) {
-            POLL_INTERVAL / 10
+            IN_DOUBT_TIMEOUT / 20
         } else {
             IN_DOUBT_TIMEOUT
         };

@@ -47,19 +47,20 @@ const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The number of rows that are checked or collected per turn.
 const ROWS_CHECKED_PER_TURN: usize = 8 * TURN_ROWS;
 
-/// Returns whether `writes` exceed the row or byte limit of one log entry.
-pub fn is_large(writes: &[RowWrite]) -> bool {
-    entry_batch_len(writes) < writes.len()
+/// Returns whether `writes` exceed `entry_rows` rows or the byte limit of one log entry.
+pub fn is_large(writes: &[RowWrite], entry_rows: usize) -> bool {
+    entry_batch_len(writes, entry_rows) < writes.len()
 }
 
-/// Returns how many leading `writes` fit in one log entry, which is at least one.
-pub fn entry_batch_len(writes: &[RowWrite]) -> usize {
+/// Returns how many leading `writes` fit in a log entry of up to `entry_rows` rows, which is at
+/// least one.
+pub fn entry_batch_len(writes: &[RowWrite], entry_rows: usize) -> usize {
     if basalt_runtime::canary!(CommitInOneTurn) {
         return writes.len();
     }
     let mut bytes = 0;
     let is_split = basalt_runtime::buggify!("transaction: writes split into four entries");
-    let rows = if is_split { (writes.len() / 4).max(1) } else { TURN_ROWS };
+    let rows = if is_split { (writes.len() / 4).max(1) } else { entry_rows };
     let fit = writes.iter().take(rows).take_while(|write| {
         bytes += write.key.len() + write.row.as_ref().map_or(0, |row| row.len());
         bytes <= TURN_BYTES
@@ -192,7 +193,8 @@ impl<'a> LargeCommit<'a> {
             }
             self.next_turn().await?;
             let entry: Vec<RowWrite> = {
-                let count = entry_batch_len(writes.as_slice());
+                let entry_rows = self.instance.borrow().config.limits.entry_rows;
+                let count = entry_batch_len(writes.as_slice(), entry_rows);
                 writes.by_ref().take(count).collect()
             };
             in_flight.push_back(self.append(&entry)?);

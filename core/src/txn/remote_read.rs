@@ -24,9 +24,7 @@ use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
 
-/// The approximate maximum number of rows examined for one response. [`PAGE_BYTES`] limits its
-/// size.
-const PAGE_ROWS: usize = 1_024;
+/// The approximate maximum size of one page of a scan.
 const PAGE_BYTES: usize = 1 << 20;
 /// The number of consecutive fully filtered pages to skip before responding with an empty page and
 /// the scan position.
@@ -143,7 +141,9 @@ impl State {
                     let served = shard.ledger.owned_count(ring.state.default_bucket_count());
                     let buckets = u16::try_from(served).unwrap_or(u16::MAX);
                     let schema = shard.schema;
-                    let (mut found, count) = scan_page(&reader, &request, after.clone())?;
+                    let page_rows = self.config.limits.page_rows;
+                    let (mut found, count) =
+                        scan_page(&reader, &request, after.clone(), page_rows)?;
                     scanned += count;
                     if skips_validation && self.transactions.locks.count() > 0 {
                         scanned += found.rows.len();
@@ -201,11 +201,12 @@ impl State {
 
 /// Scans one page of the range in `request` and applies its filter. The scan resumes after the
 /// bucket and key `after`, or starts at the beginning if that is `None`. Returns the page and the
-/// number of rows examined.
+/// number of rows examined, which is about `page_rows` at most.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
     after: Option<(basalt_base::BucketId, Vec<u8>)>,
+    page_rows: usize,
 ) -> SqlResult<(LookupResult, usize)> {
     let mut position = ScanPosition { after, ..ScanPosition::default() };
     let (mut rows, mut scanned, mut bytes) = (Vec::new(), 0, 0);
@@ -213,9 +214,9 @@ fn scan_page(
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-    while !position.done && scanned < PAGE_ROWS && bytes < PAGE_BYTES {
+    while !position.done && scanned < page_rows && bytes < PAGE_BYTES {
         let before = rows.len();
-        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut rows)?.max(1);
+        scanned += reader.scan(request, &mut position, STEP_ROWS.min(page_rows), &mut rows)?.max(1);
         if let Some(filter) = &filter {
             apply_filter(&mut rows, before, &layout, filter);
         }

@@ -18,7 +18,7 @@ use basalt_runtime::memory::allocation_bytes;
 use super::version::{AsOf, Version, VersionRef};
 use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
-use crate::ordered_map::{KeyRange, OrderedMap};
+use crate::ordered_map::{ALL_KEYS, KeyRange, OrderedMap};
 
 /// The version chain of a key.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +84,20 @@ impl MvccTree {
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         self.newest.recount_bytes() + self.older.recount_bytes()
+    }
+
+    /// Asserts the invariants of the B+tree, that every version chain is in order, and that exactly
+    /// the flagged keys have older versions.
+    pub fn check(&self) {
+        self.newest.check();
+        let mut flagged = 0;
+        for (key, _) in self.newest.range(ALL_KEYS).filter(|(_, record)| record.has_older) {
+            let chain = self.get(key.to_key().as_slice()).expect("a scanned key can be looked up");
+            let ranks = chain.versions().map(|version| version.rank());
+            assert!(ranks.is_sorted_by(|a, b| a < b), "versions are out of order: {chain:?}");
+            flagged += 1;
+        }
+        assert_eq!(flagged, self.older.versions.len(), "older versions belong to no key");
     }
 
     /// Returns the bytes of superseded versions, which garbage collection will eventually free.

@@ -18,6 +18,9 @@ type BucketRows<'a> = (BucketId, &'a MvccTree);
 impl Store {
     /// Verifies that the index entries correspond exactly to the row versions and that the byte
     /// count is accurate. Returns a description of the first inconsistency.
+    ///
+    /// # Panics
+    /// If the structure of a B+tree or of a version chain is corrupt.
     pub fn check(&self) -> Result<(), String> {
         for table in self.each_table() {
             self.check_table(table)
@@ -76,6 +79,7 @@ impl Store {
     }
 
     fn check_table(&self, table: &Table) -> Result<(), String> {
+        self.rows(table).for_each(|(_, tree)| tree.check());
         let newest = self.rows(table).flat_map(|(_, tree)| tree.range(ALL_KEYS));
         let newest = newest.flat_map(|(_, chain)| chain.versions());
         let newest = newest.filter(|version| !version.is_intent()).map(|version| version.ts).max();

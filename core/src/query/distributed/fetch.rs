@@ -293,7 +293,8 @@ impl RemoteExecutor<'_> {
             let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
             let (mut part, mut rest) = (0, writes.into_iter());
             while !rest.as_slice().is_empty() {
-                let batch_len = entry_batch_len(rest.as_slice());
+                let entry_rows = self.instance.borrow().config.limits.entry_rows;
+                let batch_len = entry_batch_len(rest.as_slice(), entry_rows);
                 let writes = rest.by_ref().take(batch_len).collect();
                 let is_last = rest.as_slice().is_empty();
                 let keep =

@@ -669,7 +669,6 @@ impl Leaf {
     }
 
     /// Asserts the invariants listed in the module documentation.
-    #[cfg(test)]
     pub fn check(&self) {
         assert_eq!(size_class(self.bytes.len()), self.bytes.len());
         assert_eq!(self.heap_bytes(), self.bytes.len() as u64, "not an allocator size class");

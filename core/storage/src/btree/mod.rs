@@ -56,6 +56,24 @@ impl PackedTree {
         self.leaves.bytes() + leaves.map(|(first, leaf)| leaf_bytes(first, leaf)).sum::<u64>()
     }
 
+    /// Asserts the invariants of every leaf, the order of the separators and the key count.
+    pub fn check(&self) {
+        let (mut previous, mut len) = (None::<&Leaf>, 0);
+        for (first, leaf) in self.leaves.range(ALL_KEYS) {
+            leaf.check();
+            assert!(!leaf.is_empty(), "the tree has an empty leaf");
+            let separator = KeyRef::from(first.as_slice());
+            assert!(separator <= leaf.key(0), "leaf starts before its separator");
+            let is_ordered = match previous {
+                Some(previous) => previous.key(previous.len() - 1) < separator,
+                None => first.as_slice().is_empty(),
+            };
+            assert!(is_ordered, "separator {first:?} is out of order");
+            (previous, len) = (Some(leaf), len + leaf.len());
+        }
+        assert_eq!(len, self.len, "the key count is wrong");
+    }
+
     pub fn get(&self, key: &[u8]) -> Option<Record<'_>> {
         let (_, leaf) = self.leaves.leaf_of(key)?;
         Some(leaf.record(leaf.find(key).ok()?))

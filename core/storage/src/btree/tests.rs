@@ -275,16 +275,7 @@ impl TreeAndModel {
             let before = self.tree.range((Unbounded, Excluded(right))).next_back();
             assert_eq!(before.map(|(key, _)| key.to_vec()).as_ref(), Some(left));
         }
-        let leaves = || self.tree.leaves.range(ALL_KEYS);
-        let firsts: Vec<&Key> = leaves().map(|(first, _)| first).collect();
-        assert!(firsts.first().is_none_or(|first| first.as_slice().is_empty()));
-        for (at, (first, leaf)) in leaves().enumerate() {
-            leaf.check();
-            assert!(!leaf.is_empty());
-            assert!(KeyRef::from(first.as_slice()) <= leaf.key(0));
-            let next = firsts.get(at + 1).map(|next| KeyRef::from(next.as_slice()));
-            assert!(next.is_none_or(|next| leaf.key(leaf.len() - 1) < next));
-        }
+        self.tree.check();
     }
 }
 
