@@ -34,8 +34,10 @@ fn collect(dir: &Path, marks: &mut Vec<String>) {
             && !path.ends_with("runtime/src/probe.rs")
         {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
-            for prefix in ["sometimes!(\"", "buggify!(\""] {
-                let named = text.split(prefix).skip(1);
+            for prefix in ["sometimes!(", "buggify!("] {
+                // A long name is on its own line.
+                let calls = text.split(prefix).skip(1);
+                let named = calls.filter_map(|call| call.trim_start().strip_prefix('"'));
                 marks.extend(named.filter_map(|part| part.split('"').next()).map(str::to_owned));
             }
         }

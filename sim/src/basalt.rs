@@ -9,14 +9,17 @@ use basalt_core::cluster::placement::voter_count;
 use basalt_core::rpc::message::{Body, Request, RequestKind, ResponseKind, ShardRequest};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
+use basalt_core::types::{Datum, SqlType, bucket};
 use basalt_core::{Config, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
+use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
     BUCKETS_LEAVING, GroupView, Inspectable, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
     SNAPSHOTS_READ, SURPLUS_BYTES, VoterConfig,
 };
-use crate::workload::{ClientProtocol, NoWire, PgWire};
+use crate::plan::{BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, PAGE_ROWS, SLICE_ROWS};
+use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
 
 /// A Basalt instance in the simulator. `W` is the protocol that its clients use.
 pub struct Basalt<W> {
@@ -142,6 +145,22 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         }
     }
 
+    fn rpc_message(msg: &Msg) -> Option<RpcMessage> {
+        match &msg.body {
+            Body::Request(Request { id, kind, .. }) => {
+                Some(RpcMessage::Request { id: *id, step: protocol_step(kind)? })
+            }
+            Body::Response(response) => Some(RpcMessage::Response { id: response.id }),
+            _ => None,
+        }
+    }
+
+    fn bucket_of(identity: &NodeConfig, op: Op) -> Option<BucketId> {
+        let (Op::Read { key } | Op::Write { key, .. }) = op else { return None };
+        let key = Datum::Int8(key as i64);
+        bucket::bucket_of(&[(SqlType::Int8, &key)], limits(identity).buckets).ok()
+    }
+
     fn encode(msg: &Msg, out: &mut Vec<u8>) {
         msg.encode(out);
     }
@@ -149,6 +168,32 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     fn decode(bytes: Bytes) -> CodecResult<Msg> {
         Msg::decode(bytes)
     }
+}
+
+/// Returns the protocol step that a request performs, or `None` if no step fault aims at it.
+fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
+    use ShardRequest::*;
+    let request = match kind {
+        RequestKind::Statement { .. } => return Some(ProtocolStep::Statement),
+        RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
+        RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
+        RequestKind::Schema { .. } => return Some(ProtocolStep::Schema),
+        RequestKind::Shard { request, .. } => request,
+        _ => return None,
+    };
+    Some(match request {
+        Read { .. } | RunFragment { .. } => ProtocolStep::Read,
+        BufferWrites { .. } | Lock { .. } => ProtocolStep::Write,
+        Prepare { .. } => ProtocolStep::Prepare,
+        Validate { .. } => ProtocolStep::Validate,
+        Decide { .. } => ProtocolStep::Decide,
+        End { commit: true, .. } => ProtocolStep::End,
+        End { .. } | ResolveOutcome { .. } => ProtocolStep::Resolve,
+        Freeze { .. } | PinSnapshot { .. } | Thaw { .. } => ProtocolStep::Snapshot,
+        IngestRows { .. } => ProtocolStep::IngestRows,
+        TakeOwnership { .. } => ProtocolStep::TakeOwnership,
+        _ => return None,
+    })
 }
 
 impl<W> Inspectable for Basalt<W> {
@@ -339,7 +384,10 @@ fn limits(identity: &NodeConfig) -> Limits {
         // Keep logins cheap, because the password hashing cost does not affect correctness.
         scram_iterations: 8,
         connections: size("connections", default.connections),
-        slice_rows: size("slice_rows", default.slice_rows),
+        slice_rows: size(SLICE_ROWS, default.slice_rows),
+        entry_rows: size(ENTRY_ROWS, default.entry_rows),
+        page_rows: size(PAGE_ROWS, default.page_rows),
+        buckets: u16::try_from(limit(BUCKETS, default.buckets.into())).expect("the count fits"),
     }
 }
 
@@ -357,6 +405,7 @@ fn times(identity: &NodeConfig) -> Times {
         group,
         report: millis("report_ms", default.report),
         join_retry: millis("join_retry_ms", default.join_retry),
-        ..default
+        leader_wait_timeout: millis(LEADER_WAIT_MS, default.leader_wait_timeout),
+        in_doubt_timeout: millis(IN_DOUBT_MS, default.in_doubt_timeout),
     }
 }

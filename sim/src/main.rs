@@ -11,10 +11,10 @@ use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
 use basalt_sim::faults;
 use basalt_sim::faults::FaultKind;
-use basalt_sim::mutants::{Detection, Mutant, MutantResult, mutants, test_mutant};
+use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
 use basalt_sim::plan::Plan;
 use basalt_sim::replay::{ReplayReport, recordings};
-use basalt_sim::run::{MARKS, SUBJECTS, Verdict, run, run_recorded, subject};
+use basalt_sim::run::{SUBJECTS, Verdict, run, run_recorded, subject};
 use basalt_sim::scenario::{SCENARIOS, Scenario, plan};
 use basalt_sim::shrink::ShrinkLimits;
 use basalt_sim::sweep::{SweepSummary, sweep};
@@ -57,9 +57,13 @@ enum CliCommand {
         /// Write the results to this file as JSON.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Also fail if a coverage mark was never reached or a kind of fault never took effect.
+        /// Also fail if a coverage mark was not reached, a kind of fault never took effect, or too
+        /// many seeds used a waiver.
         #[arg(long)]
         thorough: bool,
+        /// Number of times that each coverage mark must be reached.
+        #[arg(long, default_value_t = 1)]
+        min_hits: u64,
         #[command(flatten)]
         subject: SubjectOption,
         #[command(flatten)]
@@ -77,12 +81,15 @@ enum CliCommand {
     },
     /// Plants each known bug and reports how many seeds it takes to detect it.
     Mutants {
-        /// Number of seeds to try in the bug's best scenario, and then across all other scenarios.
+        /// Maximum number of seeds to run for each bug.
         #[arg(long, default_value_t = 100)]
-        seeds: u64,
-        /// Plant only the bug with this name.
-        #[arg(long)]
-        only: Option<String>,
+        seeds: usize,
+        /// Continue until each bug has been detected this many times, to measure its detection rate.
+        #[arg(long, default_value_t = 1)]
+        detections: usize,
+        /// Plant only the bugs with these names, separated by commas.
+        #[arg(long, value_delimiter = ',')]
+        only: Vec<String>,
         #[arg(long)]
         jobs: Option<usize>,
         #[command(flatten)]
@@ -189,18 +196,23 @@ fn main() -> ExitCode {
             jobs,
             json,
             thorough,
+            min_hits,
             subject,
             leaves: bundle_options,
         } => {
-            let out =
-                SweepOutput { json: json.as_deref(), thorough, bundle_options: &bundle_options };
+            let out = SweepOutput {
+                json: json.as_deref(),
+                thorough,
+                min_hits,
+                bundle_options: &bundle_options,
+            };
             run_sweep(from, to, &scenario, jobs, out, &subject)
         }
         CliCommand::Shrink { which: source, runs, leaves: bundle_options } => {
             run_shrink(&source, runs, &bundle_options)
         }
-        CliCommand::Mutants { seeds, only, jobs, subject } => {
-            run_mutants(seeds, only.as_deref(), jobs, &subject)
+        CliCommand::Mutants { seeds, detections, only, jobs, subject } => {
+            run_mutants(Search { runs_max: seeds, detections }, &only, jobs, &subject)
         }
         CliCommand::Plan { which: source } => chosen_plan(&source).map(|plan| {
             print_line!("{}", plan.to_json());
@@ -422,6 +434,7 @@ fn jobs_or_all(jobs: Option<usize>) -> usize {
 struct SweepOutput<'a> {
     json: Option<&'a Path>,
     thorough: bool,
+    min_hits: u64,
     bundle_options: &'a BundleOptions,
 }
 
@@ -484,8 +497,11 @@ fn run_sweep(
     };
     let summary = sweep(&plans, &make, jobs_or_all(jobs), Some(&echo_command), &on_result);
     progress.finish_and_clear();
-    let gaps =
-        if source.subject.starts_with("toy-") { Vec::new() } else { coverage_gaps(&summary) };
+    let gaps = if source.subject.starts_with("toy-") {
+        Vec::new()
+    } else {
+        summary.coverage_gaps(out.min_hits)
+    };
     print_summary(&summary, &gaps);
     if let Some(path) = out.json {
         write(path, &summary_json(&summary))?;
@@ -494,18 +510,12 @@ fn run_sweep(
     Ok(if status == 0 { u8::from(out.thorough && !gaps.is_empty()) } else { status })
 }
 
-/// Returns a line for each coverage gap of a sweep: marks that were never reached and faults that
-/// never took effect.
-fn coverage_gaps(summary: &SweepSummary) -> Vec<String> {
-    let unreached = MARKS.iter().filter(|mark| !summary.marks.contains_key(*mark));
-    let idle = summary.ineffective_faults();
-    let idle = idle.iter().map(|kind| format!("fault never took effect: {}", kind.name()));
-    unreached.map(|mark| format!("never reached: {mark}")).chain(idle).collect()
-}
-
 fn print_summary(summary: &SweepSummary, gaps: &[String]) {
     for gap in gaps {
         print_line!("{gap}");
+    }
+    for line in summary.waiver_lines() {
+        print_line!("{line}");
     }
     for done in summary.failures() {
         if let Some(failure) = &done.failure {
@@ -620,65 +630,33 @@ fn describe_size(plan: &Plan) -> String {
 }
 
 fn run_mutants(
-    seeds: u64,
-    only: Option<&str>,
+    search: Search,
+    only: &[String],
     jobs: Option<usize>,
     source: &SubjectOption,
 ) -> Result<u8, String> {
     make_plan(&source.subject, 0, "everything")?;
-    let wanted: Vec<_> =
-        mutants(&source.subject).into_iter().filter(|m| only.is_none_or(|o| o == m.name)).collect();
-    let progress = progress_bar(wanted.len() as u64);
-    let queue = Mutex::new(wanted.clone().into_iter());
-    let results = Mutex::new(Vec::new());
-    std::thread::scope(|scope| {
-        for _ in 0..jobs_or_all(jobs) {
-            scope.spawn(|| {
-                loop {
-                    let next = queue.lock().expect("no worker panics").next();
-                    let Some(mutant) = next else { return };
-                    let make = |seed: u64, name: &str| {
-                        make_plan(&source.subject, seed, name).expect("the subject was validated")
-                    };
-                    let caught = test_mutant(mutant, seeds, &make);
-                    results.lock().expect("no worker panics").push(caught);
-                    progress.inc(1);
-                }
-            });
-        }
-    });
-    progress.finish_and_clear();
-    let mut results = results.into_inner().expect("no worker panics");
-    results.sort_by_key(|caught| wanted.iter().position(|m| m.name == caught.mutant.name));
-    let is_caught =
-        |caught: &&MutantResult| caught.unexpected.is_some() || caught.expected.is_some();
-    let caught = results.iter().filter(is_caught).count();
-    let fitting = results.iter().filter(|caught| caught.expected.is_some()).count();
-    for result in &results {
-        print_mutant_result(result);
+    let mut wanted = mutants(&source.subject);
+    if let Some(unknown) = only.iter().find(|name| wanted.iter().all(|m| m.name != **name)) {
+        return Err(format!("unknown bug {unknown}; see basalt-sim list"));
     }
+    wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
+    let progress = progress_bar(wanted.len() as u64);
+    let make = |seed: u64, name: &str| {
+        make_plan(&source.subject, seed, name).expect("the subject was validated")
+    };
+    let on_result = |result: &MutantResult| {
+        progress.suspend(|| print_line!("{}", result.describe()));
+        progress.inc(1);
+    };
+    let results = test_mutants(&wanted, search, jobs_or_all(jobs), &make, &on_result);
+    progress.finish_and_clear();
+    let fitting = results.iter().filter(|result| !result.detections.is_empty()).count();
+    let is_caught =
+        |result: &&MutantResult| result.unexpected.is_some() || !result.detections.is_empty();
+    let caught = results.iter().filter(is_caught).count();
     print_line!("mutants {}, caught {caught}, by an expected check {fitting}", results.len());
     Ok(u8::from(fitting < results.len()))
-}
-
-/// Prints whether a planted bug was detected: the failure of a check that is expected to detect it,
-/// preceded by any earlier failure of another check.
-fn print_mutant_result(caught: &MutantResult) {
-    let Mutant { name, expected_checks, .. } = caught.mutant;
-    let line = |catch: &Detection, note: &str| {
-        let Detection { seeds, check, message } = catch;
-        let message: String = message.chars().take(100).collect();
-        print_line!(
-            "{name:<20} seeds {seeds:>6}  by {check:<16} {note} {expected_checks:<36} {message}"
-        );
-    };
-    if let Some(catch) = &caught.unexpected {
-        line(catch, "not in");
-    }
-    match &caught.expected {
-        Some(catch) => line(catch, "one of"),
-        None => print_line!("{name:<20} missed by {expected_checks}"),
-    }
 }
 
 fn list() {

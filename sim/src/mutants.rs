@@ -1,146 +1,150 @@
-//! Mutation testing: plants each known bug and measures how many seeds it takes to detect it, and
+//! Mutation testing: plants each known bug and measures how many runs it takes to detect it, and
 //! with which check.
 
+mod aims;
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use basalt_core::base::limits::STACK_BYTES;
 use basalt_core::runtime::probe::Canary;
 
+use crate::check::Check;
 use crate::plan::Plan;
-use crate::run::run;
-use crate::scenario::SCENARIOS;
+use crate::run::run_seeking;
 use crate::toy;
+pub use aims::Aim;
 
 /// A bug that can be planted in a subject.
 #[derive(Clone, Copy, Debug)]
 pub struct Mutant {
     pub name: &'static str,
-    /// The scenario that exposes the bug soonest.
-    pub best_scenario: &'static str,
+    /// The plans that expose the bug soonest.
+    pub aim: Aim,
     /// The names of the checks that are expected to detect the bug, separated by spaces.
     pub expected_checks: &'static str,
 }
 
-/// The scenario that exposes each bug soonest. Bugs that are not listed use `everything`.
-const BEST_SCENARIOS: &[(&str, &[&str])] = &[
-    (
-        "disk",
-        &[
-            "AckBeforeCommit",
-            "AckBeforePersist",
-            "IgnoreSyncError",
-            "IgnoreBatchChecksum",
-            "KeepIdentity",
-            "LeakGcPin",
-        ],
-    ),
-    (
-        "net",
-        &["AckAfterStepDown", "KeepSpeculation", "ExecuteTwice", "SliceReadsNewest", "CommitHalf"],
-    ),
-    ("clock", &["KeepLeaseOnTransfer", "RunOldPlan"]),
-    ("dc3", &["ServeOldCatalog", "ForgetMembership"]),
-    (
-        "rebalance",
-        &[
-            "ServeLeavingBucket",
-            "MoveDropsRow",
-            "KeepRowsOfFailedMove",
-            "LocalIndexOnly",
-            "ServeForeignBucket",
-            "ScanMissesBuckets",
-            "IgnoreBucketMoves",
-            "SnapshotOmitsTransactions",
-        ],
-    ),
-    (
-        "txn",
-        &[
-            "OwnBeforeHandoff",
-            "SendRowsEarly",
-            "SkipReadValidation",
-            "TornSnapshot",
-            "ReadPastPrepared",
-            "SnapshotWithoutFreeze",
-            "SnapshotWithoutDrain",
-            "VoteBeforeDurable",
-            "DecideBeforeDurable",
-            "ForgetDecisionEarly",
-            "PresumeCommit",
-            "NeverResolveInDoubt",
-            "AbortUnilaterally",
-            "IgnoreDistributedDeadlock",
-            "KeepUncommittedPrepare",
-        ],
-    ),
-    ("bulk", &["CommitInOneTurn"]),
-    ("storm", &["ReadUncommitted"]),
-    // These bugs need statements that touch many rows.
-    ("calm-big", &["SliceWritesBlindly", "LockNothing"]),
-];
-
 impl Mutant {
-    /// Returns whether `check` is one of the checks that are expected to detect this bug.
-    pub fn expects(&self, check: &str) -> bool {
-        self.expected_checks.split(' ').any(|name| name == check)
+    /// Returns the checks that are expected to detect this bug.
+    fn expected(&self) -> Vec<Check> {
+        let is_named =
+            |check: &Check| self.expected_checks.split(' ').any(|name| name == check.name());
+        Check::ALL.iter().map(|(check, _)| *check).filter(is_named).collect()
     }
 }
 
 /// A failure caused by a planted bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detection {
-    /// The number of seeds that were run, including the failing one.
-    pub seeds: u64,
     pub check: &'static str,
+    /// The scenario, the seed and the check's explanation.
     pub message: String,
+}
+
+/// The limits of the search for one bug.
+#[derive(Clone, Copy, Debug)]
+pub struct Search {
+    pub runs_max: usize,
+    /// The number of detections after which the search ends. More than one measures how reliably
+    /// the plans expose the bug.
+    pub detections: usize,
 }
 
 /// The result of testing one mutant.
 #[derive(Clone, Debug)]
 pub struct MutantResult {
     pub mutant: Mutant,
-    /// The first failure of an unexpected check, such as a crash, if one came first.
+    pub runs: usize,
+    /// The failures of expected checks, which are none if the bug was missed.
+    pub detections: Vec<Detection>,
+    /// The first failure of an unexpected check, such as a crash, if there was one.
     pub unexpected: Option<Detection>,
-    /// The first failure of an expected check, or `None` if the bug was missed.
-    pub expected: Option<Detection>,
+    pub elapsed: Duration,
+}
+
+impl MutantResult {
+    /// Describes the result in a line, and in a second one if an unexpected check failed.
+    pub fn describe(&self) -> String {
+        let Mutant { name, expected_checks, .. } = self.mutant;
+        let (detected, runs, seconds) =
+            (self.detections.len(), self.runs, self.elapsed.as_secs_f64());
+        let brief = |Detection { check, message }: &Detection| {
+            let line = message.lines().next().unwrap_or_default();
+            format!("{check}: {}", line.chars().take(110).collect::<String>())
+        };
+        let first =
+            self.detections.first().map_or_else(|| format!("missed by {expected_checks}"), brief);
+        let other = self
+            .unexpected
+            .as_ref()
+            .map(|other| format!("\n{:>47} {}", "unexpected", brief(other)));
+        format!(
+            "{name:<26} {detected:>2} of {runs:>3} {seconds:>7.1} s  {first}{}",
+            other.unwrap_or_default()
+        )
+    }
 }
 
 /// Returns the bugs that can be planted in `subject`.
 pub fn mutants(subject: &str) -> Vec<Mutant> {
-    let of = |name: &'static str, expected_checks: &'static str| {
-        let home = BEST_SCENARIOS.iter().find(|(_, names)| names.contains(&name));
-        Mutant {
-            name,
-            best_scenario: home.map_or("everything", |(scenario, _)| scenario),
-            expected_checks,
-        }
-    };
+    let of = |name, expected_checks| Mutant { name, aim: Aim::of(name), expected_checks };
     if subject.starts_with("toy-") {
-        return toy::BUGS.iter().map(|(name, expected_checks)| of(name, expected_checks)).collect();
+        return toy::BUGS
+            .iter()
+            .map(|(name, expected_checks)| of(*name, *expected_checks))
+            .collect();
     }
-    Canary::ALL.iter().map(|(canary, expected_checks)| of(canary.name(), expected_checks)).collect()
+    Canary::ALL
+        .iter()
+        .map(|(canary, expected_checks)| of(canary.name(), *expected_checks))
+        .collect()
 }
 
-/// Plants the bug `mutant` and runs plans until a check that should detect it fails. Tries `seeds`
-/// seeds of its best scenario, then `seeds` more across the other scenarios. `make` builds the plan
-/// for a seed and scenario name.
-pub fn test_mutant(mutant: Mutant, seeds: u64, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
-    let mut result = MutantResult { mutant, unexpected: None, expected: None };
-    let others = SCENARIOS.iter().map(|s| s.name).filter(|name| *name != mutant.best_scenario);
-    let others: Vec<&str> = others.collect();
-    let elsewhere = (0..seeds).zip(others.into_iter().cycle());
-    let runs = (0..seeds).map(|seed| (seed, mutant.best_scenario)).chain(elsewhere);
-    for ((seed, scenario), count) in runs.zip(1..) {
-        let mut plan = make(seed, scenario);
+/// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends. `make` builds
+/// the plan for a seed and scenario name.
+pub fn test_mutants(
+    mutants: &[Mutant],
+    search: Search,
+    jobs: usize,
+    make: &(dyn Fn(u64, &str) -> Plan + Sync),
+    on_result: &(dyn Fn(&MutantResult) + Sync),
+) -> Vec<MutantResult> {
+    let queue = Mutex::new(mutants.iter().copied());
+    let next = || queue.lock().expect("no worker panics").next();
+    let work = || -> Vec<MutantResult> {
+        let results = std::iter::from_fn(next).map(|mutant| test_mutant(mutant, search, make));
+        results.inspect(on_result).collect()
+    };
+    std::thread::scope(|scope| {
+        let spawn =
+            |_| std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, work);
+        let workers: Result<Vec<_>, _> = (0..jobs.max(1)).map(spawn).collect();
+        let workers = workers.expect("a worker thread can be spawned").into_iter();
+        workers.flat_map(|worker| worker.join().expect("no worker panics")).collect()
+    })
+}
+
+/// Plants the bug `mutant` and runs the plans of its aim until `search` ends.
+fn test_mutant(mutant: Mutant, search: Search, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
+    let (started, expected) = (Instant::now(), mutant.expected());
+    let (mut runs, mut detections, mut unexpected) = (0, Vec::new(), None);
+    for mut plan in mutant.aim.plans(make).take(search.runs_max) {
+        runs += 1;
         plan.canaries = vec![mutant.name.to_owned()];
-        let Some(failure) = run(&plan).failure else { continue };
-        let check = failure.check.name();
-        let message = format!("{scenario} seed {seed}: {}", failure.message);
-        let detection = Detection { seeds: count, check, message };
-        if mutant.expects(check) {
-            result.expected = Some(detection);
+        let Some(failure) = run_seeking(&plan, &expected).failure else { continue };
+        let message = format!("{} seed {}: {}", plan.scenario, plan.seed, failure.message);
+        let detection = Detection { check: failure.check.name(), message };
+        if !expected.contains(&failure.check) {
+            unexpected.get_or_insert(detection);
+            continue;
+        }
+        detections.push(detection);
+        if detections.len() >= search.detections {
             break;
         }
-        result.unexpected.get_or_insert(detection);
     }
-    result
+    MutantResult { mutant, runs, detections, unexpected, elapsed: started.elapsed() }
 }
 
 #[cfg(test)]
@@ -149,10 +153,10 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn best_scenarios_name_existing_scenarios_and_bugs() {
+    fn aims_name_existing_scenarios_and_bugs() {
         let all = mutants("basalt");
-        for (scenario, names) in BEST_SCENARIOS {
-            assert!(Scenario::by_name(scenario).is_some(), "{scenario}");
+        for (aim, names) in aims::AIMS {
+            assert!(Scenario::by_name(aim.scenario).is_some(), "{}", aim.scenario);
             let unknown = names.iter().find(|name| !all.iter().any(|mutant| mutant.name == **name));
             assert_eq!(unknown, None, "unknown bug name");
         }

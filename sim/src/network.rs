@@ -192,6 +192,23 @@ impl Network {
         }
     }
 
+    /// Schedules `bytes` on `lane` from instance `from` to arrive at instance `to` at `arrival_ns`,
+    /// after the messages that are sent later. The message is lost unless the link stays up.
+    pub fn send_late(
+        &self,
+        arrival_ns: u64,
+        from: u16,
+        to: u16,
+        lane: Lane,
+        bytes: Bytes,
+        queue: &mut Queue<SimEvent>,
+    ) {
+        let k = self.index(from, to);
+        if self.links[k].state == LinkState::Up {
+            self.schedule(k, arrival_ns, LinkEvent::Deliver { lane, bytes, damage: None }, queue);
+        }
+    }
+
     /// Handles an event that is due on `link`, schedules any further events in `queue`, and returns
     /// the outcome to report to the instance. The event is ignored if `epoch` belongs to an earlier
     /// connection. `receiver_alive` is whether the destination's process is running.

@@ -8,7 +8,8 @@ use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
-use crate::workload::ClientProtocol;
+use crate::faults::steps::RpcMessage;
+use crate::workload::{ClientProtocol, Op};
 
 /// The configuration of an instance, equivalent to its command line and configuration file.
 #[derive(Clone, Debug)]
@@ -114,6 +115,17 @@ pub trait Node: Inspectable + Sized {
     /// therefore trigger a crash point.
     fn is_protocol_step(_msg: &Self::Msg) -> bool {
         false
+    }
+
+    /// Returns the role of the message in a remote call, or `None` if no step fault can aim at it.
+    fn rpc_message(_msg: &Self::Msg) -> Option<RpcMessage> {
+        None
+    }
+
+    /// Returns the bucket that `op` needs in a cluster configured like `identity`, or `None` unless
+    /// the operation accesses one row and never waits for a transaction.
+    fn bucket_of(_identity: &NodeConfig, _op: Op) -> Option<BucketId> {
+        None
     }
 
     fn encode(msg: &Self::Msg, out: &mut Vec<u8>);

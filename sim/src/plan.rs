@@ -8,7 +8,9 @@
 //! therefore does not shift the other choices.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use basalt_core::Times;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
@@ -39,6 +41,45 @@ pub const SPREADS_ITEMS: &str = "spreads_items";
 /// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
 /// work costs were measured.
 pub const TIMES_SLOWER: &str = "times_slower";
+
+/// The [`Plan::limits`] keys for the number of buckets, and for the rows per log entry, per page of
+/// a remote scan and per time slice.
+pub const BUCKETS: &str = "buckets";
+pub const ENTRY_ROWS: &str = "entry_rows";
+pub const PAGE_ROWS: &str = "page_rows";
+pub const SLICE_ROWS: &str = "slice_rows";
+
+/// The [`Plan::limits`] keys for the instances' [`ServerTimeouts`].
+pub const LEADER_WAIT_MS: &str = "leader_wait_ms";
+pub const IN_DOUBT_MS: &str = "in_doubt_ms";
+
+/// The [`Plan::limits`] key for how long clients wait for a response while faults are active.
+pub const CLIENT_TIMEOUT_MS: &str = "client_timeout_ms";
+
+/// The [`Plan::limits`] key for a short, dense run. Its buckets are balanced before the clients
+/// start, its stores and disks are verified often, and its clients stop when the faults heal.
+pub const DENSE: &str = "dense";
+
+/// The timeouts of the instances in a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ServerTimeouts {
+    pub leader_wait_ms: u64,
+    pub in_doubt_ms: u64,
+}
+
+impl ServerTimeouts {
+    /// Returns the timeouts that `limits` sets, or else the production defaults.
+    pub fn of(limits: &BTreeMap<String, u64>) -> ServerTimeouts {
+        let default = Times::default();
+        let ms = |name: &str, default: Duration| {
+            limits.get(name).copied().unwrap_or(default.as_millis() as u64)
+        };
+        ServerTimeouts {
+            leader_wait_ms: ms(LEADER_WAIT_MS, default.leader_wait_timeout),
+            in_doubt_ms: ms(IN_DOUBT_MS, default.in_doubt_timeout),
+        }
+    }
+}
 
 /// All the inputs that determine a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -242,12 +283,18 @@ impl Plan {
             has_password: self.passwords,
             tight_limit: self.tight_limit(),
             timeout_ms: self.limits.get(TIMEOUT_MS).copied(),
+            response_timeout_ms: self.limits.get(CLIENT_TIMEOUT_MS).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
         }
     }
 
+    /// Returns whether this is a [short, dense run](DENSE).
+    pub fn is_dense(&self) -> bool {
+        self.limits.contains_key(DENSE)
+    }
+
     /// Returns whether any client has an operation that satisfies the predicate.
-    fn has_op(&self, predicate: fn(&Op) -> bool) -> bool {
+    pub fn has_op(&self, predicate: fn(&Op) -> bool) -> bool {
         self.clients.iter().flat_map(|client| &client.ops).any(predicate)
     }
 

@@ -7,7 +7,7 @@ use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
 
 use crate::basalt::{Basalt, SubjectProtocol};
-use crate::check::{Failure, FaultFreeCheck, Waivers, check_history};
+use crate::check::{Check, ErrorCauses, Failure, Waiver, Waivers, check_history};
 use crate::faults::FaultCounts;
 use crate::node::Node;
 use crate::plan::Plan;
@@ -37,7 +37,7 @@ pub struct Verdict {
     pub history: History,
     /// The event log: timestamped lines that describe faults, phases and failures.
     pub event_log: Vec<String>,
-    /// The hit count of each coverage mark that was reached.
+    /// The hit count of each coverage mark that was reached and each waiver that was used.
     pub marks: std::collections::BTreeMap<&'static str, u64>,
 }
 
@@ -82,16 +82,30 @@ pub fn run(plan: &Plan) -> Verdict {
 /// Runs `plan` and returns its verdict, passing every event and effect to `recorder` if one is
 /// given. Panics if the plan names an unknown system under test.
 pub fn run_recorded<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
+    run_subject(plan, recorder, &[])
+}
+
+/// Runs `plan`, which has a planted bug, only as far and with as many checks as it takes to find a
+/// failure of one of the checks `sought`.
+pub fn run_seeking(plan: &Plan, sought: &[Check]) -> Verdict {
+    run_subject(plan, None, sought)
+}
+
+fn run_subject<'a>(plan: &'a Plan, recorder: Option<Recorder<'a>>, sought: &[Check]) -> Verdict {
     match plan.subject.as_str() {
-        <PgWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder),
-        <NoWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder),
-        Quorum::SUBJECT => run_node::<Quorum>(plan, recorder),
-        NoopNode::SUBJECT => run_node::<NoopNode>(plan, recorder),
+        <PgWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<PgWire>>(plan, recorder, sought),
+        <NoWire as SubjectProtocol>::SUBJECT => run_node::<Basalt<NoWire>>(plan, recorder, sought),
+        Quorum::SUBJECT => run_node::<Quorum>(plan, recorder, sought),
+        NoopNode::SUBJECT => run_node::<NoopNode>(plan, recorder, sought),
         other => panic!("unknown subject {other}"),
     }
 }
 
-fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verdict {
+fn run_node<'a, N: Node>(
+    plan: &'a Plan,
+    recorder: Option<Recorder<'a>>,
+    sought: &[Check],
+) -> Verdict {
     let planted = plan.canaries.iter().filter_map(|name| Canary::by_name(name)).collect();
     let buggify = plan.buggify.then(|| Rng::from_u64(plan.seed).fork("buggify"));
     probe::begin_run(planted, buggify);
@@ -102,18 +116,25 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
         REPLAY_COMMAND
             .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
-    let world = World::<N>::new(plan, recorder);
+    let mut world = World::<N>::new(plan, recorder);
+    if !sought.is_empty() {
+        world.seek(sought);
+    }
+    let waivers = world.waivers().clone();
     let finished = world.run(&last_panic);
     IN_RUN.set(false);
+    if !Waivers::for_plan(plan).is_empty() {
+        Waiver::UndetectableFault.record();
+    }
+    // Only Basalt's errors need causes, because the toy systems may reject any request.
+    let is_basalt = plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
+    let causes = is_basalt.then(|| ErrorCauses::new(plan, finished.disturbances));
+    let failure =
+        finished.failure.or_else(|| check_history(&finished.history, &waivers, causes.as_ref()));
     let marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
-    // The fault-free check applies only to Basalt, because the toy systems may reject any request.
-    let is_fault_free =
-        plan.faults.is_empty() && plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
-    let fault_free = is_fault_free.then(|| FaultFreeCheck::new(plan, finished.last_migration_ns));
-    let check_offline = || check_history(&finished.history, &Waivers::for_plan(plan), fault_free);
     Verdict {
-        failure: finished.failure.clone().or_else(check_offline),
+        failure,
         trace_hash: finished.trace_hash,
         checkpoints: finished.checkpoints,
         events: finished.events,

@@ -15,18 +15,23 @@
 //! | `rebalance` | network, clients, kills | bucket migration between two to eight replica sets |
 //! | `txn` | crashes at commit steps, isolated leaders | contended distributed transactions |
 //! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
+//! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
 //!
-//! The seed also varies these properties:
+//! In the other scenarios, the seed also varies these properties:
 //!
 //! - Work takes simulated time, and in a quarter of the seeds all CPUs are several times slower.
 //! - Some seeds have several replica sets. If such a run has faults, they include bucket migrations
 //!   and crashes at commit steps.
+//! - Some seeds have few buckets, small log entries and pages, or short server timeouts.
 //! - Some seeds set a resource limit lower than the clients need.
 //! - In half of the seeds, the bootstrap instance is never given a peer list, as operators often
 //!   leave it.
 //! - A few clients run multi-statement transactions, except in the runs that load a million rows.
 //! - In some seeds of `net`, `disk`, `clock`, `dc3` and `everything`, only a quorum of the
 //!   instances is healed, and the others stay faulty.
+
+mod hot;
+mod server_limits;
 
 use std::collections::BTreeMap;
 
@@ -38,8 +43,8 @@ use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
-    TIMEOUT_MS, TIMES_SLOWER, Topology,
+    ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+    TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::workload::{
     Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
@@ -70,6 +75,7 @@ enum Shape {
     Rebalance,
     Transactions,
     Membership,
+    Hot(hot::Stress),
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -204,9 +210,43 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
         shape: Shape::Membership,
     },
+    Scenario::hot(
+        "hot-calm",
+        hot::Stress::Calm,
+        "no faults; contention on one invariant, so that only conflicts explain errors",
+    ),
+    Scenario::hot(
+        "hot-failover",
+        hot::Stress::Failover,
+        "contention on one invariant while leaders are isolated, replaced or slow",
+    ),
+    Scenario::hot(
+        "hot-disk",
+        hot::Stress::Disk,
+        "contention on one invariant while disks fail and instances restart",
+    ),
+    Scenario::hot(
+        "hot-commit",
+        hot::Stress::Commit,
+        "contention on one invariant with faults at the steps of distributed commits",
+    ),
+    Scenario::hot(
+        "hot-moves",
+        hot::Stress::Moves,
+        "contention on one invariant during continuous bucket migrations",
+    ),
+    Scenario::hot(
+        "hot-outage",
+        hot::Stress::Outage,
+        "contention on one invariant while a replica set or a minority is down",
+    ),
 ];
 
 impl Scenario {
+    const fn hot(name: &'static str, stress: hot::Stress, description: &'static str) -> Scenario {
+        Scenario { name, description, areas: &[], extra_kinds: &[], shape: Shape::Hot(stress) }
+    }
+
     pub fn by_name(name: &str) -> Option<&'static Scenario> {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
     }
@@ -257,6 +297,19 @@ struct PlanContext<'a> {
 
 /// Generates the plan for `seed` in `scenario`.
 pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
+    let is_sql = capabilities.mix == WorkloadMix::Sql;
+    match scenario.shape {
+        Shape::Hot(stress) if is_sql => hot::plan(scenario, stress, seed, capabilities),
+        // Registers are the only contended workload without SQL.
+        Shape::Hot(_) => {
+            mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
+        }
+        _ => mixed_plan(scenario, seed, capabilities),
+    }
+}
+
+/// Generates the plan for `seed` in a scenario whose clients mix many workloads.
+fn mixed_plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
     let topology = &generate_topology(scenario.shape, &mut root.fork("topology"));
     let chaos_ms = match scenario.shape {
@@ -304,7 +357,7 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
     };
     let buggify = wants_buggify && !faults.iter().any(stays_full);
     let is_sharded = topology.has_several_sets();
-    Plan {
+    let mut plan = Plan {
         format: FORMAT,
         seed,
         scenario: scenario.name.to_owned(),
@@ -323,7 +376,13 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         core,
         canaries: Vec::new(),
         beyond_budget: scenario.shape == Shape::BeyondBudget,
+    };
+    if capabilities.mix == WorkloadMix::Sql && !loads_million_rows {
+        server_limits::add_small_sizes(&mut plan, &mut root.fork("sizes"));
+        server_limits::add_short_timeouts(&mut plan, &mut root.fork("timeouts"));
+        server_limits::add_step_faults(&mut plan, &mut root.fork("step faults"));
     }
+    plan
 }
 
 /// Returns the fault kinds that the scenario allows and the generated faults. Cross-shard faults
@@ -758,7 +817,7 @@ fn generate_slice_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String
     let selected = rng.below(if has_changes { 2 } else { 3 }) == 0;
     // Use at least 2, because a sorted row counts twice and one-row slices would make the final
     // reads time out.
-    selected.then(|| ("slice_rows".to_owned(), rng.range(min, min * 8).max(2)))
+    selected.then(|| (SLICE_ROWS.to_owned(), rng.range(min, min * 8).max(2)))
 }
 
 /// Generates a per-instance connection limit as (name, value), which may be below the number of

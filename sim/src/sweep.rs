@@ -5,11 +5,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use crate::check::{Check, Failure};
+use crate::check::{Check, Failure, Waiver};
 use crate::determinism::{ChildCommand, compare};
 use crate::faults::{FaultCounts, FaultKind};
 use crate::plan::Plan;
-use crate::run::{Verdict, run};
+use crate::run::{MARKS, Verdict, run};
 
 /// The result of one run in a sweep, without its history.
 #[derive(Clone, Debug)]
@@ -50,6 +50,39 @@ impl SweepSummary {
         let is_idle =
             |kind: &FaultKind| self.planned.count(*kind) > 0 && self.coverage.count(*kind) == 0;
         FaultKind::ALL.iter().copied().filter(is_idle).collect()
+    }
+
+    /// Returns a line for each coverage gap: marks that were reached fewer than `hits_min` times,
+    /// faults that never took effect, and waivers that too many runs used.
+    pub fn coverage_gaps(&self, hits_min: u64) -> Vec<String> {
+        let rare = MARKS.iter().filter_map(|mark| match self.marks.get(mark) {
+            None => Some(format!("never reached: {mark}")),
+            Some(hits) if *hits < hits_min => Some(format!("reached only {hits} times: {mark}")),
+            Some(_) => None,
+        });
+        let idle = self.ineffective_faults().into_iter();
+        let idle = idle.map(|kind| format!("fault never took effect: {}", kind.name()));
+        let overused = Waiver::ALL.into_iter().filter_map(|waiver| {
+            let (runs, percent_max) = (self.runs_using(waiver), waiver.runs_percent_max());
+            let is_overused = runs * 100 > percent_max * self.runs.len() as u64;
+            is_overused
+                .then(|| format!("used in over {percent_max}% of the seeds: {}", waiver.mark()))
+        });
+        rare.chain(idle).chain(overused).collect()
+    }
+
+    /// Returns a line for each waiver, with the number of times that it was used and the number of
+    /// runs that used it.
+    pub fn waiver_lines(&self) -> Vec<String> {
+        let line = |waiver: Waiver| {
+            let uses = self.marks.get(waiver.mark()).copied().unwrap_or(0);
+            format!("{:<56} {uses:>7} times, in {} seeds", waiver.mark(), self.runs_using(waiver))
+        };
+        Waiver::ALL.into_iter().map(line).collect()
+    }
+
+    fn runs_using(&self, waiver: Waiver) -> u64 {
+        self.runs_per_mark.get(waiver.mark()).copied().unwrap_or(0)
     }
 
     /// Returns a line of bucket migration statistics, or `None` if there were no migrations.
@@ -181,6 +214,25 @@ fn run_result(plan: &Plan, verdict: Verdict) -> RunResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rare_marks_and_overused_waivers_are_gaps() {
+        let run = RunResult {
+            seed: 0,
+            scenario: String::new(),
+            trace_hash: 0,
+            failure: None,
+            acknowledged: 0,
+        };
+        let mut summary = SweepSummary { runs: vec![run; 100], ..SweepSummary::default() };
+        summary.marks.extend(MARKS.iter().map(|mark| (*mark, 5)));
+        summary.runs_per_mark.insert(Waiver::Unavailable.mark(), 5);
+        assert_eq!(summary.coverage_gaps(5), [""; 0]);
+        assert_eq!(summary.coverage_gaps(6).len(), MARKS.len());
+        summary.runs_per_mark.insert(Waiver::Unavailable.mark(), 6);
+        summary.marks.remove(MARKS[0]);
+        assert_eq!(summary.coverage_gaps(5).len(), 2);
+    }
 
     #[test]
     fn last_line_has_a_stable_format() {

@@ -6,13 +6,14 @@ use std::process::Command;
 use crate::check::Check;
 use crate::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use crate::faults::FaultKind;
-use crate::mutants::{mutants, test_mutant};
+use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Plan};
 use crate::run::{run, subject};
 use crate::scenario::{SCENARIOS, Scenario, plan};
 use crate::shrink::{ShrinkLimits, shrink};
 use crate::toy::BUGS;
 use crate::workload::{Entry, Op, Outcome};
+use crate::world::SERVED_DURING_FAULT;
 
 fn toy_plan(scenario: &str, seed: u64) -> crate::plan::Plan {
     let scenario = Scenario::by_name(scenario).expect("the scenario exists");
@@ -64,26 +65,18 @@ fn each_toy_bug_is_detected_by_an_expected_check() {
     }
 }
 
-const SEEDS_MAX: u64 = 100;
-
-/// Checks that each planted bug is detected by a check that is expected to find it, using the
-/// scenario that exposes the bug soonest.
+/// Checks that each planted bug is detected by a check that is expected to find it, using the plans
+/// that are aimed at the bug.
 #[test]
 fn each_database_bug_is_detected_by_an_expected_check() {
     let capabilities = subject("basalt").expect("the database");
     let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
-    let mut missed = Vec::new();
-    for mutant in mutants("basalt") {
-        let caught = test_mutant(mutant, SEEDS_MAX, &make);
-        println!("{:<20} {:<10} {:?}", mutant.name, mutant.best_scenario, caught.expected);
-        if caught.expected.is_none_or(|catch| catch.seeds > SEEDS_MAX) {
-            missed.push(format!(
-                "{} in {}, but {:?}",
-                mutant.name, mutant.best_scenario, caught.unexpected
-            ));
-        }
-    }
-    assert!(missed.is_empty(), "missed within {SEEDS_MAX} seeds:\n{}", missed.join("\n"));
+    let search = Search { runs_max: 100, detections: 1 };
+    let print = |result: &MutantResult| println!("{}", result.describe());
+    let results = test_mutants(&mutants("basalt"), search, 2, &make, &print);
+    let missed = results.iter().filter(|result| result.detections.is_empty());
+    let missed: Vec<String> = missed.map(MutantResult::describe).collect();
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
 /// Runs eight seeds of every scenario against the database.
@@ -104,11 +97,15 @@ fn the_database_passes_every_scenario() {
     let failures = failures.into_inner().unwrap();
     assert!(failures.is_empty(), "{}\n{}", failures.join("\n"), summary.last_line());
     assert!(summary.acknowledged > 10_000, "{}", summary.last_line());
+    assert!(summary.marks.get(SERVED_DURING_FAULT).is_some_and(|requests| *requests > 50));
     for kind in [
         FaultKind::MoveBuckets,
         FaultKind::PauseAtStep,
         FaultKind::KillAtStep,
         FaultKind::CutAtStep,
+        FaultKind::StepDelay,
+        FaultKind::StepIsolate,
+        FaultKind::StepPowerLoss,
     ] {
         assert!(summary.coverage.count(kind) > 3, "{kind:?}: {}", summary.coverage.count(kind));
     }

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use super::waivers::Waiver;
 use crate::workload::{ACCOUNT_START, ACCOUNTS, History, Op, Operation, Outcome, Rows};
 
 /// The maximum number of transfers with an unknown outcome for which all balances are checked
@@ -17,13 +18,14 @@ const JOINT_CHECK_MAX: usize = 10;
 
 type Balances = [i64; ACCOUNTS as usize];
 
-/// Checks every successful read of the accounts or of a pair, and returns the first violation.
+/// Checks every read of the accounts or of a pair, even if its transaction did not commit, and
+/// returns the first violation.
 pub fn check(history: &History) -> Result<(), String> {
     let operations = history.operations();
     let is_transfer = |o: &&Operation<'_>| matches!(o.invocation.op, Op::Transfer { .. });
     let all_transfers: Vec<&Operation<'_>> = operations.iter().filter(is_transfer).collect();
     for operation in &operations {
-        let Some(Outcome::Ok(rows)) = operation.outcome() else { continue };
+        let Some(rows) = history.rows_read(operation) else { continue };
         match operation.invocation.op {
             Op::BankRead | Op::Snapshot => {
                 let balances = parse_balances(rows)?;
@@ -92,6 +94,7 @@ fn check_reachable(seen: &Balances, base: Balances, pending: &[Balances]) -> Res
             }
         };
     }
+    Waiver::AccountsCheckedSeparately.record();
     for (k, balance) in seen.iter().enumerate() {
         let delta: Vec<i64> = pending.iter().map(|delta| delta[k]).filter(|m| *m != 0).collect();
         if !subset_sums(base[k], &delta, |a, b| a + b).contains(balance) {
@@ -122,7 +125,7 @@ fn check_pair(pair: u64, rows: &[(i64, Option<i64>)]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::Entry;
+    use crate::workload::{BlockReads, Entry};
 
     fn run(transfer: Outcome, delta: i64) -> Result<(), String> {
         let mut history = History::default();
@@ -154,6 +157,20 @@ mod tests {
         assert!(run(fail(), 5).is_err(), "failed but applied");
         assert!(run(info(), 0).is_ok() && run(info(), 5).is_ok());
         assert!(run(info(), 10).is_err(), "unknown outcome applied twice");
+    }
+
+    #[test]
+    fn balances_read_by_a_failed_transaction_are_checked() {
+        let check_after = |first_balance| {
+            let mut history =
+                History::sequential([(0, Op::Snapshot, Outcome::Fail(String::new()))]);
+            let mut rows: Rows = (0..ACCOUNTS as i64).map(|k| (k, Some(ACCOUNT_START))).collect();
+            rows[0].1 = Some(first_balance);
+            history.block_reads.insert(0, BlockReads { steps: 2, rows });
+            check(&history)
+        };
+        assert_eq!(check_after(ACCOUNT_START), Ok(()));
+        assert!(check_after(ACCOUNT_START - 5).is_err());
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_core::base::GroupId;
+use basalt_core::base::{BucketId, GroupId};
 
 use crate::node::{Inspectable, Ownership};
 
@@ -18,13 +18,20 @@ pub struct OwnershipCheck {
     versions: Vec<Option<u64>>,
     /// The buckets of each replica set, according to its replica with the highest applied index.
     newest: BTreeMap<GroupId, Ownership>,
-    /// The simulated time at which a replica set last gained or lost a bucket.
+    /// The number of buckets, which the first replica set owns when the cluster starts.
+    buckets: usize,
+    /// The simulated time at which a replica last applied a step of a migration.
     pub changed_ns: u64,
 }
 
 impl OwnershipCheck {
     pub fn new(hosts: usize) -> OwnershipCheck {
-        OwnershipCheck { versions: vec![None; hosts], newest: BTreeMap::new(), changed_ns: 0 }
+        OwnershipCheck {
+            versions: vec![None; hosts],
+            newest: BTreeMap::new(),
+            buckets: 0,
+            changed_ns: 0,
+        }
     }
 
     /// Checks that the replica set of `node`, the instance on `host`, owns no bucket that another
@@ -41,10 +48,24 @@ impl OwnershipCheck {
             return Ok(());
         }
         let Some(seen) = node.ownership() else { return Ok(()) };
-        if self.newest.get(&seen.group).is_none_or(|known| known.buckets != seen.buckets) {
+        if self.newest.get(&seen.group).is_none_or(|known| known.applied < seen.applied) {
             self.changed_ns = now_ns;
         }
+        self.buckets = self.buckets.max(seen.buckets.len());
         self.record(seen)
+    }
+
+    pub fn has_unowned_buckets(&self) -> bool {
+        self.newest.values().map(|owned| owned.buckets.len()).sum::<usize>() < self.buckets
+    }
+
+    pub fn owner(&self, bucket: BucketId) -> Option<GroupId> {
+        let owner = self.newest.values().find(|owned| owned.buckets.binary_search(&bucket).is_ok());
+        owner.map(|owned| owned.group)
+    }
+
+    pub fn owner_count(&self) -> usize {
+        self.newest.values().filter(|owned| !owned.buckets.is_empty()).count()
     }
 
     pub fn process_started(&mut self, host: u16) {
@@ -71,7 +92,7 @@ impl OwnershipCheck {
 
 #[cfg(test)]
 mod tests {
-    use basalt_core::base::{BucketId, LogIndex};
+    use basalt_core::base::LogIndex;
 
     use super::*;
 

@@ -23,6 +23,9 @@ pub fn check(history: &History) -> Result<(), String> {
             (Op::BulkReadAll, _) => {}
             (op, outcome) if op.is_bulk() => {
                 let model = clients.entry(client).or_insert_with(model);
+                if let Some(rows) = history.rows_read(&operation).filter(|_| op == Op::BulkBlock) {
+                    check_block_read(model, client_state(client, rows)).map_err(with_context)?;
+                }
                 observe(model, client, op, outcome).map_err(with_context)?;
             }
             _ => {}
@@ -84,6 +87,14 @@ fn observe(
             Ok(())
         }
     }
+}
+
+/// Checks that a transaction block, whether or not it commits, has `seen` a possible state of
+/// `model` with its own updates applied.
+fn check_block_read(model: &mut Model, seen: State) -> Result<(), String> {
+    model
+        .apply(|state| (next_state(*state, Op::BulkBlock).0 == seen).then_some(*state))
+        .map_err(|before| format!("read {seen:?}, possible prior states: {before:?}"))
 }
 
 fn expect_state(model: &mut Model, seen: State) -> Result<(), String> {
@@ -160,6 +171,19 @@ mod tests {
         let refused = (Op::BulkBlock, Outcome::Fail("40001".to_owned()));
         assert_eq!(run(&[insert.clone(), refused.clone(), read(Op::BulkRead, 50, 0)]), Ok(()));
         assert!(run(&[insert, refused, read(Op::BulkRead, 50, 100)]).is_err());
+    }
+
+    #[test]
+    fn rows_read_by_a_failed_transaction_are_checked() {
+        let check_after = |sum| {
+            let failed = (1, Op::BulkBlock, Outcome::Fail("40001".to_owned()));
+            let mut history = History::sequential([(1, INSERT, Outcome::Ok(vec![])), failed]);
+            let rows = vec![(1, Some(50)), (1, Some(sum))];
+            history.block_reads.insert(2, crate::workload::BlockReads { steps: 4, rows });
+            check(&history)
+        };
+        assert_eq!(check_after(100), Ok(()));
+        assert!(check_after(99).is_err());
     }
 
     #[test]

@@ -10,7 +10,8 @@ mod bucket_ownership;
 mod bulk_statements;
 mod cross_check;
 mod ddl;
-mod fault_free;
+mod disturbances;
+mod error_causes;
 mod indexes;
 mod leases;
 mod linearizability;
@@ -23,13 +24,15 @@ mod transactions;
 mod turn_duration;
 mod waivers;
 
+use basalt_core::base::{BucketId, GroupId};
 use basalt_core::runtime::TurnWork;
 
 use crate::clock::Clock;
 use crate::node::{GroupView, Inspectable};
 use crate::workload::History;
-pub use fault_free::FaultFreeCheck;
-pub use waivers::Waivers;
+pub use disturbances::{Disturbances, SERVING_NS_MAX, is_unavailability};
+pub use error_causes::ErrorCauses;
+pub use waivers::{Waiver, Waivers};
 
 /// The identity of a check. [`Check::ALL`] describes each one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -64,9 +67,12 @@ impl Check {
         (Check::Ownership, "no bucket is owned by two replica sets at once"),
         (Check::Replicas, "replicas match at equal applied index, also after recovery"),
         (Check::Sql, "every result is well formed and matches a simple model"),
-        (Check::Acks, "acknowledged writes persist and failed writes are never visible"),
+        (Check::Acks, "acknowledged writes persist, failed ones never appear, errors have causes"),
         (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
-        (Check::ResponseTime, "after healing, every response arrives within ten seconds"),
+        (
+            Check::ResponseTime,
+            "responses arrive in time after healing, and from spared replica sets",
+        ),
         (Check::Resources, "queues and memory return to their bounds when idle"),
         (Check::Turns, "turns are short; leaders do not change without faults"),
         (Check::Crash, "no assertion fails"),
@@ -183,6 +189,21 @@ impl Monitor {
         self.ownership.changed_ns
     }
 
+    /// Returns whether a bucket is in transit between two replica sets.
+    pub fn has_unowned_buckets(&self) -> bool {
+        self.ownership.has_unowned_buckets()
+    }
+
+    /// Returns the replica set that owns `bucket`, or `None` while it is in transit.
+    pub fn owner(&self, bucket: BucketId) -> Option<GroupId> {
+        self.ownership.owner(bucket)
+    }
+
+    /// Returns the number of replica sets that own a bucket.
+    pub fn owner_count(&self) -> usize {
+        self.ownership.owner_count()
+    }
+
     /// Compares the state digests of `node`, the instance on `host`, with those of other replicas,
     /// and records a mismatch as a failure. This runs periodically, because it is too expensive for
     /// every turn.
@@ -253,12 +274,12 @@ impl Monitor {
 /// An offline check of a history.
 type HistoryChecker = fn(&History) -> Result<(), String>;
 
-/// Runs all offline checks that are not waived, and returns the first failure. `fault_free` enables
-/// the additional checks for a run without faults.
+/// Runs all offline checks that are not waived, and returns the first failure. `causes` enables the
+/// checks that must know when faults were in effect.
 pub fn check_history(
     history: &History,
     waivers: &Waivers,
-    fault_free: Option<FaultFreeCheck>,
+    causes: Option<&ErrorCauses>,
 ) -> Option<Failure> {
     let checkers: [(Check, HistoryChecker); 9] = [
         (Check::Acks, acknowledged_writes::check),
@@ -274,10 +295,12 @@ pub fn check_history(
     let failure = checkers.into_iter().filter(|(check, _)| !waivers.covers(*check)).find_map(
         |(check, checker)| checker(history).err().map(|error| Failure::new(check, error)),
     );
-    let fault_free = failure.is_none().then_some(fault_free).flatten();
-    let failure =
-        failure.or_else(|| Some(Failure::new(Check::Acks, fault_free?.check(history).err()?)));
+    let Some(causes) = causes.filter(|_| failure.is_none() && !waivers.covers(Check::Acks)) else {
+        return failure;
+    };
+    let failure = causes.check(history).err().map(|error| Failure::new(Check::Acks, error));
     failure.or_else(|| {
-        Some(Failure::new(Check::Sql, fault_free.and(ddl::check_catalog(history).err())?))
+        let lookups = causes.undisturbed_catalog_lookups(history);
+        ddl::check_catalog(&lookups).err().map(|error| Failure::new(Check::Sql, error))
     })
 }

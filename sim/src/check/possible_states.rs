@@ -13,6 +13,8 @@
 
 use std::collections::BTreeSet;
 
+use super::waivers::Waiver;
+
 /// The maximum number of writes with an unknown outcome that a model tracks. Beyond this, or beyond
 /// `STATES_MAX` possible states, the model stops checking and accepts any result.
 const PENDING_MAX: usize = 6;
@@ -48,7 +50,10 @@ impl<S: Ord + Clone, C> PossibleStates<S, C> {
     ///
     /// Returns the prior states if `step` eliminates all of them.
     pub fn apply(&mut self, step: impl Fn(&S) -> Option<S>) -> Result<(), BTreeSet<S>> {
-        let Some(states) = &self.states else { return Ok(()) };
+        let Some(states) = &self.states else {
+            Waiver::TooManyUnknownOutcomes.record();
+            return Ok(());
+        };
         let after: BTreeSet<(S, u32)> =
             states.iter().filter_map(|(state, open)| Some((step(state)?, *open))).collect();
         if after.is_empty() {

@@ -1,4 +1,6 @@
-//! Waivers: the checks that are skipped when a plan contains undetectable faults.
+//! Waivers: the cases in which the simulator accepts an error or skips a check.
+//!
+//! Each waiver can hide a bug, so every use is counted ([`Waiver`]) and a sweep prints the totals.
 //!
 //! An undetectable fault (`Damage::BeyondBudget`) breaks a hardware guarantee in a way that no
 //! instance can notice. The checks that such a fault can violate are waived, and all others still
@@ -12,9 +14,84 @@
 
 use std::collections::BTreeSet;
 
+use basalt_core::runtime::probe;
+
 use super::Check;
 use crate::faults::FaultKind;
 use crate::plan::Plan;
+
+/// A reason for which the simulator accepts an error or checks less than usual.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Waiver {
+    Conflict,
+    SchemaChange,
+    Migration,
+    Fault,
+    Timeout,
+    Interruption,
+    ResourceLimit,
+    SnapshotTooOld,
+    TooManyUnknownOutcomes,
+    AccountsCheckedSeparately,
+    UndetectableFault,
+    Unavailable,
+}
+
+impl Waiver {
+    pub const ALL: [Waiver; 12] = {
+        use Waiver::*;
+        [
+            Conflict,
+            SchemaChange,
+            Migration,
+            Fault,
+            Timeout,
+            Interruption,
+            ResourceLimit,
+            SnapshotTooOld,
+            TooManyUnknownOutcomes,
+            AccountsCheckedSeparately,
+            UndetectableFault,
+            Unavailable,
+        ]
+    };
+
+    /// Returns the name of the coverage mark that counts the uses of this waiver.
+    pub fn mark(self) -> &'static str {
+        match self {
+            Waiver::Conflict => "waiver: error during a concurrent write",
+            Waiver::SchemaChange => "waiver: error during a schema change",
+            Waiver::Migration => "waiver: error during a bucket migration",
+            Waiver::Fault => "waiver: error or unknown outcome during a fault",
+            Waiver::Timeout => "waiver: error or unknown outcome after a timeout",
+            Waiver::Interruption => "waiver: error or unknown outcome after a cancellation",
+            Waiver::ResourceLimit => "waiver: error at a low resource limit",
+            Waiver::SnapshotTooOld => "waiver: abort at a low snapshot age limit",
+            Waiver::TooManyUnknownOutcomes => {
+                "waiver: result unchecked after many unknown outcomes"
+            }
+            Waiver::AccountsCheckedSeparately => "waiver: balances checked one account at a time",
+            Waiver::UndetectableFault => "waiver: checks skipped for an undetectable fault",
+            Waiver::Unavailable => "waiver: run ended early beyond the fault budget",
+        }
+    }
+
+    /// Returns the largest percentage of the runs in a sweep of all scenarios that may use this
+    /// waiver. Only the waivers that leave results unchecked, or need no event as their cause, are
+    /// bounded.
+    pub fn runs_percent_max(self) -> u64 {
+        match self {
+            Waiver::Timeout | Waiver::TooManyUnknownOutcomes => 10,
+            Waiver::UndetectableFault | Waiver::Unavailable => 5,
+            _ => 100,
+        }
+    }
+
+    /// Counts one use of this waiver in the current run.
+    pub fn record(self) {
+        probe::reached(self.mark());
+    }
+}
 
 /// The set of checks that are waived for a plan.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +122,27 @@ impl Waivers {
         let kinds: BTreeSet<FaultKind> = plan.faults.iter().map(|fault| fault.kind).collect();
         let checks = kinds.iter().flat_map(|kind| may_break(*kind)).copied().collect();
         Waivers { checks }
+    }
+
+    /// Returns the waivers for a run of `plan` that only needs to find a failure of one of the
+    /// checks `sought`. Other checks are skipped if that cannot change the course of the run.
+    pub fn seeking(plan: &Plan, sought: &[Check]) -> Waivers {
+        let mut waivers = Waivers::for_plan(plan);
+        let passive = [
+            Check::Raft,
+            Check::Leases,
+            Check::Linearizability,
+            Check::Serializability,
+            Check::Invariants,
+        ];
+        // A recovery from a copy of a disk draws from the `buggify!` sites of the run.
+        let passive = passive.into_iter().chain((!plan.buggify).then_some(Check::Replicas));
+        waivers.checks.extend(passive.filter(|check| !sought.contains(check)));
+        waivers
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.checks.is_empty()
     }
 
     /// Returns whether `check` is waived.

@@ -14,6 +14,8 @@ pub enum FaultArea {
     Topology,
     /// Cluster membership, leadership and bucket placement.
     Members,
+    /// The steps of distributed protocols, at which [step faults](super::steps) are aimed.
+    Protocol,
 }
 
 /// The durable damage that a fault causes, which counts against the fault budget.
@@ -129,6 +131,11 @@ kinds! {
     72 PauseAtStep "process.pause-at-step" Process None "an instance pauses soon after a step of a distributed commit or a bucket move";
     73 KillAtStep "process.kill-at-step" Process None "an instance loses power soon after a step of a distributed commit or a bucket move";
     74 CutAtStep "set.cut-at-step" Process None "a replica set is partitioned soon after a step of a distributed commit or a bucket move";
+    75 StepDelay "step.delay" Protocol None "one message of a chosen protocol step arrives after a timeout";
+    76 StepIsolate "step.isolate" Protocol None "an instance cannot reach its replica set from a chosen protocol step on";
+    77 StepPartition "step.partition" Protocol None "a replica set is partitioned at a chosen protocol step";
+    78 StepPause "step.pause" Protocol None "an instance pauses at a chosen protocol step";
+    79 StepPowerLoss "step.power-loss" Protocol None "an instance loses power before a chosen protocol step is durable";
 }
 
 impl FaultKind {
@@ -150,6 +157,16 @@ impl FaultKind {
                     | ProcessWiped
                     | PermanentLoss
             )
+    }
+
+    /// Returns whether an active fault of this kind can explain an error or an unknown outcome. A
+    /// fault that waits for a protocol step cannot, because it has no effect until it triggers.
+    pub fn may_cause_errors(self) -> bool {
+        use FaultKind::*;
+        let is_harmless =
+            matches!(self, NetDuplicate | ClientSplit | DiskShortIo | ClockDrift | MoveBuckets);
+        let waits = matches!(self, PauseAtStep | KillAtStep | CutAtStep);
+        !is_harmless && !waits && self.area() != FaultArea::Protocol
     }
 
     /// Returns whether the fault includes a power failure, which can lose unsynced writes.

@@ -1,14 +1,15 @@
 //! Fault definitions, and the generation of a seed's fault schedule.
 //!
 //! - [`kind`]: the catalog of fault kinds, with stable IDs and names.
-//! - [`struck`]: counts of how often each kind took effect.
+//! - [`coverage`]: counts of how often each kind took effect.
 //! - [`swarm`]: picks a subset of the kinds for each seed, and an intensity and duration for each
 //!   occurrence. A run with every kind enabled can mask bugs that a run with two kinds exposes
 //!   (Groce et al., "Swarm Testing", 2012).
 //! - [`leader_transfer`], [`scripted`]: scripted sequences for bugs that need one fault to follow
 //!   another.
 //! - [`cross_shard`]: faults for clusters with several replica sets.
-//! - [`atlas`]: the fault budget, which ensures that a survivable run never loses a majority of a
+//! - [`steps`]: faults that are aimed at one message of a distributed protocol.
+//! - [`budget`]: the fault budget, which ensures that a survivable run never loses a majority of a
 //!   group's durable copies.
 //!
 //! The generated faults are stored in the plan. The simulator executes them and adds none of its
@@ -20,6 +21,7 @@ pub mod cross_shard;
 pub mod kind;
 pub mod leader_transfer;
 pub mod scripted;
+pub mod steps;
 pub mod swarm;
 
 pub use budget::FaultBudget;

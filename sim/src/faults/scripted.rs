@@ -66,6 +66,33 @@ pub fn long_outage(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fau
     ]
 }
 
+/// Generates leadership transfers around a replica set, each with delays on the links to the old
+/// leader. The new leader then serves before the old one learns that it has been replaced.
+pub fn unnoticed_transfers(topology: &Topology, election_ms: u64, chaos_ms: u64) -> Vec<Fault> {
+    let members: Vec<u16> = (0..topology.replica_set_size() as u16).collect();
+    let rounds = (0..chaos_ms).step_by(3 * election_ms as usize).zip(0..);
+    let round = |(at_ms, k): (u64, usize)| {
+        let [old, new] = [k, k + 1].map(|k| members[k % members.len()]);
+        let delay = fault(FaultKind::NetDelay, at_ms, 2 * election_ms, &members, &[old]);
+        let transfer = fault(FaultKind::HandOver, at_ms + 1, 1, &[new], &[]);
+        [Fault { amount: election_ms * 400, ..delay }, transfer]
+    };
+    rounds.flat_map(round).collect()
+}
+
+/// Generates duplicates on all links for a whole fault phase of `chaos_ms`. In half of the plans,
+/// the links also lose and reorder a few messages.
+pub fn unreliable_links(topology: &Topology, chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+    let all: Vec<u16> = (0..topology.nodes.len() as u16).collect();
+    let on_all = |kind, amount| Fault { amount, ..fault(kind, 0, chaos_ms, &all, &all) };
+    let mut faults = vec![on_all(FaultKind::NetDuplicate, rng.range(100_000, 500_000))];
+    if rng.below(2) == 0 {
+        faults.push(on_all(FaultKind::NetDrop, rng.range(2_000, 20_000)));
+        faults.push(on_all(FaultKind::NetReorder, rng.range(10_000, 100_000)));
+    }
+    faults
+}
+
 /// The interval at which [`storm`] cuts the current leader off from the network, in milliseconds.
 const STORM_EVERY_MS: u64 = 500;
 

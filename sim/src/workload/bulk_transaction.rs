@@ -57,6 +57,10 @@ impl Script for BulkScript {
         Ok(())
     }
 
+    fn rows_after(&self, statements: usize) -> Option<&Rows> {
+        (statements > 3).then_some(&self.seen)
+    }
+
     fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen)
     }

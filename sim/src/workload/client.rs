@@ -83,6 +83,8 @@ const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
 const RESPONSE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// The maximum response time in a fully healed cluster, in nanoseconds.
 pub const RESPONSE_NS_MAX: u64 = 10_000_000_000;
+/// The error that the history records when a client stops waiting for a response.
+pub const TIMED_OUT: &str = "timed out";
 const RETRIES: u32 = 6;
 const _: () = assert!(RETRIES < ATTEMPTS_MAX, "each attempt needs its own list elements");
 /// The number of retries after a resource limit error, before the client moves on.
@@ -190,6 +192,14 @@ impl<W: ClientProtocol> Client<W> {
     pub fn waiting_since(&self) -> Option<u64> {
         (self.state == ClientState::Waiting && self.resume_ns == u64::MAX)
             .then_some(self.wait_start_ns)
+    }
+
+    /// Returns the operation whose response is due next, if any.
+    pub fn oldest_request(&self) -> Option<Op> {
+        match self.in_flight.front()?.request {
+            Request::Op(op) => Some(op),
+            Request::Setup(_) => None,
+        }
     }
 
     /// Returns whether the client has no work left. A follower client also counts as done between
@@ -302,7 +312,7 @@ impl<W: ClientProtocol> Client<W> {
             }
             ClientState::Connecting | ClientState::Handshake | ClientState::Waiting => {
                 actions.push(ClientAction::Close);
-                self.on_disconnect(context.now_ns, "timed out", history, actions);
+                self.on_disconnect(context.now_ns, TIMED_OUT, history, actions);
             }
             ClientState::Done => {}
         }
@@ -441,7 +451,9 @@ impl<W: ClientProtocol> Client<W> {
         // Follower clients keep the short timeout, because their connection may have died unnoticed
         // while it was idle.
         let expects_response = context.is_healthy && !self.is_follower();
-        let timeout_ns = if expects_response { 2 * RESPONSE_NS_MAX } else { RESPONSE_TIMEOUT_NS };
+        let usual_ns =
+            self.options.response_timeout_ms.map_or(RESPONSE_TIMEOUT_NS, |ms| ms * 1_000_000);
+        let timeout_ns = if expects_response { 2 * RESPONSE_NS_MAX } else { usual_ns };
         self.wait_start_ns = at_ns;
         self.timeout_ns = at_ns + timeout_ns;
     }

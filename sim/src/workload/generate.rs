@@ -1,5 +1,7 @@
 //! Generates the clients of a plan and their operations.
 
+pub(super) mod contended;
+
 use std::collections::BTreeSet;
 
 use basalt_core::runtime::Rng;

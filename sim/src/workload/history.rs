@@ -107,6 +107,17 @@ impl History {
         self.block_reads.insert(invocation.expect("the block was invoked"), reads);
     }
 
+    /// Returns the rows that `operation` read: its result if it succeeded, and otherwise the rows
+    /// that its transaction block had received, if any.
+    pub fn rows_read<'a>(&'a self, operation: &Operation<'a>) -> Option<&'a Rows> {
+        match operation.outcome() {
+            Some(Outcome::Ok(rows)) => Some(rows),
+            _ => {
+                self.block_reads.get(&(operation.invoked_at as usize - 1)).map(|reads| &reads.rows)
+            }
+        }
+    }
+
     /// Builds a history of non-overlapping operations from (client, operation, outcome) tuples.
     #[cfg(test)]
     pub fn sequential(operations: impl IntoIterator<Item = (u16, Op, Outcome)>) -> History {

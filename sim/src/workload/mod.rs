@@ -22,7 +22,8 @@ mod snapshot_read;
 mod transaction;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
-pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role};
+pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
+pub use generate::contended::{Contention, generate_contended, generate_probe};
 pub use generate::{
     WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
     generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,

@@ -43,7 +43,7 @@ pub trait MultiStatementOp: Debug {
     /// Returns whether the operation is certain to have no effect if the connection is lost now.
     fn aborts_on_disconnect(&self) -> bool;
 
-    /// Returns the reads so far, if this is a list-append transaction block.
+    /// Returns the reads so far, if this is a transaction block that has read anything.
     fn block_reads(&self) -> Option<BlockReads> {
         None
     }
@@ -97,6 +97,12 @@ pub trait Script: Debug {
     /// Returns whether the statement at index `at` commits the transaction.
     fn commits(&self, at: usize) -> bool {
         self.statement(at).is_some_and(|statement| statement.sql == COMMIT)
+    }
+
+    /// Returns the rows that the first `statements` statements have read, or `None` if they need no
+    /// check unless the transaction commits.
+    fn rows_after(&self, _statements: usize) -> Option<&Rows> {
+        None
     }
 
     /// Takes the rows that the script has read.
@@ -173,6 +179,11 @@ impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
 
     fn aborts_on_disconnect(&self) -> bool {
         self.failure.is_some() || !self.script.commits(self.at)
+    }
+
+    fn block_reads(&self) -> Option<BlockReads> {
+        let rows = self.script.rows_after(self.at)?.clone();
+        Some(BlockReads { steps: self.at, rows })
     }
 
     fn pause_us(&self) -> u32 {

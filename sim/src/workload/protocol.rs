@@ -117,6 +117,8 @@ pub struct SessionOptions {
     pub tight_limit: Option<TightLimit>,
     /// The statement, lock and idle-in-transaction timeout, or `None` for no timeout.
     pub timeout_ms: Option<u64>,
+    /// How long the client waits for a response while faults are active, or `None` for the default.
+    pub response_timeout_ms: Option<u64>,
     /// Whether another client may cancel this client's statements.
     pub may_be_canceled: bool,
 }
@@ -175,7 +177,7 @@ pub trait ClientProtocol {
     /// Appends the next statement of a transaction to `out`, after a
     /// [`ServerEvent::StatementDone`].
     fn send_next_statement(&mut self, _out: &mut Vec<u8>) {}
-    /// Returns the reads of the open transaction block, if it is a list-append transaction.
+    /// Returns the reads of the open transaction block, if it has read anything.
     fn block_reads(&self) -> Option<BlockReads> {
         None
     }

@@ -36,6 +36,10 @@ impl Script for SnapshotScript {
         Ok(())
     }
 
+    fn rows_after(&self, statements: usize) -> Option<&Rows> {
+        (statements > 1).then_some(&self.seen)
+    }
+
     fn take_rows(&mut self) -> Rows {
         std::mem::take(&mut self.seen)
     }

@@ -106,6 +106,7 @@ impl<N: Node> World<'_, N> {
             is_healthy,
         };
         let mut actions = Vec::new();
+        let first_entry = self.history.entries.len();
         let target = &mut self.clients[usize::from(client)];
         let result = act(target, context, &mut self.history, &mut actions);
         let (is_done, has_left, started_write) =
@@ -113,6 +114,7 @@ impl<N: Node> World<'_, N> {
         if let Err(message) = result {
             self.fail(Check::Sql, format!("client c{client}: {message}"));
         }
+        self.check_spared_outcomes(client, first_entry);
         for action in actions {
             self.perform_action(client, action);
         }
@@ -151,6 +153,13 @@ impl<N: Node> World<'_, N> {
     fn connected_to(&self, client: u16) -> Option<u16> {
         let connection = self.client_connection[usize::from(client)]?;
         Some(self.connections[connection as usize].node)
+    }
+
+    /// Returns the instance that `client` is connected to, unless that connection has broken without
+    /// the client noticing.
+    pub(super) fn live_connection_of(&self, client: u16) -> Option<u16> {
+        let state = &self.connections[self.client_connection[usize::from(client)]? as usize];
+        (state.node_open && !state.is_broken).then_some(state.node)
     }
 
     pub(super) fn perform_action(&mut self, client: u16, action: ClientAction) {

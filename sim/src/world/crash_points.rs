@@ -4,8 +4,6 @@
 //! Such a fault is armed when it starts and triggers on a later step. Its duration is measured from
 //! the moment when it takes effect.
 
-use basalt_core::base::GroupId;
-
 use super::power_loss::power_loss_for;
 use super::{SimEvent, World};
 use crate::faults::FaultKind;
@@ -30,6 +28,14 @@ impl<N: Node> World<'_, N> {
         let steps_to_skip = fault.amount % SKIPPED_STEPS_BOUND;
         let crash_point = CrashPoint { fault: index, steps_to_skip, is_triggered: false };
         self.hosts[usize::from(node)].crash_points.push(crash_point);
+    }
+
+    /// Makes the fault at `index` in the plan, whose step has been sent, take effect on `host` at
+    /// `at_ns`.
+    pub(super) fn schedule_crash_point(&mut self, host: u16, index: u32, at_ns: u64) {
+        let crash_point = CrashPoint { fault: index, steps_to_skip: 0, is_triggered: true };
+        self.hosts[usize::from(host)].crash_points.push(crash_point);
+        self.queue.push(at_ns, SimEvent::CrashPoint { host, fault: index });
     }
 
     /// Cancels the fault at `index` in the plan, which is waiting for `node` to send a commit or
@@ -71,14 +77,17 @@ impl<N: Node> World<'_, N> {
         let machine = &mut self.hosts[usize::from(host)];
         let was_running = machine.is_running();
         match fault.kind {
-            FaultKind::PauseAtStep => machine.paused += 1,
-            FaultKind::CutAtStep => self.partition_replica_set(host, index),
+            FaultKind::PauseAtStep | FaultKind::StepPause => machine.paused += 1,
+            FaultKind::CutAtStep | FaultKind::StepPartition => {
+                self.partition_replica_set(host, index)
+            }
             _ => {
                 machine.held_down += 1;
                 // Cut the power, to check that the state behind the sent step was already durable.
                 self.kill(host, Some(power_loss_for(&fault)));
             }
         }
+        self.observe_disturbed(Some(host));
         self.coverage.record_if(was_running, fault.kind);
         self.log(format!("n{} reached a crash point: fault {index} triggers", host + 1));
         self.schedule_fault_end(index, &fault);
@@ -87,11 +96,7 @@ impl<N: Node> World<'_, N> {
     /// Converts the active fault `index` into a partition between the replica set of `host` and all
     /// other instances.
     fn partition_replica_set(&mut self, host: u16, index: u32) {
-        // A stopped instance counts as a member of the groups that it last belonged to.
-        let set_of = |node: u16| {
-            let electorates = self.hosts[usize::from(node)].voter_sets();
-            electorates.into_iter().map(|(group, _)| group).find(|group| *group != GroupId::RING)
-        };
+        let set_of = |node: u16| self.hosts[usize::from(node)].replica_set();
         let (nodes, peers) =
             (0..self.hosts.len() as u16).partition(|node| set_of(*node) == set_of(host));
         if let Some((_, fault, _)) =

@@ -194,6 +194,13 @@ impl<N: Node> Host<N> {
         if known.is_empty() { self.last_voter_sets.clone() } else { known }
     }
 
+    /// Returns the instance's replica set, or the one that it last belonged to if it is stopped.
+    pub(super) fn replica_set(&self) -> Option<GroupId> {
+        let current = self.views.iter().map(|view| view.group);
+        let last = self.last_voter_sets.iter().map(|(group, _)| *group);
+        current.chain(last).find(|group| *group != GroupId::RING)
+    }
+
     /// Saves the voter sets and member IDs of the current process before it exits.
     pub(super) fn remember_groups(&mut self) {
         let known = self.voter_sets();

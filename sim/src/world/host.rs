@@ -8,7 +8,7 @@ use super::crash_points::CrashPoint;
 use super::power_loss::PowerTrigger;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskImage};
-use crate::node::{GroupView, Node, NodeConfig};
+use crate::node::{GroupView, Node, NodeConfig, VoterConfig};
 
 /// A Raft group and one set of voters in which it needs a majority.
 pub type VoterSet = (GroupId, Vec<InstanceId>);
@@ -37,6 +37,10 @@ pub struct Host<N: Node> {
     /// The faults that are waiting for this instance to send a commit or migration message, and
     /// have not yet taken effect.
     pub crash_points: Vec<CrashPoint>,
+    /// The time until which the disk stalls before a power failure at a protocol step.
+    pub stalled_until_ns: u64,
+    /// The voter configurations as of the last recovery from a copy of the disk.
+    pub shadowed_voters: Vec<VoterConfig>,
     /// The reason why the last process stopped itself, if it did.
     pub stopped: Option<StopReason>,
     /// The encoded operator message that expels this instance, saved for use while it is down.
@@ -120,6 +124,8 @@ impl<N: Node> Host<N> {
             power_trigger: None,
             pending_power_failures: Vec::new(),
             crash_points: Vec::new(),
+            stalled_until_ns: 0,
+            shadowed_voters: Vec::new(),
             stopped: None,
             expulsion: None,
             saved_image: None,

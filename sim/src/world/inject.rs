@@ -43,7 +43,9 @@ impl<N: Node> World<'_, N> {
         }
         self.apply_active_faults();
         // The duration of a deferred fault starts only when it triggers.
-        if !is_deferred_power_failure(fault.kind) && !is_crash_point_fault(fault.kind) {
+        let waits_for_step =
+            is_crash_point_fault(fault.kind) || fault.kind.area() == FaultArea::Protocol;
+        if !is_deferred_power_failure(fault.kind) && !waits_for_step {
             self.schedule_fault_end(index, &fault);
         }
     }
@@ -136,6 +138,7 @@ impl<N: Node> World<'_, N> {
         let active: Vec<(Fault, Option<u16>)> =
             self.active_faults.iter().map(|(_, fault, leader)| (fault.clone(), *leader)).collect();
         self.network.apply(self.now_ns, &active, &mut self.queue);
+        self.observe_active_faults();
         for host in 0..self.hosts.len() as u16 {
             let faults = self.disk_faults(host);
             self.hosts[usize::from(host)].disk.faults = faults;
@@ -143,7 +146,8 @@ impl<N: Node> World<'_, N> {
     }
 
     fn disk_faults(&self, host: u16) -> DiskFaults {
-        let mut faults = DiskFaults::default();
+        let stalled_until_ns = self.hosts[usize::from(host)].stalled_until_ns;
+        let mut faults = DiskFaults { stalled_until_ns, ..DiskFaults::default() };
         for (index, fault, _) in &self.active_faults {
             if !fault.nodes.contains(&host) {
                 continue;
@@ -228,6 +232,7 @@ impl<N: Node> World<'_, N> {
             FaultKind::HandOver => self.transfer_leadership(fault, node),
             FaultKind::MoveBuckets => self.move_buckets(fault),
             kind if is_crash_point_fault(kind) => self.arm_crash_point(node, index, fault),
+            kind if kind.area() == FaultArea::Protocol => self.arm_step_fault(index, fault),
             FaultKind::LateJoin => {
                 self.coverage.record(fault.kind);
                 self.power_on(node);

@@ -15,6 +15,7 @@
 
 mod connections;
 mod crash_points;
+mod disturbances;
 mod healing;
 mod host;
 mod inject;
@@ -22,16 +23,17 @@ mod phases;
 mod power_loss;
 mod processes;
 mod shadow;
+mod step_faults;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use basalt_core::base::{GroupId, OpId};
+use basalt_core::base::{GroupId, LogIndex, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 
-use crate::check::{Check, Failure, Monitor, Waivers};
+use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
 use crate::faults::{FaultCounts, FaultKind};
@@ -41,8 +43,10 @@ use crate::plan::{Fault, Plan, TIMES_SLOWER};
 use crate::queue::Queue;
 use crate::workload::{Client, History};
 use connections::Connection;
+pub use disturbances::SERVED_DURING_FAULT;
 use host::Host;
 use phases::{Phase, Recovery};
+use step_faults::{ArmedStep, WatchedCall};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
@@ -171,6 +175,16 @@ pub struct World<'a, N: Node> {
     migration_destinations: BTreeSet<GroupId>,
     /// The active faults, each with its plan index and the leader that it targeted when it started.
     active_faults: Vec<(u32, Fault, Option<u16>)>,
+    /// The step faults that have started but not triggered, in the order in which they started.
+    armed_steps: Vec<ArmedStep>,
+    watched_calls: Vec<WatchedCall>,
+    disturbances: Disturbances,
+    /// The highest commit index of each group at the last periodic state check.
+    sampled_commits: BTreeMap<GroupId, LogIndex>,
+    /// The value of [`Plan::is_dense`], which every turn needs.
+    is_dense: bool,
+    /// The checks that are expected to fail because of a planted bug, or none in an ordinary run.
+    sought: Vec<Check>,
     phase: Phase,
     recovery: Recovery,
     /// The simulated time at which the fault phase started.
@@ -195,8 +209,8 @@ pub struct SimOutput {
     pub sim_events: u64,
     pub events: u64,
     pub simulated_ns: u64,
-    /// The simulated time of the last change of bucket ownership.
-    pub last_migration_ns: u64,
+    /// The periods in which faults and bucket migrations were in effect.
+    pub disturbances: Disturbances,
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
@@ -244,6 +258,12 @@ impl<'a, N: Node> World<'a, N> {
             chosen_core: None,
             migration_destinations: BTreeSet::new(),
             active_faults: Vec::new(),
+            armed_steps: Vec::new(),
+            watched_calls: Vec::new(),
+            disturbances: Disturbances::default(),
+            sampled_commits: BTreeMap::new(),
+            is_dense: plan.is_dense(),
+            sought: Vec::new(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
             chaos_start_ns: 0,
@@ -257,6 +277,19 @@ impl<'a, N: Node> World<'a, N> {
             hosts,
             root,
         }
+    }
+
+    /// Makes the run look only for a failure of one of the checks `sought`, and end as soon as it
+    /// has one.
+    pub fn seek(&mut self, sought: &[Check]) {
+        self.waivers = Waivers::seeking(self.plan, sought);
+        self.monitor = Monitor::new(self.hosts.len(), self.waivers.clone());
+        self.sought = sought.to_vec();
+    }
+
+    /// Returns the checks that this run skips.
+    pub fn waivers(&self) -> &Waivers {
+        &self.waivers
     }
 
     /// Executes the plan until it ends or a check fails. `last_panic` returns the message of a
@@ -324,7 +357,9 @@ impl<'a, N: Node> World<'a, N> {
         self.take_failure();
         self.shadow_when_due();
         self.retry_expulsions();
+        self.sample_disturbances();
         self.check_response_times();
+        self.check_spared_response_times();
         if matches!(self.phase, Phase::Setup | Phase::Heal) {
             self.check_phase();
         }
@@ -367,7 +402,7 @@ impl<'a, N: Node> World<'a, N> {
             sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
-            last_migration_ns: self.monitor.last_migration_ns(),
+            disturbances: self.disturbances,
             coverage,
             history: self.history,
             event_log: self.event_log,

@@ -21,7 +21,7 @@ use basalt_core::consensus::group::GroupTiming;
 
 use super::host::Host;
 use super::{SAMPLE_NS, SimEvent, World};
-use crate::check::Check;
+use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::node::{
     BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES,
@@ -163,7 +163,9 @@ impl<N: Node> World<'_, N> {
         let chaos_for_ns = self.now_ns.saturating_sub(self.chaos_start_ns);
         self.check_recovery();
         match self.phase {
-            Phase::Setup if all_done && self.is_formed() => self.begin_chaos(),
+            Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
+                self.begin_chaos()
+            }
             Phase::Setup if self.now_ns >= SETUP_NS => {
                 self.fail_liveness("the cluster did not form")
             }
@@ -210,6 +212,14 @@ impl<N: Node> World<'_, N> {
                 self.replica_set_size(size),
                 size,
             )
+    }
+
+    /// Returns whether the initial rebalancing is over, or need not be because the run is not dense.
+    fn is_balanced(&self) -> bool {
+        let sets = self.hosts.len() / self.plan.topology.replica_set_size();
+        !self.is_dense
+            || sets == 1
+            || (self.monitor.owner_count() == sets && self.is_placement_settled())
     }
 
     /// Returns the number of members in a full replica set, for a cluster of `size` instances.
@@ -368,6 +378,9 @@ impl<N: Node> World<'_, N> {
             }
         });
         self.heal_all();
+        if self.is_dense {
+            self.clients.iter_mut().for_each(|client| client.limit_remaining(1));
+        }
         if self.chosen_core.is_some() {
             self.move_clients_to_core();
         }
@@ -396,6 +409,13 @@ impl<N: Node> World<'_, N> {
     fn begin_final_writes(&mut self) {
         self.phase = Phase::FinalWrites;
         self.log("clients are done; starting the final writes".to_owned());
+        if !self.sought.is_empty()
+            && let Some(failure) = check_history(&self.history, &self.waivers, None)
+            && self.sought.contains(&failure.check)
+        {
+            // The rest of the run could only confirm the failure.
+            return self.fail(failure.check, failure.message);
+        }
         let is_required = !N::Protocol::final_reads(&[]).is_empty() && !self.plan.beyond_budget;
         let core: Vec<u16> = self.core().map(|host| host.config.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_required).enumerate() {
@@ -504,6 +524,7 @@ impl<N: Node> World<'_, N> {
     fn fail_liveness(&mut self, problem: &str) {
         if self.plan.beyond_budget {
             self.log(format!("unavailable, which a beyond-budget run allows: {problem}"));
+            Waiver::Unavailable.record();
             self.phase = Phase::Over;
             return;
         }

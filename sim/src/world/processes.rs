@@ -66,6 +66,7 @@ impl<N: Node> World<'_, N> {
             None => machine.disk.process_died(),
         }
         if was_running {
+            self.observe_disturbed(Some(host));
             self.monitor.process_ended(host);
             self.network.process_ended(self.now_ns, host, power.is_some(), &mut self.queue);
             self.close_connections_of(host, power.is_some());

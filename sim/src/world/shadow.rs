@@ -10,6 +10,7 @@ use basalt_core::runtime::{Effect, Event, Mono};
 
 use super::World;
 use super::host::Process;
+use super::phases::Phase;
 use crate::check::Check;
 use crate::disk::{Disk, PowerLoss};
 use crate::node::Node;
@@ -17,6 +18,8 @@ use crate::node::Node;
 /// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
 /// one machine's disk to test crash recovery.
 const SAMPLES_PER_SHADOW: u64 = 24;
+/// Replaces [`SAMPLES_PER_SHADOW`] during the short fault phase of a dense run.
+const DENSE_SAMPLES_PER_SHADOW: u64 = 2;
 /// The maximum number of turns for a recovery, enough for a million rows in small slices.
 const TURNS_MAX: u32 = 200_000;
 /// The number of turns that a recovered process gets to apply the entries that it knows are
@@ -36,9 +39,32 @@ impl<N: Node> World<'_, N> {
     /// machine's store and its recovery from a copy of its disk.
     pub(super) fn shadow_when_due(&mut self) {
         self.samples += 1;
-        if self.samples.is_multiple_of(SAMPLES_PER_SHADOW) {
-            let host = (self.samples / SAMPLES_PER_SHADOW) % self.hosts.len() as u64;
+        let is_dense = self.is_dense && self.phase == Phase::Chaos;
+        let every = if is_dense { DENSE_SAMPLES_PER_SHADOW } else { SAMPLES_PER_SHADOW };
+        if self.samples.is_multiple_of(every) {
+            let host = (self.samples / every) % self.hosts.len() as u64;
             self.check_store_and_recovery(host as u16);
+        }
+    }
+
+    /// Checks the recovery of the first instance in a dense run as soon as a change of its voters is
+    /// durable. The next log entry would hide a change that was not persisted by itself.
+    pub(super) fn shadow_after_membership_change(&mut self, host: u16) {
+        if !self.is_dense || host != 0 {
+            return;
+        }
+        let machine = &mut self.hosts[usize::from(host)];
+        let voters = || machine.views.iter().map(|view| view.voter_config);
+        if voters().eq(machine.shadowed_voters.iter().copied()) || voters().any(|of| of.is_changing)
+        {
+            return;
+        }
+        let is_durable = machine.process.as_ref().is_some_and(|process| {
+            process.is_idle() && process.node.is_ready() && process.node.is_log_durable()
+        });
+        if is_durable && !machine.disk.unsynced().is_nonempty() {
+            machine.shadowed_voters = voters().collect();
+            self.check_shadow_recovery(host);
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::connections::report_flushed;
 use super::host::InboxItem;
 use super::power_loss::IoPoint;
+use super::step_faults::Transmission;
 use super::{CHECKPOINT_EVERY, SimEvent, World};
 use crate::network::{LinkEvent, LinkOutcome};
 use crate::node::Node;
@@ -104,6 +105,7 @@ impl<N: Node> World<'_, N> {
         effects.clear();
         self.effects = effects;
         self.checkpoint();
+        self.shadow_after_membership_change(host);
     }
 
     fn check_groups(&mut self, host: u16) {
@@ -115,6 +117,10 @@ impl<N: Node> World<'_, N> {
         if !machine.views.is_empty() {
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
+            self.observe_leases(host);
+            if self.monitor.last_migration_ns() == self.now_ns {
+                self.disturbances.buckets_are_moving(self.now_ns);
+            }
         }
     }
 
@@ -169,7 +175,12 @@ impl<N: Node> World<'_, N> {
         self.trace.send_effect(to, lane, &self.encoded);
         let Some(to) = self.by_address.get(to) else { return };
         let bytes = Bytes::copy_from_slice(&self.encoded);
-        self.network.send(at_ns, host, to, lane, bytes, &mut self.queue);
+        match self.trigger_step_fault(Transmission { from: host, to, at_ns }, msg) {
+            Some(arrival_ns) => {
+                self.network.send_late(arrival_ns, host, to, lane, bytes, &mut self.queue)
+            }
+            None => self.network.send(at_ns, host, to, lane, bytes, &mut self.queue),
+        }
     }
 
     fn execute_effect(&mut self, host: u16, at_ns: u64, effect: Effect<N::Msg>) {

@@ -8,6 +8,8 @@ use crate::workload::op::Op;
 
 /// The maximum number of transactions in a run, across all clients.
 const TRANSACTIONS_MAX: u64 = 160;
+/// The number of transactions per client in a contended workload.
+const CONTENDED_TRANSACTIONS: u64 = 50;
 /// The number of clients in a high-concurrency run.
 const MANY_CLIENTS: u64 = 12;
 /// The number of list elements reserved for one transaction, across all of its attempts.
@@ -52,6 +54,21 @@ pub fn generate_transactions(
         stays_on: None,
     };
     (0..clients).map(&mut draw).collect()
+}
+
+/// Generates `clients` clients that run transactions on a few lists without any pause.
+pub fn generate_contended_transactions(clients: u16, rng: &mut Rng) -> Vec<ClientPlan> {
+    let hot = rng.range(2, u64::from(SETUP_LISTS)) as u8;
+    let mut draw = |client: u64| {
+        let op = |k: u64| {
+            let first = (client * CONTENDED_TRANSACTIONS + k + 1) as u32 * ELEMENTS;
+            let keys = KeyWindow { hot, next: next_key(k, CONTENDED_TRANSACTIONS) };
+            Op::Transaction(transaction(first, keys, 0, rng))
+        };
+        let ops = (0..CONTENDED_TRANSACTIONS).map(op).collect();
+        ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None }
+    };
+    (0..u64::from(clients)).map(&mut draw).collect()
 }
 
 /// Replaces about a third of the transactions with slow ones, which read one list and then read or

@@ -23,6 +23,7 @@ mod reference_database;
 use serde::{Deserialize, Serialize};
 
 pub(super) use driver::TransactionDriver;
+pub(super) use generate::generate_contended_transactions;
 pub use generate::{add_long_updates, add_slow_transactions, generate_transactions};
 #[cfg(test)]
 pub use reference_database::{EngineBug, run_in_memory};

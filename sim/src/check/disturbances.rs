@@ -1,0 +1,185 @@
+//! A log of the periods in which faults and bucket migrations disturb a cluster.
+//!
+//! ```text
+//!   fault starts        fault ends    steady again
+//!        ├──────────────────┴──────────────┼── grace ──┤
+//!        └─────────── disturbance ─────────┘           └ the fault excuses nothing any more
+//! ```
+//!
+//! The log lets one check find the cause of each error, and another one require service from the
+//! instances that the faults spare.
+
+use std::collections::BTreeSet;
+
+use crate::faults::{FaultArea, FaultKind};
+use crate::plan::Fault;
+
+/// How long a disturbance may have aftereffects, in nanoseconds. It covers redialing a link,
+/// resolving an in-doubt transaction and releasing an abandoned lock.
+pub const GRACE_NS: u64 = 3_000_000_000;
+/// The longest that a replica set that no fault affects may take to read or write one row.
+pub const SERVING_NS_MAX: u64 = 2_500_000_000;
+/// The longest gap within one period of migrations. It exceeds the interval between samples.
+const MIGRATION_GAP_NS: u64 = 300_000_000;
+
+/// Returns whether `error`, a SQLSTATE followed by a message, means that no leader served a
+/// statement on a single row.
+pub fn is_unavailability(error: &str) -> bool {
+    ["57P03", "40001"].iter().any(|code| error.starts_with(code))
+}
+
+/// An interval of simulated time, including both ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Period {
+    pub from_ns: u64,
+    /// The end, or `u64::MAX` if the period has not ended.
+    pub until_ns: u64,
+}
+
+impl Period {
+    pub fn overlaps(self, other: Period) -> bool {
+        self.from_ns <= other.until_ns && other.from_ns <= self.until_ns
+    }
+
+    /// Returns this period extended by [`GRACE_NS`].
+    pub fn with_grace(self) -> Period {
+        Period { until_ns: self.until_ns.saturating_add(GRACE_NS), ..self }
+    }
+}
+
+/// The disturbances of a run so far.
+#[derive(Clone, Debug, Default)]
+pub struct Disturbances {
+    /// The periods in which the cluster was not steady, in order.
+    pub faults: Vec<Period>,
+    /// The periods in which buckets were migrating, in order.
+    pub migrations: Vec<Period>,
+    /// The faults that may still have an effect, each with the leader that it targeted.
+    recent_faults: Vec<(Fault, Option<u16>)>,
+    /// The instances that have stopped, paused or lost a lease, and may still show the effects.
+    recent_instances: BTreeSet<u16>,
+    /// The time at which the two fields above were last emptied.
+    forgotten_ns: u64,
+    /// The last time at which the cluster was steady.
+    steady_ns: u64,
+}
+
+impl Disturbances {
+    /// Records that `fault` is active at `now_ns`. `leader` is the leader that it targets.
+    pub fn fault_is_active(&mut self, now_ns: u64, fault: &Fault, leader: Option<u16>) {
+        if !fault.kind.may_cause_errors() {
+            return;
+        }
+        self.instance_is_disturbed(now_ns, None);
+        if !self.recent_faults.iter().any(|(known, of)| known == fault && *of == leader) {
+            self.recent_faults.push((fault.clone(), leader));
+        }
+    }
+
+    /// Records that `host` does not serve at `now_ns`. Given `None`, only records that the cluster
+    /// is not steady.
+    pub fn instance_is_disturbed(&mut self, now_ns: u64, host: Option<u16>) {
+        self.recent_instances.extend(host);
+        if self.faults.last().is_none_or(|last| last.until_ns != u64::MAX) {
+            self.faults.push(Period { from_ns: now_ns, until_ns: u64::MAX });
+        }
+    }
+
+    /// Records that the cluster is fully healthy at `now_ns`, which ends a disturbance.
+    pub fn cluster_is_steady(&mut self, now_ns: u64) {
+        self.steady_ns = now_ns;
+        let Some(last) = self.faults.last_mut() else { return };
+        last.until_ns = last.until_ns.min(now_ns);
+        if now_ns > last.with_grace().until_ns && self.forgotten_ns < last.until_ns {
+            self.recent_faults.clear();
+            self.recent_instances.clear();
+            self.forgotten_ns = now_ns;
+        }
+    }
+
+    /// Records that a bucket changes its owner or has none at `now_ns`.
+    pub fn buckets_are_moving(&mut self, now_ns: u64) {
+        match self.migrations.last_mut() {
+            Some(last) if now_ns <= last.until_ns + MIGRATION_GAP_NS => last.until_ns = now_ns,
+            _ => self.migrations.push(Period { from_ns: now_ns, until_ns: now_ns }),
+        }
+    }
+
+    /// Returns whether the last migration ended at least `duration_ns` before the cluster was last
+    /// steady.
+    pub fn were_buckets_at_rest_for(&self, duration_ns: u64) -> bool {
+        self.migrations.last().is_none_or(|last| last.until_ns + duration_ns <= self.steady_ns)
+    }
+
+    /// Returns whether a fault may have an effect now, and [`Disturbances::spares`] covers every
+    /// fault since `since_ns`.
+    pub fn is_outage_since(&self, since_ns: u64) -> bool {
+        since_ns >= self.forgotten_ns
+            && !(self.recent_faults.is_empty() && self.recent_instances.is_empty())
+    }
+
+    /// Returns whether the recent faults affect neither `hosts` nor the links between them.
+    pub fn spares(&self, hosts: &[u16]) -> bool {
+        hosts.iter().all(|host| !self.recent_instances.contains(host))
+            && self.recent_faults.iter().all(|(fault, leader)| !may_affect(fault, *leader, hosts))
+    }
+}
+
+/// Returns whether `fault`, which targets `leader`, may affect one of `hosts`, a link between them
+/// or a link to their clients.
+fn may_affect(fault: &Fault, leader: Option<u16>, hosts: &[u16]) -> bool {
+    let includes = |nodes: &[u16]| hosts.iter().any(|host| nodes.contains(host));
+    match (fault.kind, fault.kind.area()) {
+        (FaultKind::NetHalves, _) => {
+            includes(&fault.nodes) && !hosts.iter().all(|host| fault.nodes.contains(host))
+        }
+        (FaultKind::NetIsolateLeader, _) => leader.is_none_or(|leader| hosts.contains(&leader)),
+        (FaultKind::NetBridge | FaultKind::NetRing | FaultKind::NetSwizzle, _) => true,
+        (_, FaultArea::Network) => includes(&fault.nodes) && includes(&fault.peers),
+        (_, FaultArea::Topology | FaultArea::Members) => true,
+        _ => includes(&fault.nodes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fault(kind: FaultKind, nodes: &[u16], peers: &[u16]) -> Fault {
+        let (nodes, peers) = (nodes.to_vec(), peers.to_vec());
+        Fault { kind, at_ms: 0, for_ms: Some(1), nodes, peers, amount: 1 }
+    }
+
+    #[test]
+    fn fault_spares_the_instances_and_links_that_it_does_not_name() {
+        let spares = |fault: Fault, hosts: &[u16]| {
+            let mut log = Disturbances::default();
+            log.fault_is_active(1, &fault, None);
+            log.spares(hosts)
+        };
+        let halves = || fault(FaultKind::NetHalves, &[0, 1], &[2, 3]);
+        assert!(spares(halves(), &[0, 1]) && spares(halves(), &[2, 3]));
+        assert!(!spares(halves(), &[1, 2]));
+        let delay = || fault(FaultKind::NetDelay, &[0], &[2]);
+        assert!(spares(delay(), &[0, 1]) && !spares(delay(), &[0, 2]));
+        let kill = || fault(FaultKind::ProcessKill, &[3], &[]);
+        assert!(spares(kill(), &[0, 1]) && !spares(kill(), &[0, 3]));
+        assert!(!spares(fault(FaultKind::DcCut, &[3], &[]), &[0]), "it also cuts clients off");
+    }
+
+    #[test]
+    fn disturbance_lasts_until_the_cluster_is_steady_and_is_forgotten_later() {
+        let mut log = Disturbances::default();
+        log.fault_is_active(5, &fault(FaultKind::NetDuplicate, &[0], &[1]), None);
+        assert!(log.faults.is_empty() && !log.is_outage_since(5), "duplicates are harmless");
+        log.instance_is_disturbed(10, Some(1));
+        log.instance_is_disturbed(15, None);
+        log.cluster_is_steady(20);
+        assert_eq!(log.faults, [Period { from_ns: 10, until_ns: 20 }]);
+        assert!(!log.spares(&[1]));
+        log.cluster_is_steady(21 + GRACE_NS);
+        log.instance_is_disturbed(30 + GRACE_NS, Some(2));
+        assert!(log.spares(&[1]) && log.is_outage_since(25 + GRACE_NS));
+        assert!(!log.is_outage_since(15), "the first fault may have lost this request");
+    }
+}

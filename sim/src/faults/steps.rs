@@ -1,0 +1,205 @@
+//! Faults that are aimed at one message of a distributed protocol.
+//!
+//! The window for most protocol bugs is a single round trip, which a fault at a random time almost
+//! never hits. A *step fault* waits for a request of a chosen kind, and strikes when that request
+//! or its response is sent:
+//!
+//! ```text
+//!   caller ──── Decide ────► callee      step.delay      the message arrives after a timeout
+//!          ◄─── Done ───────             step.isolate    the target cannot replicate its log
+//!                                        step.partition  the target's replica set is cut off
+//!                                        step.pause      the target stops for a while
+//!                                        step.power-loss the target loses its unsynced writes
+//! ```
+
+use basalt_core::runtime::Rng;
+
+use super::FaultKind;
+use crate::plan::{Fault, Topology};
+
+/// A kind of request between instances.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProtocolStep {
+    /// A statement that is forwarded to a leader.
+    Statement,
+    /// The commit of a transaction with a single participant.
+    Commit,
+    /// A remote read or plan fragment of a distributed statement.
+    Read,
+    /// A request that locks rows or buffers writes.
+    Write,
+    Prepare,
+    Validate,
+    Decide,
+    /// The delivery of a commit decision.
+    End,
+    /// The delivery of an abort, or the query for an in-doubt outcome.
+    Resolve,
+    /// A freeze, pin or thaw for a global snapshot.
+    Snapshot,
+    IngestRows,
+    TakeOwnership,
+    /// A proposal to the ring, which changes the catalog or the bucket map.
+    Ring,
+    /// The delivery of a schema change to a replica set.
+    Schema,
+}
+
+impl ProtocolStep {
+    /// All steps, in the order of their discriminants.
+    const ALL: [ProtocolStep; 14] = {
+        use ProtocolStep::*;
+        [
+            Statement,
+            Commit,
+            Read,
+            Write,
+            Prepare,
+            Validate,
+            Decide,
+            End,
+            Resolve,
+            Snapshot,
+            IngestRows,
+            TakeOwnership,
+            Ring,
+            Schema,
+        ]
+    };
+    /// The steps of a transaction on one replica set.
+    pub const OF_FORWARDING: &[ProtocolStep] = &[ProtocolStep::Statement, ProtocolStep::Commit];
+    /// The steps of a distributed transaction. The steps of its commit are listed twice, to make
+    /// them twice as likely.
+    pub const OF_TRANSACTIONS: &[ProtocolStep] = {
+        use ProtocolStep::*;
+        &[Read, Write, Validate, Resolve, Snapshot, Prepare, Prepare, Decide, Decide, End, End]
+    };
+    pub const OF_MIGRATIONS: &[ProtocolStep] = {
+        use ProtocolStep::*;
+        &[IngestRows, IngestRows, TakeOwnership, Ring]
+    };
+    pub const OF_SCHEMA_CHANGES: &[ProtocolStep] = {
+        use ProtocolStep::*;
+        &[Ring, Schema, Schema, Prepare, Decide]
+    };
+}
+
+/// The role of a message in a remote call. `id` is unique among the caller's requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RpcMessage {
+    Request { id: u64, step: ProtocolStep },
+    Response { id: u64 },
+}
+
+/// The moment and target of a step fault, which a plan stores in [`Fault::amount`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StepTrigger {
+    pub step: ProtocolStep,
+    /// Whether the fault strikes when the response is sent, instead of the request.
+    pub on_response: bool,
+    /// Whether the target is the instance that executes the request, instead of its caller.
+    pub hits_callee: bool,
+    /// How long the target keeps running before it pauses, loses power or is partitioned.
+    pub delay_ms: u64,
+}
+
+/// The number of values that [`Fault::amount`] reserves for the step, so that saved plans survive
+/// the addition of steps.
+const STEP_CODES: u64 = 100;
+/// The maximum of [`StepTrigger::delay_ms`], which covers a few round trips in a nearby cluster.
+const DELAY_MS_MAX: u64 = 30;
+
+impl StepTrigger {
+    /// Returns the trigger of the step fault `fault`.
+    pub fn of(fault: &Fault) -> StepTrigger {
+        let (code, rest) = (fault.amount % STEP_CODES, fault.amount / STEP_CODES);
+        StepTrigger {
+            step: ProtocolStep::ALL[code as usize % ProtocolStep::ALL.len()],
+            on_response: rest & 1 != 0,
+            hits_callee: rest & 2 != 0,
+            delay_ms: rest >> 2,
+        }
+    }
+
+    pub fn amount(self) -> u64 {
+        let flags = u64::from(self.on_response) | u64::from(self.hits_callee) << 1;
+        self.step as u64 + STEP_CODES * (flags | self.delay_ms << 2)
+    }
+
+    fn generate(steps: &[ProtocolStep], rng: &mut Rng) -> StepTrigger {
+        StepTrigger {
+            step: *rng.choose(steps).expect("there is a step to aim at"),
+            on_response: rng.below(3) == 0,
+            hits_callee: rng.below(3) != 0,
+            delay_ms: if rng.below(3) == 0 { 0 } else { rng.below(DELAY_MS_MAX) },
+        }
+    }
+}
+
+/// The parameters for generating the step faults of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct StepSchedule<'a> {
+    pub steps: &'a [ProtocolStep],
+    pub chaos_ms: u64,
+    /// The average interval between faults.
+    pub gap_ms: u64,
+    /// The longest of the instances' timeouts that the faults should outlast.
+    pub timeout_ms: u64,
+}
+
+/// Generates step faults over a fault phase. About half of them repeat one combination of kind and
+/// trigger, so that a run explores the timings around one step in depth.
+pub fn generate(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
+    let draw =
+        |rng: &mut Rng| (choose_kind(topology, rng), StepTrigger::generate(schedule.steps, rng));
+    let favorite = draw(rng);
+    let mut faults = Vec::new();
+    let mut at_ms = rng.below(schedule.gap_ms);
+    while at_ms < schedule.chaos_ms {
+        let (kind, trigger) = if rng.below(2) == 0 { favorite } else { draw(rng) };
+        // Other kinds stop many clients, so they are mostly just long enough for an election.
+        let is_long = kind == FaultKind::StepDelay || rng.below(8) == 0;
+        let for_ms = match is_long {
+            true => rng.range(schedule.timeout_ms / 8, schedule.timeout_ms * 3 / 2),
+            false => rng.range(150, 600),
+        };
+        // The instance is a placeholder, because the message determines the target.
+        let (nodes, peers, amount) = (vec![0], Vec::new(), trigger.amount());
+        faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
+        at_ms += rng.range(schedule.gap_ms / 2, schedule.gap_ms * 3 / 2);
+    }
+    faults
+}
+
+/// Picks a kind of step fault that can have an effect on `topology`.
+fn choose_kind(topology: &Topology, rng: &mut Rng) -> FaultKind {
+    match rng.below(8) {
+        0 | 1 if topology.replica_set_size() > 1 => FaultKind::StepIsolate,
+        0..=2 => FaultKind::StepPowerLoss,
+        3 if topology.has_several_sets() => FaultKind::StepPartition,
+        4 => FaultKind::StepPause,
+        _ => FaultKind::StepDelay,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trigger_round_trips_through_a_fault() {
+        let mut rng = Rng::from_u64(1);
+        for step in ProtocolStep::ALL {
+            let trigger = StepTrigger::generate(&[step], &mut rng);
+            let fault = Fault {
+                kind: FaultKind::StepDelay,
+                at_ms: 0,
+                for_ms: Some(1),
+                nodes: vec![0],
+                peers: Vec::new(),
+                amount: trigger.amount(),
+            };
+            assert_eq!(StepTrigger::of(&fault), trigger);
+        }
+    }
+}

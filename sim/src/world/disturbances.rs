@@ -1,0 +1,171 @@
+//! Observes when faults disturb the cluster, and checks that the replica sets that they spare keep
+//! serving.
+
+use std::collections::BTreeMap;
+
+use basalt_core::base::{GroupId, LogIndex};
+
+use super::World;
+use super::host::Host;
+use super::phases::Phase;
+use crate::check::{Check, SERVING_NS_MAX, is_unavailability};
+use crate::node::Node;
+use crate::plan::SLICE_ROWS;
+use crate::workload::{Op, Outcome};
+
+/// The coverage mark for a request that a spared replica set served during a fault.
+pub const SERVED_DURING_FAULT: &str = "availability: a spared replica set served a request";
+
+/// The time that the bucket map needs to reach every instance after a migration: `SETTLE_NS` plus
+/// `SETTLE_HOPS` times the largest latency.
+const SETTLE_NS: u64 = 200_000_000;
+const SETTLE_HOPS: u64 = 20;
+
+impl<N: Node> World<'_, N> {
+    /// Records the active faults in the disturbance log.
+    pub(super) fn observe_active_faults(&mut self) {
+        for (_, fault, leader) in &self.active_faults {
+            self.disturbances.fault_is_active(self.now_ns, fault, *leader);
+        }
+    }
+
+    /// Records that `host` has stopped, paused or lost a lease. In a plan without faults this would
+    /// be a bug, and must not excuse any error.
+    pub(super) fn observe_disturbed(&mut self, host: Option<u16>) {
+        if self.phase != Phase::Setup && !self.plan.faults.is_empty() {
+            self.disturbances.instance_is_disturbed(self.now_ns, host);
+        }
+    }
+
+    /// Records whether `host`, which has just finished a turn, leads a group without a lease, as
+    /// happens at the start and at the end of every term.
+    pub(super) fn observe_leases(&mut self, host: u16) {
+        let views = self.hosts[usize::from(host)].views.iter();
+        let leaseless = views.filter(|view| view.is_leader && view.lease_until.is_none());
+        // The ring has the lowest ID. Its elections must not keep a replica set from serving.
+        if let Some(group) = leaseless.map(|view| view.group).max() {
+            self.observe_disturbed((group != GroupId::RING).then_some(host));
+        }
+    }
+
+    /// Samples whether the cluster is steady and whether buckets are in transit.
+    pub(super) fn sample_disturbances(&mut self) {
+        if self.monitor.has_unowned_buckets() {
+            self.disturbances.buckets_are_moving(self.now_ns);
+        }
+        if self.is_steady() {
+            self.disturbances.cluster_is_steady(self.now_ns);
+        } else {
+            self.observe_disturbed(None);
+        }
+        let mut commits: BTreeMap<GroupId, LogIndex> = BTreeMap::new();
+        for view in self.hosts.iter().flat_map(|host| &host.views) {
+            let commit = commits.entry(view.group).or_default();
+            *commit = view.commit.max(*commit);
+        }
+        self.sampled_commits = commits;
+    }
+
+    /// Returns whether no fault is in effect, every instance is healthy, every group has a leader
+    /// with a lease, and every replica has applied the entries committed by the previous sample.
+    fn is_steady(&self) -> bool {
+        let views = || self.hosts.iter().flat_map(|host| &host.views);
+        let is_healthy = |host: &Host<N>| {
+            host.paused == 0
+                && host.process.as_ref().is_some_and(|process| process.node.is_healthy())
+        };
+        let is_led = |group| views().any(|view| view.group == group && view.lease_until.is_some());
+        let sampled = |group| self.sampled_commits.get(&group).copied().unwrap_or_default();
+        self.active_faults.iter().all(|(_, fault, _)| !fault.kind.may_cause_errors())
+            && self.now_ns > self.network.last_replay_ns
+            && self.hosts.iter().all(is_healthy)
+            && views().all(|view| is_led(view.group) && view.applied >= sampled(view.group))
+    }
+
+    /// Returns whether the last bucket migration ended well before the cluster was last steady, so
+    /// that every instance knows the owner of every bucket.
+    pub(super) fn is_placement_settled(&self) -> bool {
+        let farthest_us = self.plan.topology.latency_us.iter().flatten().max();
+        let settle_ns = SETTLE_NS + SETTLE_HOPS * 1_000 * farthest_us.copied().unwrap_or(0);
+        self.disturbances.were_buckets_at_rest_for(settle_ns)
+    }
+
+    /// Returns the instances of the replica set `group`, including stopped ones.
+    pub(super) fn members_of(&self, group: Option<GroupId>) -> Vec<u16> {
+        let members = self.hosts.iter().filter(|host| host.replica_set() == group);
+        members.map(|host| host.config.node).collect()
+    }
+
+    /// Returns whether `op`, sent to `host` at `since_ns`, must be served although a fault is in
+    /// progress, because that fault spares the replica sets of `host` and of the operation's row.
+    fn must_serve(&self, host: u16, op: Op, since_ns: u64) -> bool {
+        // These options slow statements down or reject them, regardless of faults.
+        let is_impeded = || {
+            self.plan.buggify
+                || self.plan.beyond_budget
+                || self.plan.limits.contains_key(SLICE_ROWS)
+                || self.plan.tight_limit().is_some()
+        };
+        if !self.disturbances.is_outage_since(since_ns)
+            || !self.is_placement_settled()
+            || is_impeded()
+        {
+            return false;
+        }
+        let machine = &self.hosts[usize::from(host)];
+        let owner = N::bucket_of(&machine.config, op).and_then(|bucket| self.monitor.owner(bucket));
+        owner.is_some_and(|owner| {
+            let needed = [self.members_of(machine.replica_set()), self.members_of(Some(owner))];
+            self.disturbances.spares(&needed.concat())
+        })
+    }
+
+    /// Fails the run if a client has waited too long for a replica set that the faults spare.
+    pub(super) fn check_spared_response_times(&mut self) {
+        let late = self.clients.iter().find(|client| {
+            let waiting = client.waiting_since().zip(client.oldest_request());
+            waiting.is_some_and(|(since_ns, op)| {
+                self.now_ns > since_ns + SERVING_NS_MAX
+                    && self
+                        .live_connection_of(client.id)
+                        .is_some_and(|host| self.must_serve(host, op, since_ns))
+            })
+        });
+        if let Some(client) = late {
+            let message =
+                format!("a replica set without a fault does not respond: {}", client.describe());
+            self.fail(Check::ResponseTime, message);
+        }
+    }
+
+    /// Fails the run if a history entry from the index `first` on reports that a replica set that
+    /// the faults spare is unavailable. `client` has just added these entries.
+    pub(super) fn check_spared_outcomes(&mut self, client: u16, first: usize) {
+        for at in first..self.history.entries.len() {
+            let (earlier, entry) = (&self.history.entries[..at], &self.history.entries[at]);
+            let error = match &entry.outcome {
+                _ if !matches!(entry.op, Op::Read { .. } | Op::Write { .. }) => continue,
+                Outcome::Ok(_) => None,
+                Outcome::Fail(error) | Outcome::Info(error) if is_unavailability(error) => {
+                    Some(error)
+                }
+                _ => continue,
+            };
+            let invocation = earlier.iter().rfind(|other| other.process == entry.process);
+            let sent = self.live_connection_of(client).zip(invocation);
+            if !sent.is_some_and(|(host, sent)| self.must_serve(host, entry.op, sent.time_ns)) {
+                continue;
+            }
+            match error {
+                None => basalt_core::runtime::probe::reached(SERVED_DURING_FAULT),
+                Some(error) => {
+                    let message = format!(
+                        "a replica set without a fault failed c{client} {:?}: {error}",
+                        entry.op
+                    );
+                    self.fail(Check::ResponseTime, message);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Triggers [step faults](crate::faults::steps) on the messages that instances send.
+//!
+//! A step fault is armed when it starts. Once it triggers, its target is known, and it is replaced
+//! in the list of active faults by the ordinary fault that has the same effect.
+
+use super::World;
+use crate::faults::FaultKind;
+use crate::faults::steps::{RpcMessage, StepTrigger};
+use crate::node::Node;
+use crate::plan::Fault;
+
+/// A step fault that is waiting for its message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ArmedStep {
+    /// The index of the fault in the plan.
+    fault: u32,
+    trigger: StepTrigger,
+}
+
+/// A request whose response triggers the step fault at the index `fault` in the plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct WatchedCall {
+    fault: u32,
+    caller: u16,
+    id: u64,
+}
+
+/// A message that an instance is sending.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Transmission {
+    pub from: u16,
+    pub to: u16,
+    pub at_ns: u64,
+}
+
+impl<N: Node> World<'_, N> {
+    pub(super) fn arm_step_fault(&mut self, index: u32, fault: &Fault) {
+        self.armed_steps.push(ArmedStep { fault: index, trigger: StepTrigger::of(fault) });
+    }
+
+    /// Triggers the first step fault that is waiting for `msg`, if any. Returns the time at which
+    /// the message must arrive if the fault delays it.
+    pub(super) fn trigger_step_fault(&mut self, sent: Transmission, msg: &N::Msg) -> Option<u64> {
+        if self.armed_steps.is_empty() || self.phase.is_after_chaos() {
+            return None;
+        }
+        let armed = self.take_armed_step(sent, N::rpc_message(msg)?)?;
+        let ArmedStep { fault: index, trigger } = armed;
+        let planned = self.plan.faults[index as usize].clone();
+        let target = if trigger.hits_callee == trigger.on_response { sent.from } else { sent.to };
+        self.log(format!("fault {index} triggers on n{}: {trigger:?}", target + 1));
+        let (kind, nodes, peers) = match planned.kind {
+            // A reordering with a probability of 0 names the link without affecting it.
+            FaultKind::StepDelay => (FaultKind::NetReorder, vec![sent.from], vec![sent.to]),
+            FaultKind::StepIsolate => {
+                (FaultKind::NetOneWay, vec![target], self.replica_peers(target))
+            }
+            FaultKind::StepPartition => (FaultKind::CutAtStep, vec![target], Vec::new()),
+            FaultKind::StepPause => (FaultKind::PauseAtStep, vec![target], Vec::new()),
+            _ => (FaultKind::KillAtStep, vec![target], Vec::new()),
+        };
+        let active = self.active_faults.iter_mut().find(|(active, ..)| *active == index)?;
+        active.1 = Fault { kind, nodes, peers, amount: 0, ..planned };
+        let fires_ns = sent.at_ns + trigger.delay_ms * 1_000_000;
+        if kind == FaultKind::KillAtStep {
+            // Stall the disk, so that nothing that the step causes is durable when power fails.
+            self.hosts[usize::from(target)].stalled_until_ns = fires_ns + 1;
+        }
+        self.apply_active_faults();
+        if !matches!(planned.kind, FaultKind::StepDelay | FaultKind::StepIsolate) {
+            self.schedule_crash_point(target, index, fires_ns);
+            return None;
+        }
+        self.coverage.record(planned.kind);
+        self.schedule_fault_end(index, &self.plan.faults[index as usize]);
+        let healing_ns = self.chaos_start_ns + self.plan.chaos_ms * 1_000_000;
+        let arrives_ns = sent.at_ns + planned.for_ms? * 1_000_000;
+        (planned.kind == FaultKind::StepDelay).then(|| arrives_ns.min(healing_ns).max(sent.at_ns))
+    }
+
+    /// Disarms and returns the fault that `message` triggers. If a fault waits for the response to
+    /// such a message, starts watching for that response instead.
+    fn take_armed_step(&mut self, sent: Transmission, message: RpcMessage) -> Option<ArmedStep> {
+        let at = match message {
+            RpcMessage::Request { id, step } => {
+                let at = self.armed_steps.iter().position(|armed| armed.trigger.step == step)?;
+                let ArmedStep { fault, trigger } = self.armed_steps[at];
+                if trigger.on_response {
+                    self.watched_calls.push(WatchedCall { fault, caller: sent.from, id });
+                    return None;
+                }
+                at
+            }
+            RpcMessage::Response { id } => {
+                let is_answered = |call: &&WatchedCall| (call.caller, call.id) == (sent.to, id);
+                let fault = self.watched_calls.iter().find(is_answered)?.fault;
+                self.watched_calls.retain(|call| call.fault != fault);
+                self.armed_steps.iter().position(|armed| armed.fault == fault)?
+            }
+        };
+        Some(self.armed_steps.remove(at))
+    }
+
+    /// Returns the other members of the replica set of `host`.
+    fn replica_peers(&self, host: u16) -> Vec<u16> {
+        let mut members = self.members_of(self.hosts[usize::from(host)].replica_set());
+        members.retain(|member| *member != host);
+        members
+    }
+}
