@@ -231,6 +231,11 @@ pub const SCENARIOS: &[Scenario] = &[
         "contention on one invariant with faults at the steps of distributed commits",
     ),
     Scenario::hot(
+        "hot-delays",
+        hot::Stress::Delays,
+        "contention on one invariant while single messages are late by a few round trips",
+    ),
+    Scenario::hot(
         "hot-moves",
         hot::Stress::Moves,
         "contention on one invariant during continuous bucket migrations",

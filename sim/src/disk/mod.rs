@@ -381,7 +381,12 @@ impl Disk {
         if in_page == 0 {
             return None;
         }
-        let offset = page * PAGE_BYTES + self.rng.below(in_page);
+        // Prefer bytes that are not zero, because most of a small batch's page is padding.
+        let (start, bytes) =
+            (page * PAGE_BYTES, inode.durable.read(page * PAGE_BYTES, in_page as usize));
+        let used: Vec<u64> = (0..in_page).filter(|at| bytes[*at as usize] != 0).collect();
+        let preferred = self.rng.choose(&used).copied().filter(|_| self.rng.below(4) != 0);
+        let offset = start + preferred.unwrap_or_else(|| self.rng.below(in_page));
         if self
             .last_durable_write
             .get(log)

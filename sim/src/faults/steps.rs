@@ -108,6 +108,9 @@ pub struct StepTrigger {
 const STEP_CODES: u64 = 100;
 /// The maximum of [`StepTrigger::delay_ms`], which covers a few round trips in a nearby cluster.
 const DELAY_MS_MAX: u64 = 30;
+/// The maximum duration of a short delay, and the interval between two of them.
+const SHORT_DELAY_MS_MAX: u64 = 80;
+const SHORT_DELAY_GAP_MS: usize = 40;
 
 impl StepTrigger {
     /// Returns the trigger of the step fault `fault`.
@@ -169,6 +172,19 @@ pub fn generate(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) 
         at_ms += rng.range(schedule.gap_ms / 2, schedule.gap_ms * 3 / 2);
     }
     faults
+}
+
+/// Generates frequent delays of a few round trips, which cause no timeouts. About half of them
+/// affect the requests of one of `steps`.
+pub fn short_delays(steps: &[ProtocolStep], chaos_ms: u64, rng: &mut Rng) -> Vec<Fault> {
+    let favorite = StepTrigger { on_response: false, ..StepTrigger::generate(steps, rng) };
+    let delay = |at_ms| {
+        let trigger = if rng.below(2) == 0 { favorite } else { StepTrigger::generate(steps, rng) };
+        let for_ms = Some(rng.range(SHORT_DELAY_MS_MAX / 8, SHORT_DELAY_MS_MAX));
+        let (nodes, peers, amount) = (vec![0], Vec::new(), trigger.amount());
+        Fault { kind: FaultKind::StepDelay, at_ms, for_ms, nodes, peers, amount }
+    };
+    (0..chaos_ms).step_by(SHORT_DELAY_GAP_MS).map(delay).collect()
 }
 
 /// Picks a kind of step fault that can have an effect on `topology`.

@@ -1,14 +1,14 @@
 //! The plans that expose each planted bug soonest.
 //!
-//! An aim only filters the seeds of a scenario, so every plan that detects a bug is one that a sweep
-//! also runs. Most of the plans of an aim should detect its bug. Detection then takes a run or two,
-//! and does not depend on the schedule of a lucky seed, which any change to the code alters.
+//! An aim only filters the seeds of a scenario, so a sweep also runs every plan that detects a bug.
+//! Most of the plans of an aim should detect its bug. Detection then takes a run or two, and does
+//! not depend on the schedule of a lucky seed, which any change to the code alters.
 
-use crate::faults::FaultArea;
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
-use crate::plan::{ENTRY_ROWS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS};
+use crate::plan::{ENTRY_ROWS, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS};
 use crate::workload::Contention::{self, *};
+use crate::workload::{Op, SchemaChange, Step};
 
 /// A subset of the plans of a scenario.
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub struct Aim {
 }
 
 /// The number of seeds that are searched for the plans of an aim.
-const SEEDS_SEARCHED: u64 = 1_000_000;
+const SEEDS_SEARCHED: u64 = 4_000_000;
 
 impl Aim {
     /// Returns the aim of the bug called `name`. A bug that is not listed uses `everything`.
@@ -57,12 +57,17 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
             "CommitUnvalidated",
             "RefreshBlindly",
             "ForgetReadRanges",
-            "ForgetFailedReads",
             "UseOldestSavepoint",
             "LockNothing",
             "KeepRowLock",
             "FindDeletedByIndex",
         ],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_alone(plan) && is_plain(plan) && skews_by(plan, Step::Savepoint)
+        }),
+        &["ForgetFailedReads"],
     ),
     (
         hot("hot-calm", Items, |plan| is_alone(plan) && is_plain(plan)),
@@ -74,7 +79,10 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         hot("hot-calm", Bank, |plan| is_alone(plan) && plan.limits.get(SLICE_ROWS) == Some(&2)),
         &["SliceReadsNewest", "SliceWritesBlindly", "KeepMemory"],
     ),
-    (hot("hot-calm", Schema, is_alone), &["BuildUniqueBlindly"]),
+    (
+        hot("hot-calm", Schema, |plan| is_alone(plan) && repeats(plan, SchemaChange::CreateOnce)),
+        &["BuildUniqueBlindly"],
+    ),
     (
         ordinary("bulk", |plan| is_alone(plan) && plan.has_op(|op| op.rows_added() > 20_000)),
         &["CommitInOneTurn"],
@@ -120,7 +128,11 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (
         hot("hot-disk", Inserts, |plan| is_replicated(plan) && count(plan, DiskStall) > 2),
-        &["AckBeforePersist", "SkipSync", "SkipSyncDir", "SnapshotDropsRow", "LeakGcPin"],
+        &["AckBeforePersist", "SkipSync", "SkipSyncDir", "LeakGcPin"],
+    ),
+    (
+        hot("hot-calm", Bulk, |plan| is_one_set(plan) && has_small_files(plan)),
+        &["SnapshotDropsRow"],
     ),
     (
         hot("hot-disk", Inserts, |plan| {
@@ -129,7 +141,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["IgnoreSyncError"],
     ),
     (
-        hot("hot-disk", Inserts, |plan| count(plan, DiskBitRot) > 4),
+        hot("hot-disk", Inserts, |plan| {
+            is_replicated(plan) && !has_small_files(plan) && count(plan, DiskBitRot) > 4
+        }),
         &["IgnoreBatchChecksum", "KeepIdentity"],
     ),
     // Schema changes.
@@ -139,37 +153,76 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         }),
         &["ServeOldCatalog"],
     ),
-    (hot("hot-calm", Schema, |plan| is_sharded(plan) && is_plain(plan)), &["RunOldPlan"]),
+    (
+        hot("hot-delays", Schema, |plan| {
+            repeats(plan, SchemaChange::DropIndex)
+                && is_plain(plan)
+                && !has(plan, MoveBuckets)
+                && delays(plan, ProtocolStep::Ring)
+        }),
+        &["RunOldPlan"],
+    ),
     // Distributed transactions.
     (
         hot("hot-calm", Bank, |plan| is_sharded(plan) && is_plain(plan)),
-        &["TornSnapshot", "ReadPastPrepared", "SnapshotWithoutFreeze", "SnapshotWithoutDrain"],
+        &["TornSnapshot", "SnapshotWithoutFreeze"],
     ),
     (
-        hot("hot-calm", Lists, |plan| is_sharded(plan) && is_plain(plan)),
-        &["SkipReadValidation", "IgnoreDistributedDeadlock"],
+        hot("hot-delays", Bank, |plan| {
+            is_sharded(plan) && delays(plan, ProtocolStep::End) && !has(plan, MoveBuckets)
+        }),
+        &["ReadPastPrepared", "SnapshotWithoutDrain"],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_sharded(plan) && is_plain(plan) && skews_by(plan, Step::Read(1))
+        }),
+        &["SkipReadValidation"],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_sharded(plan) && is_plain(plan) && skews_by(plan, Step::Append(1))
+        }),
+        &["IgnoreDistributedDeadlock"],
     ),
     (
         hot("hot-calm", Items, |plan| is_sharded(plan) && plan.limits.contains_key(SPREADS_ITEMS)),
         &["LocalIndexOnly"],
     ),
     (
-        hot("hot-commit", Bank, |plan| strikes_callee(plan, StepIsolate, ProtocolStep::Prepare)),
+        hot("hot-commit", Bank, |plan| {
+            strikes(plan, StepIsolate, |at| at.is_request_to_callee(ProtocolStep::Prepare))
+        }),
         &["VoteBeforeDurable", "KeepUncommittedPrepare"],
     ),
     (
-        hot("hot-commit", Bank, |plan| strikes_callee(plan, StepIsolate, ProtocolStep::Decide)),
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_request_to_callee(ProtocolStep::Decide) && at.delay_ms >= 10
+                })
+        }),
         &["DecideBeforeDurable"],
     ),
     (
         hot("hot-commit", Bank, |plan| {
-            is_sharded(plan) && strikes_callee(plan, StepPartition, ProtocolStep::End)
+            is_sharded(plan)
+                && plan.limits[IN_DOUBT_MS] < 200
+                && strikes(plan, StepPartition, |at| {
+                    at.is_request_to_callee(ProtocolStep::End) && at.delay_ms == 0
+                })
         }),
-        &["AbortUnilaterally", "ForgetDecisionEarly"],
+        &["AbortUnilaterally"],
     ),
     (
         hot("hot-commit", Bank, |plan| {
-            is_sharded(plan) && strikes_callee(plan, StepDelay, ProtocolStep::Decide)
+            is_sharded(plan) && strikes(plan, StepDelay, |at| at.is_request(ProtocolStep::End))
+        }),
+        &["ForgetDecisionEarly"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan) && strikes(plan, StepDelay, |at| at.is_request(ProtocolStep::Decide))
         }),
         &["PresumeCommit"],
     ),
@@ -178,21 +231,34 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["NeverResolveInDoubt"],
     ),
     (
-        hot("hot-commit", Bank, |plan| {
-            is_sharded(plan) && plan.limits.contains_key("log_before_snapshot_bytes")
-        }),
+        hot("hot-calm", Bulk, |plan| is_sharded(plan) && has_small_files(plan)),
         &["SnapshotOmitsTransactions"],
     ),
     // Bucket migrations.
+    (hot("hot-moves", Inserts, only_migrates), &["ServeLeavingBucket", "MoveDropsRow"]),
     (
-        hot("hot-moves", Inserts, only_migrates),
-        &["ServeLeavingBucket", "OwnBeforeHandoff", "MoveDropsRow", "SendRowsEarly"],
+        hot("hot-delays", Bank, |plan| {
+            is_sharded(plan) && has(plan, MoveBuckets) && delays(plan, ProtocolStep::End)
+        }),
+        &["SendRowsEarly"],
+    ),
+    (
+        hot("hot-moves", Inserts, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_response_to_caller(ProtocolStep::TakeOwnership)
+                })
+        }),
+        &["OwnBeforeHandoff"],
     ),
     (hot("hot-moves", Bank, only_migrates), &["ServeForeignBucket", "ScanMissesBuckets"]),
     (hot("hot-moves", SlowLists, only_migrates), &["IgnoreBucketMoves"]),
     (
-        hot("hot-moves", Bulk, |plan| {
-            is_sharded(plan) && count_at(plan, ProtocolStep::IngestRows) > 5
+        hot("hot-moves", Inserts, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_response_to_caller(ProtocolStep::IngestRows)
+                })
         }),
         &["KeepRowsOfFailedMove"],
     ),
@@ -233,16 +299,55 @@ fn count(plan: &Plan, kind: FaultKind) -> usize {
     plan.faults.iter().filter(|fault| fault.kind == kind).count()
 }
 
-/// Returns the number of step faults that are aimed at `step`.
-fn count_at(plan: &Plan, step: ProtocolStep) -> usize {
-    let faults = plan.faults.iter().filter(|fault| fault.kind.area() == FaultArea::Protocol);
-    faults.filter(|fault| StepTrigger::of(fault).step == step).count()
+fn has_small_files(plan: &Plan) -> bool {
+    plan.limits.contains_key("log_before_snapshot_bytes")
 }
 
-/// Returns whether several faults of `kind` strike the recipient of a request of the kind `step`.
-fn strikes_callee(plan: &Plan, kind: FaultKind, step: ProtocolStep) -> bool {
-    let triggers = plan.faults.iter().filter(|fault| fault.kind == kind).map(StepTrigger::of);
-    let strikes =
-        |trigger: &StepTrigger| trigger.step == step && trigger.hits_callee && !trigger.on_response;
-    is_plain(plan) && triggers.filter(strikes).count() > 3
+/// Returns the number of faults of `kind` whose trigger satisfies `accepts`.
+fn count_steps(plan: &Plan, kind: FaultKind, accepts: impl Fn(StepTrigger) -> bool) -> usize {
+    let faults = plan.faults.iter().filter(|fault| fault.kind == kind);
+    faults.filter(|fault| accepts(StepTrigger::of(fault))).count()
+}
+
+/// Returns whether several faults of `kind` have a trigger that satisfies `accepts`.
+fn strikes(plan: &Plan, kind: FaultKind, accepts: fn(StepTrigger) -> bool) -> bool {
+    is_plain(plan) && count_steps(plan, kind, accepts) > 3
+}
+
+/// Returns whether most short delays affect the requests of `step`.
+fn delays(plan: &Plan, step: ProtocolStep) -> bool {
+    is_plain(plan)
+        && 2 * count_steps(plan, StepDelay, |at| at.is_request(step)) > count(plan, StepDelay)
+}
+
+/// Returns whether more than a tenth of the transactions start with `step`, and have only an
+/// append after it and its savepoint.
+fn skews_by(plan: &Plan, step: Step) -> bool {
+    let length = if step == Step::Savepoint { 4 } else { 2 };
+    let is_skewed = |op: &&Op| {
+        let Op::Transaction(transaction) = op else { return false };
+        transaction.steps[0] == Some(step) && transaction.steps.iter().flatten().count() == length
+    };
+    let ops = || plan.clients.iter().flat_map(|client| &client.ops);
+    10 * ops().filter(is_skewed).count() > ops().count()
+}
+
+/// Returns whether `change` is among the most frequent schema changes.
+fn repeats(plan: &Plan, change: SchemaChange) -> bool {
+    let ops = plan.clients.iter().flat_map(|client| &client.ops);
+    ops.filter(|op| **op == Op::Schema { change }).count() > 15
+}
+
+impl StepTrigger {
+    fn is_request(self, step: ProtocolStep) -> bool {
+        self.step == step && !self.on_response
+    }
+
+    fn is_request_to_callee(self, step: ProtocolStep) -> bool {
+        self.is_request(step) && self.hits_callee
+    }
+
+    fn is_response_to_caller(self, step: ProtocolStep) -> bool {
+        self.step == step && self.on_response && !self.hits_callee
+    }
 }

@@ -32,6 +32,8 @@ pub(super) enum Stress {
     Disk,
     /// Faults at the steps of distributed transactions.
     Commit,
+    /// Frequent short delays of single messages, which reorder the steps of different transactions.
+    Delays,
     /// Continuous bucket migrations, mostly with faults at their steps.
     Moves,
     /// A replica set or a minority that is unavailable for most of the run.
@@ -47,6 +49,10 @@ const LATENCY_US_MIN: u64 = 1_500;
 const LATENCY_US_MAX: u64 = 5_000;
 /// The average interval between step faults.
 const STEP_GAP_MS: u64 = 350;
+/// The maximum interval between requests to migrate buckets.
+const MIGRATION_GAP_MS: u64 = 150;
+/// The duration of the fault phase with a slow link, whose cycle takes about a second.
+const SLOW_LINK_CHAOS_MS: u64 = 8_000;
 /// The number of clients that check whether the replica sets without a fault keep serving.
 const PROBES: u16 = 4;
 
@@ -58,14 +64,14 @@ impl Stress {
             Stress::Failover => &[(3, 3), (3, 3), (3, 3), (6, 3)],
             Stress::Disk => &[(3, 3), (3, 3), (1, 1), (2, 1)],
             Stress::Commit => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
-            Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
+            Stress::Delays | Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
             Stress::Outage => &[(3, 3), (2, 1), (3, 1), (6, 3)],
         }
     }
 
     fn chaos_ms(self) -> u64 {
         match self {
-            Stress::Calm => 2_000,
+            Stress::Calm | Stress::Delays => 2_000,
             // Long enough for a stalled request to exceed the bound of the availability check.
             Stress::Outage => 3_500,
             _ => 3_000,
@@ -107,6 +113,7 @@ pub(super) fn plan(
         Stress::Failover => failover_faults(&mut plan, rng),
         Stress::Disk => disk_faults(&plan, rng),
         Stress::Commit => step_faults(&plan, ProtocolStep::OF_TRANSACTIONS, rng),
+        Stress::Delays => delay_faults(&plan, rng),
         Stress::Moves => migration_faults(&plan, rng),
         Stress::Outage => vec![outage(&mut plan, rng)],
     };
@@ -118,8 +125,10 @@ fn generate_topology(stress: Stress, rng: &mut Rng) -> Topology {
     // Unequal latencies let a message overtake an earlier one that takes another route.
     let dcs = if count == 1 { 1 } else { 3 };
     let mut latency_us = vec![vec![0; dcs]; dcs];
+    // A distributed transaction needs several times as many round trips.
+    let divisor = if count > replication_factor { 2 } else { 1 };
     for (from, to) in (0..dcs).flat_map(|from| (0..=from).map(move |to| (from, to))) {
-        let one_way_us = rng.range(LATENCY_US_MIN, LATENCY_US_MAX);
+        let one_way_us = rng.range(LATENCY_US_MIN, LATENCY_US_MAX) / divisor;
         latency_us[from][to] = one_way_us;
         latency_us[to][from] = one_way_us;
     }
@@ -165,18 +174,32 @@ fn generate_limits(
     }
     let mut limits: BTreeMap<String, u64> =
         limits.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    if stress == Stress::Disk || rng.below(3) == 0 {
+    if rng.below(3) < if stress == Stress::Disk { 2 } else { 1 } {
         limits.extend(small_files());
     }
     limits
 }
 
-/// Generates step faults aimed at `steps`, and at the steps of schema changes if `plan` has any.
-fn step_faults(plan: &Plan, steps: &[ProtocolStep], rng: &mut Rng) -> Vec<Fault> {
-    let mut steps = steps.to_vec();
-    if Contention::of_seed(plan.seed) == Contention::Schema {
-        steps.extend(ProtocolStep::OF_SCHEMA_CHANGES.repeat(2));
+/// Returns `steps`, and the steps of schema changes if `plan` has any.
+fn with_schema_steps(plan: &Plan, steps: &[ProtocolStep]) -> Vec<ProtocolStep> {
+    let changes_schema = Contention::of_seed(plan.seed) == Contention::Schema;
+    [steps, &ProtocolStep::OF_SCHEMA_CHANGES.repeat(if changes_schema { 2 } else { 0 })].concat()
+}
+
+/// Generates short delays at the steps of transactions, and bucket migrations in half of the plans.
+fn delay_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    let mut steps = with_schema_steps(plan, ProtocolStep::OF_TRANSACTIONS);
+    let mut faults = Vec::new();
+    if rng.below(2) == 0 {
+        steps.extend(ProtocolStep::OF_MIGRATIONS);
+        faults = cross_shard::migrations(MIGRATION_GAP_MS, plan.chaos_ms, rng);
     }
+    faults.extend(steps::short_delays(&steps, plan.chaos_ms, rng));
+    faults
+}
+
+fn step_faults(plan: &Plan, steps: &[ProtocolStep], rng: &mut Rng) -> Vec<Fault> {
+    let steps = with_schema_steps(plan, steps);
     let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
     let schedule =
         StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms };
@@ -192,7 +215,9 @@ fn failover_faults(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
         3 => scripted::unnoticed_transfers(topology, ELECTION_MS, chaos_ms),
         4 => scripted::stale_lease(topology, ELECTION_MS, chaos_ms, rng),
         5 => {
-            let sequence = leader_transfer::generate(topology, ELECTION_MS, chaos_ms, rng);
+            let sequence =
+                leader_transfer::generate(topology, ELECTION_MS, SLOW_LINK_CHAOS_MS, rng);
+            plan.chaos_ms = SLOW_LINK_CHAOS_MS;
             let (slow, faults) = sequence.expect("the replica set has three members");
             plan.clients.iter_mut().for_each(|client| client.stays_on = Some(slow));
             faults
@@ -225,7 +250,7 @@ fn disk_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
 }
 
 fn migration_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
-    let mut faults = cross_shard::migrations(150, plan.chaos_ms, rng);
+    let mut faults = cross_shard::migrations(MIGRATION_GAP_MS, plan.chaos_ms, rng);
     if rng.below(3) != 0 {
         faults.extend(step_faults(plan, ProtocolStep::OF_MIGRATIONS, rng));
     }

@@ -209,6 +209,8 @@ pub struct SimOutput {
     pub sim_events: u64,
     pub events: u64,
     pub simulated_ns: u64,
+    /// The simulated time of the last change of bucket ownership.
+    pub last_migration_ns: u64,
     /// The periods in which faults and bucket migrations were in effect.
     pub disturbances: Disturbances,
     /// The number of times that each kind of fault took effect.
@@ -402,6 +404,7 @@ impl<'a, N: Node> World<'a, N> {
             sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
+            last_migration_ns: self.monitor.last_migration_ns(),
             disturbances: self.disturbances,
             coverage,
             history: self.history,

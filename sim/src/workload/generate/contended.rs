@@ -54,7 +54,7 @@ impl Contention {
         match self {
             Contention::Lists | Contention::SlowLists => Vec::new(),
             Contention::Bank => {
-                vec![(6, transfer), (4, bank_read), (1, snapshot), (2, pair_write), (2, pair_read)]
+                vec![(6, transfer), (4, bank_read), (2, snapshot), (2, pair_write), (2, pair_read)]
             }
             Contention::Schema => vec![
                 (3, scratch_insert),
@@ -77,6 +77,36 @@ impl Contention {
     }
 }
 
+/// The table on which a workload with schema changes concentrates.
+struct Focus {
+    /// The additional operations of the ordinary clients.
+    generators: &'static [(u64, OpGenerator)],
+    /// The changes that make up most of the schema changes, in the order in which they repeat.
+    changes: &'static [SchemaChange],
+}
+
+const FOCUSES: &[Focus] = {
+    use SchemaChange::*;
+    &[
+        Focus {
+            generators: &[(12, scratch_insert), (12, scratch_read), (4, scratch_block)],
+            changes: &[AddColumn, TruncateScratch, TruncateScratch, DropScratch, CreateScratch],
+        },
+        Focus {
+            generators: &[(20, item_write), (30, item_read)],
+            changes: &[CreateIndex, DropIndex],
+        },
+        Focus {
+            generators: &[(30, item_write), (10, item_read)],
+            changes: &[CreateOnce, CreateUnique, DropUnique, DropOnce],
+        },
+        Focus {
+            generators: &[(20, insert), (5, read_inserted)],
+            changes: &[AlterLists, AlterListsBack, KeyInserted],
+        },
+    ]
+};
+
 /// The number of operations per client, which is more than most clients complete during the fault
 /// phase. The rest is discarded when the faults heal.
 const OPS: u64 = 120;
@@ -93,7 +123,9 @@ pub fn generate_contended(
     rng: &mut Rng,
 ) -> Vec<ClientPlan> {
     let count = rng.range(4, 6) as u16;
-    let weights = Weights { generators: contention.generators(), keys: rng.range(1, 2) };
+    let mut weights = Weights { generators: contention.generators(), keys: rng.range(1, 2) };
+    let focus = rng.choose(FOCUSES).filter(|_| contention == Contention::Schema);
+    weights.generators.extend(focus.iter().flat_map(|focus| focus.generators));
     let mut clients = match contention {
         Contention::Lists | Contention::SlowLists => generate_contended_transactions(count, rng),
         _ => (0..count).map(|client| client_with(&weights, client, rng)).collect(),
@@ -104,8 +136,8 @@ pub fn generate_contended(
             add_long_updates(&mut clients, chaos_ms);
         }
         Contention::Schema => {
-            clients.push(ddl_client(count, rng));
-            clients.extend(generate_contended_transactions(1, rng));
+            clients.extend(focus.map(|focus| ddl_client(count, focus, rng)));
+            clients.extend(generate_contended_transactions(2, rng));
         }
         Contention::Registers | Contention::Inserts => {
             clients.iter_mut().take(2).for_each(|client| client.followers = 1);
@@ -134,17 +166,15 @@ fn client_with(weights: &Weights, client: u16, rng: &mut Rng) -> ClientPlan {
     ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None }
 }
 
-fn ddl_client(client: u16, rng: &mut Rng) -> ClientPlan {
-    let weights = Weights { generators: vec![(3, schema), (1, scratch_change)], keys: 1 };
-    let mut plan = client_with(&weights, client, rng);
-    plan.ops[0] = Op::Schema { change: SchemaChange::CreateScratch };
-    ClientPlan { think_us: DDL_THINK_US, ..plan }
-}
-
-fn scratch_change(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    use SchemaChange::{AddColumn, CreateScratch, TruncateScratch};
-    let changes = [CreateScratch, TruncateScratch, TruncateScratch, AddColumn];
-    Op::Schema { change: *rng.choose(&changes).expect("not empty") }
+fn ddl_client(client: u16, focus: &Focus, rng: &mut Rng) -> ClientPlan {
+    let mut changes = focus.changes.iter().cycle();
+    let op = |k| match (k, rng.below(5)) {
+        (0, _) => Op::Schema { change: SchemaChange::CreateScratch },
+        (_, 0) => schema(client, k, 1, rng),
+        _ => Op::Schema { change: *changes.next().expect("a cycle has no end") },
+    };
+    let ops = (0..OPS).map(op).collect();
+    ClientPlan { dc: 0, think_us: DDL_THINK_US, ops, followers: 0, stays_on: None }
 }
 
 fn small_bulk(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {

@@ -59,16 +59,42 @@ pub fn generate_transactions(
 /// Generates `clients` clients that run transactions on a few lists without any pause.
 pub fn generate_contended_transactions(clients: u16, rng: &mut Rng) -> Vec<ClientPlan> {
     let hot = rng.range(2, u64::from(SETUP_LISTS)) as u8;
+    let skew = *rng.choose(&SKEWS).expect("not empty");
     let mut draw = |client: u64| {
         let op = |k: u64| {
             let first = (client * CONTENDED_TRANSACTIONS + k + 1) as u32 * ELEMENTS;
             let keys = KeyWindow { hot, next: next_key(k, CONTENDED_TRANSACTIONS) };
-            Op::Transaction(transaction(first, keys, 0, rng))
+            Op::Transaction(match rng.below(2) {
+                0 => skewed(first, skew, hot, rng),
+                _ => transaction(first, keys, 0, rng),
+            })
         };
         let ops = (0..CONTENDED_TRANSACTIONS).map(op).collect();
         ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None }
     };
     (0..u64::from(clients)).map(&mut draw).collect()
+}
+
+/// A function that returns steps that depend on one list.
+type Skew = fn(u8) -> Vec<Step>;
+
+const SKEWS: [Skew; 5] = [
+    |key| vec![Step::Read(key)],
+    |key| vec![Step::Savepoint, Step::StumbleOver(key), Step::RollBack],
+    |key| vec![Step::ReadRange(key, key + 1)],
+    |key| vec![Step::ReadGroup(key % LIST_GROUPS)],
+    |key| vec![Step::Append(key)],
+];
+
+/// Generates a transaction that runs `skew` on one of `hot` lists and then appends to another. Two
+/// of them in opposite directions cause a write skew or a deadlock unless one is aborted.
+fn skewed(first: u32, skew: Skew, hot: u8, rng: &mut Rng) -> Transaction {
+    let key = rng.below(u64::from(hot)) as u8;
+    let other = (key + rng.range(1, u64::from(hot) - 1) as u8) % hot;
+    let mut steps = [None; STEPS_MAX];
+    let chosen = skew(key).into_iter().chain([Step::Append(other)]);
+    steps.iter_mut().zip(chosen).for_each(|(to, step)| *to = Some(step));
+    Transaction { first, steps, ending: Ending::Commit, pause_us: 0 }
 }
 
 /// Replaces about a third of the transactions with slow ones, which read one list and then read or
