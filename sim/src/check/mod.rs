@@ -205,8 +205,8 @@ impl Monitor {
     }
 
     /// Compares the state digests of `node`, the instance on `host`, with those of other replicas,
-    /// and records a mismatch as a failure. This runs periodically, because it is too expensive for
-    /// every turn.
+    /// and records a mismatch as a failure. This is too expensive to run after every turn of every
+    /// instance.
     pub fn sample(&mut self, host: u16, node: &impl Inspectable) {
         if self.waivers.covers(Check::Replicas) {
             return;

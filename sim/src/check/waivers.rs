@@ -137,7 +137,11 @@ impl Waivers {
         ];
         // A recovery from a copy of a disk draws from the `buggify!` sites of the run.
         let passive = passive.into_iter().chain((!plan.buggify).then_some(Check::Replicas));
-        waivers.checks.extend(passive.filter(|check| !sought.contains(check)));
+        // Recoveries are compared only up to the commit index that the Raft check has seen.
+        let is_needed = |check: &Check| {
+            sought.contains(check) || (*check == Check::Raft && sought.contains(&Check::Replicas))
+        };
+        waivers.checks.extend(passive.filter(|check| !is_needed(check)));
         waivers
     }
 

@@ -131,7 +131,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["AckBeforePersist", "SkipSync", "SkipSyncDir", "LeakGcPin"],
     ),
     (
-        hot("hot-calm", Bulk, |plan| is_one_set(plan) && has_small_files(plan)),
+        hot("hot-calm", Inserts, |plan| {
+            is_one_set(plan) && is_replicated(plan) && has_small_files(plan)
+        }),
         &["SnapshotDropsRow"],
     ),
     (
@@ -155,10 +157,10 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (
         hot("hot-delays", Schema, |plan| {
-            repeats(plan, SchemaChange::DropIndex)
-                && is_plain(plan)
+            is_sharded(plan)
+                && repeats(plan, SchemaChange::AlterLists)
                 && !has(plan, MoveBuckets)
-                && delays(plan, ProtocolStep::Ring)
+                && delays(plan, ProtocolStep::Write)
         }),
         &["RunOldPlan"],
     ),
@@ -231,7 +233,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["NeverResolveInDoubt"],
     ),
     (
-        hot("hot-calm", Bulk, |plan| is_sharded(plan) && has_small_files(plan)),
+        hot("hot-calm", Bank, |plan| {
+            !is_one_set(plan) && is_replicated(plan) && has_small_files(plan)
+        }),
         &["SnapshotOmitsTransactions"],
     ),
     // Bucket migrations.

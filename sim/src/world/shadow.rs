@@ -47,8 +47,24 @@ impl<N: Node> World<'_, N> {
         }
     }
 
-    /// Checks the recovery of the first instance in a dense run as soon as a change of its voters is
-    /// durable. The next log entry would hide a change that was not persisted by itself.
+    /// Records the state of `host` after each turn if it is the next to be recovered in a dense run
+    /// that takes snapshots. A busy group is otherwise rarely sampled at the index that a recovery
+    /// reaches, which leaves nothing to compare it with.
+    pub(super) fn sample_before_shadow(&mut self, host: u16) {
+        let next = (self.samples / DENSE_SAMPLES_PER_SHADOW + 1) % self.hosts.len() as u64;
+        let is_next = self.is_dense && self.phase == Phase::Chaos && u64::from(host) == next;
+        let is_compared = is_next
+            && !self.waivers.covers(Check::Replicas)
+            && self.plan.topology.replica_set_size() > 1
+            && self.plan.limits.contains_key("log_before_snapshot_bytes");
+        if is_compared && let Some(process) = &self.hosts[usize::from(host)].process {
+            self.monitor.sample(host, &process.node);
+            self.take_failure();
+        }
+    }
+
+    /// Checks the recovery of the first instance in a dense run as soon as a change of its voters
+    /// is durable. The next log entry would hide a change that was not persisted by itself.
     pub(super) fn shadow_after_membership_change(&mut self, host: u16) {
         if !self.is_dense || host != 0 {
             return;

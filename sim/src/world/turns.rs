@@ -105,6 +105,7 @@ impl<N: Node> World<'_, N> {
         effects.clear();
         self.effects = effects;
         self.checkpoint();
+        self.sample_before_shadow(host);
         self.shadow_after_membership_change(host);
     }
 

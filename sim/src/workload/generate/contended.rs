@@ -83,6 +83,8 @@ struct Focus {
     generators: &'static [(u64, OpGenerator)],
     /// The changes that make up most of the schema changes, in the order in which they repeat.
     changes: &'static [SchemaChange],
+    /// The number of additional clients that run list-append transactions.
+    list_clients: u16,
 }
 
 const FOCUSES: &[Focus] = {
@@ -91,18 +93,22 @@ const FOCUSES: &[Focus] = {
         Focus {
             generators: &[(12, scratch_insert), (12, scratch_read), (4, scratch_block)],
             changes: &[AddColumn, TruncateScratch, TruncateScratch, DropScratch, CreateScratch],
+            list_clients: 1,
         },
         Focus {
             generators: &[(20, item_write), (30, item_read)],
             changes: &[CreateIndex, DropIndex],
+            list_clients: 1,
         },
         Focus {
             generators: &[(30, item_write), (10, item_read)],
             changes: &[CreateOnce, CreateUnique, DropUnique, DropOnce],
+            list_clients: 1,
         },
         Focus {
             generators: &[(20, insert), (5, read_inserted)],
             changes: &[AlterLists, AlterListsBack, KeyInserted],
+            list_clients: 5,
         },
     ]
 };
@@ -124,8 +130,10 @@ pub fn generate_contended(
 ) -> Vec<ClientPlan> {
     let count = rng.range(4, 6) as u16;
     let mut weights = Weights { generators: contention.generators(), keys: rng.range(1, 2) };
-    let focus = rng.choose(FOCUSES).filter(|_| contention == Contention::Schema);
-    weights.generators.extend(focus.iter().flat_map(|focus| focus.generators));
+    let focus = rng.choose(FOCUSES).expect("not empty");
+    if contention == Contention::Schema {
+        weights.generators.extend(focus.generators);
+    }
     let mut clients = match contention {
         Contention::Lists | Contention::SlowLists => generate_contended_transactions(count, rng),
         _ => (0..count).map(|client| client_with(&weights, client, rng)).collect(),
@@ -136,8 +144,8 @@ pub fn generate_contended(
             add_long_updates(&mut clients, chaos_ms);
         }
         Contention::Schema => {
-            clients.extend(focus.map(|focus| ddl_client(count, focus, rng)));
-            clients.extend(generate_contended_transactions(2, rng));
+            clients.push(ddl_client(count, focus, rng));
+            clients.extend(generate_contended_transactions(focus.list_clients, rng));
         }
         Contention::Registers | Contention::Inserts => {
             clients.iter_mut().take(2).for_each(|client| client.followers = 1);
