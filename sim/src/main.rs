@@ -84,7 +84,7 @@ enum CliCommand {
         /// Maximum number of seeds to run for each bug.
         #[arg(long, default_value_t = 100)]
         seeds: usize,
-        /// Continue until each bug has been detected this many times, to measure its detection rate.
+        /// Number of detections to collect for each bug. Several measure its detection rate.
         #[arg(long, default_value_t = 1)]
         detections: usize,
         /// Plant only the bugs with these names, separated by commas.

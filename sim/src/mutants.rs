@@ -101,8 +101,8 @@ pub fn mutants(subject: &str) -> Vec<Mutant> {
         .collect()
 }
 
-/// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends. `make` builds
-/// the plan for a seed and scenario name.
+/// Tests each of `mutants` on `jobs` threads, and calls `on_result` as each test ends. `make`
+/// builds the plan for a seed and scenario name.
 pub fn test_mutants(
     mutants: &[Mutant],
     search: Search,

@@ -29,8 +29,8 @@ impl Aim {
         listed.map_or(ordinary("everything", |_| true), |(aim, _)| *aim)
     }
 
-    /// Returns the plans of this aim, in the order of their seeds. `make` builds the plan for a seed
-    /// and scenario name.
+    /// Returns the plans of this aim, in the order of their seeds. `make` builds the plan for a
+    /// seed and scenario name.
     pub fn plans(self, make: &dyn Fn(u64, &str) -> Plan) -> impl Iterator<Item = Plan> {
         let has_workload =
             move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));

@@ -155,7 +155,7 @@ impl<N: Node> World<'_, N> {
         Some(self.connections[connection as usize].node)
     }
 
-    /// Returns the instance that `client` is connected to, unless that connection has broken without
+    /// Returns the instance that `client` is connected to, unless that connection broke without
     /// the client noticing.
     pub(super) fn live_connection_of(&self, client: u16) -> Option<u16> {
         let state = &self.connections[self.client_connection[usize::from(client)]? as usize];

@@ -214,7 +214,7 @@ impl<N: Node> World<'_, N> {
             )
     }
 
-    /// Returns whether the initial rebalancing is over, or need not be because the run is not dense.
+    /// Returns whether the initial rebalancing is over, which only a dense run waits for.
     fn is_balanced(&self) -> bool {
         let sets = self.hosts.len() / self.plan.topology.replica_set_size();
         !self.is_dense
