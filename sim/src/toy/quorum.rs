@@ -39,7 +39,8 @@ pub const BUGS: &[(&str, &str)] = &[
     ("toy-panic-on-link-down", "crash"),
 ];
 
-/// A logical timestamp that orders writes: a counter, with a unique process tag as the tiebreaker.
+/// A logical timestamp that orders writes: a counter, with the write's request ID as the
+/// tiebreaker. One process can run two writes with the same counter.
 type Timestamp = (u64, u64);
 
 /// A message between instances.
@@ -133,8 +134,7 @@ enum AppendWaiter {
 /// One instance of the replicated register store.
 pub struct Quorum {
     identity: NodeConfig,
-    /// A value unique to this process, used as the tiebreaker in its timestamps and as the high
-    /// bits of its request IDs.
+    /// A value unique to this process, used as the high bits of its request IDs.
     tag: u64,
     state: State,
     log_len: u64,
@@ -465,7 +465,6 @@ impl Quorum {
         effects: &mut Effects<Message>,
     ) {
         let majority = self.majority();
-        let tag = self.tag;
         let no_write_back = self.has_bug("toy-no-write-back");
         let Some(pending) = self.pending.get_mut(&request) else { return };
         let Phase::Query { newest } = &mut pending.phase else { return };
@@ -475,7 +474,7 @@ impl Quorum {
             return;
         }
         let (stamp, value) = match pending.write {
-            Some(value) => ((newest.0.0 + 1, tag), value),
+            Some(value) => ((newest.0.0 + 1, request), value),
             None => *newest,
         };
         pending.phase = Phase::Store { stamp, value };
