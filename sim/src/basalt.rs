@@ -329,7 +329,7 @@ fn limits(identity: &NodeConfig) -> Limits {
         uncommitted: limit("uncommitted_bytes", default.uncommitted),
         message: size("message_bytes", default.message),
         statement_memory,
-        spill_from: statement_memory / 4 * 3,
+        spill_from: size(crate::plan::SPILL_BYTES, statement_memory / 4 * 3),
         temporary: default.temporary,
         // As in the default configuration, two maximal statements fit at a time.
         statements_memory: 2 * statement_memory,

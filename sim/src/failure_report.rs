@@ -7,6 +7,7 @@
 //! | `verdict.txt` | The failed check, its message and the trace hash. |
 //! | `story.txt` | The last 200 lines of the event log. |
 //! | `history.edn` | Every client operation, in Jepsen's format. |
+//! | `script.sql` | The generated SQL that the smallest plan sent, with the cluster's replies, if the plan has any. |
 //! | `space-time.html` | The smallest plan's event log, and a diagram with one column per instance and one row per event. |
 
 use std::fmt::Write;
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use crate::plan::Plan;
 use crate::run::{Verdict, run_recorded, subject};
-use crate::scenario::{Scenario, plan as plan_of_seed};
+use crate::scenario::{Scenario, plan_without};
 use crate::shrink::{ShrinkLimits, ShrinkResult, shrink};
 
 /// The number of event log lines that a bundle keeps.
@@ -76,7 +77,34 @@ pub fn write_bundle(
     }
     let smallest = shrunk.as_ref().map_or(plan, |shrunk| &shrunk.plan);
     fs::write(dir.join("space-time.html"), space_time(smallest))?;
+    if plan.sql.is_some() {
+        let verdict = shrunk.as_ref().map_or(verdict, |shrunk| &shrunk.verdict);
+        fs::write(dir.join("script.sql"), sql_script(smallest, verdict))?;
+    }
     Ok(Bundle { dir, shrunk })
+}
+
+/// Renders the generated SQL that `plan` sent in the run with `verdict` as a psql script. Comments
+/// give the cluster, the replies and the failure.
+pub fn sql_script(plan: &Plan, verdict: &Verdict) -> String {
+    let (instances, size) = (plan.topology.nodes.len(), plan.topology.replica_set_size());
+    let mut out = format!("-- {instances} instances in replica sets of {size}\n");
+    for fault in &plan.faults {
+        let _ = writeln!(out, "-- {} ms after the setup: {}", fault.at_ms, fault.describe());
+    }
+    for history in &verdict.programs {
+        let _ = writeln!(out, "{}", history.namespace.database_setup()[0]);
+        out.push_str(&history.to_script());
+    }
+    for line in verdict.failure.iter().flat_map(|failure| failure.message.lines()) {
+        let _ = writeln!(out, "-- {line}");
+    }
+    out
+}
+
+/// Returns the names of the kinds of statement that were switched off when `plan` was generated.
+fn omitted_kinds(plan: &Plan) -> &[String] {
+    plan.sql.as_ref().map_or(&[], |sql| &sql.without)
 }
 
 /// Formats the result of a run. For a failure, this includes the check, the end of the event log
@@ -118,6 +146,9 @@ pub fn seed_command(plan: &Plan) -> Option<String> {
     }
     let mut command = format!("basalt-sim run --seed {} --scenario {}", plan.seed, plan.scenario);
     let _ = write!(command, " --subject {}", plan.subject);
+    if !omitted_kinds(plan).is_empty() {
+        let _ = write!(command, " --without {}", omitted_kinds(plan).join(","));
+    }
     for canary in &plan.canaries {
         let _ = write!(command, " --canary {canary}");
     }
@@ -129,7 +160,7 @@ fn matches_seed(plan: &Plan) -> bool {
     let (scenario, capabilities) = (Scenario::by_name(&plan.scenario), subject(&plan.subject));
     let generated = scenario
         .zip(capabilities)
-        .map(|(s, capabilities)| plan_of_seed(s, plan.seed, capabilities));
+        .map(|(s, capabilities)| plan_without(s, plan.seed, capabilities, omitted_kinds(plan)));
     generated
         .is_some_and(|generated| Plan { canaries: plan.canaries.clone(), ..generated } == *plan)
 }
@@ -206,6 +237,7 @@ mod tests {
     use super::*;
     use crate::check::Check;
     use crate::run::run;
+    use crate::scenario::plan as plan_of_seed;
 
     fn toy_plan(seed: u64) -> Plan {
         let scenario = Scenario::by_name("disk").expect("a scenario");

@@ -5,7 +5,8 @@
 //! 1. [`scenario`] generates a plan: the topology, limits, client operations and [`faults`].
 //! 2. [`world`] executes the plan in simulated time. Each machine has a [`disk`] and a [`clock`], a
 //!    [`network`] connects the machines, and the clients ([`workload`]) use the real wire protocol.
-//! 3. [`check`] monitors the run and then verifies its history.
+//! 3. [`check`] monitors the run and then verifies its history. The [`oracle`] verifies the replies
+//!    to generated SQL programs, which [`sql_scenario`] adds to a plan.
 //! 4. [`run`] combines these into a verdict and a trace hash, which are the same on any machine.
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
@@ -24,12 +25,14 @@ pub mod faults;
 pub mod mutants;
 pub mod network;
 pub mod node;
+pub mod oracle;
 pub mod plan;
 pub mod queue;
 pub mod replay;
 pub mod run;
 pub mod scenario;
 pub mod shrink;
+pub mod sql_scenario;
 pub mod sweep;
 pub mod toy;
 pub mod workload;

@@ -15,9 +15,11 @@ use basalt_sim::mutants::{Detection, Mutant, MutantResult, mutants, test_mutant}
 use basalt_sim::plan::Plan;
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{MARKS, SUBJECTS, Verdict, run, run_recorded, subject};
-use basalt_sim::scenario::{SCENARIOS, Scenario, plan};
-use basalt_sim::shrink::ShrinkLimits;
+use basalt_sim::scenario::{SCENARIOS, Scenario, plan_without};
+use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
+use basalt_sim::sql_scenario;
 use basalt_sim::sweep::{SweepSummary, sweep};
+use basalt_sqlgen::program::Kind;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -115,6 +117,9 @@ struct SubjectOption {
     /// System under test.
     #[arg(long, default_value = SUBJECTS[0].subject)]
     subject: String,
+    /// Kinds or groups of statements to leave out of generated SQL, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    without: Vec<String>,
 }
 
 /// Options for the bundles that failing runs write.
@@ -229,17 +234,19 @@ fn seed_range(text: &str) -> Result<(u64, u64), String> {
     if from < to { Ok((from, to)) } else { Err(format!("{from}..{to} is empty")) }
 }
 
-fn make_plan(subject_name: &str, seed: u64, scenario: &str) -> Result<Plan, String> {
+fn make_plan(options: &SubjectOption, seed: u64, scenario: &str) -> Result<Plan, String> {
+    let subject_name = &options.subject;
+    sql_scenario::validate_switches(&options.without)?;
     let capabilities = subject(subject_name).ok_or(format!("unknown subject {subject_name}"))?;
     let scenario = Scenario::by_name(scenario)
         .ok_or(format!("unknown scenario {scenario}; see basalt-sim list"))?;
-    Ok(plan(scenario, seed, capabilities))
+    Ok(plan_without(scenario, seed, capabilities, &options.without))
 }
 
 fn chosen_plan(source: &PlanSource) -> Result<Plan, String> {
     let mut plan = match (&source.plan, source.seed) {
         (Some(path), _) => read_plan(path)?,
-        (None, Some(seed)) => make_plan(&source.subject.subject, seed, &source.scenario)?,
+        (None, Some(seed)) => make_plan(&source.subject, seed, &source.scenario)?,
         (None, None) => return Err("either --seed or --plan is required".to_owned()),
     };
     plan.canaries.extend(source.canary.iter().cloned());
@@ -355,12 +362,29 @@ fn describe_bundle(plan: &Plan, bundle: &Bundle) -> String {
     let dir = bundle.dir.display();
     match &bundle.shrunk {
         Some(shrunk) => format!(
-            "bundle: {dir}\nshrunk in {} runs from {} to {}: basalt-sim run --plan {dir}/minimal.json",
+            "bundle: {dir}\nshrunk in {} runs from {} to {}: basalt-sim run --plan {dir}/minimal.json{}",
             shrunk.runs,
             describe_size(plan),
-            describe_size(&shrunk.plan)
+            describe_size(&shrunk.plan),
+            describe_script(shrunk)
         ),
         None => format!("bundle: {dir}"),
+    }
+}
+
+/// Returns the SQL script of a shrunk plan if it is short, and otherwise where to find it. The text
+/// starts on a new line, and is empty if the plan has no generated SQL.
+fn describe_script(shrunk: &ShrinkResult) -> String {
+    const LINES_MAX: usize = 40;
+    match shrunk
+        .plan
+        .sql
+        .as_ref()
+        .map(|_| failure_report::sql_script(&shrunk.plan, &shrunk.verdict))
+    {
+        Some(script) if script.lines().count() <= LINES_MAX => format!("\n{}", script.trim_end()),
+        Some(_) => "\nthe statements and replies are in script.sql".to_owned(),
+        None => String::new(),
     }
 }
 
@@ -439,14 +463,14 @@ fn run_sweep(
     };
     // Validate the names now, so that a worker thread does not panic on them.
     for name in &names {
-        make_plan(&source.subject, from, name)?;
+        make_plan(source, from, name)?;
     }
     let plans: Vec<(u64, String)> =
         (from..to).flat_map(|seed| names.iter().map(move |n| (seed, (*n).to_owned()))).collect();
     let progress = progress_bar(plans.len() as u64);
     let failed = Mutex::new(0u64);
     let make = |seed: u64, name: &str| {
-        make_plan(&source.subject, seed, name).expect("subject and scenario were validated")
+        make_plan(source, seed, name).expect("subject and scenario were validated")
     };
     let bundle_options = out.bundle_options;
     let on_result = |plan: &Plan, verdict: &Verdict| {
@@ -610,10 +634,12 @@ fn run_shrink(
 }
 
 fn describe_size(plan: &Plan) -> String {
+    let programs = plan.sql.iter().flat_map(|sql| &sql.programs);
+    let statements: usize = programs.map(|program| program.statement_count()).sum();
     format!(
         "{} faults, {} operations, {} instances, {:.1} s",
         plan.faults.len(),
-        plan.clients.iter().map(|client| client.ops.len()).sum::<usize>(),
+        plan.clients.iter().map(|client| client.ops.len()).sum::<usize>() + statements,
         plan.topology.nodes.len(),
         plan.chaos_ms as f64 / 1e3
     )
@@ -625,7 +651,7 @@ fn run_mutants(
     jobs: Option<usize>,
     source: &SubjectOption,
 ) -> Result<u8, String> {
-    make_plan(&source.subject, 0, "everything")?;
+    make_plan(source, 0, "everything")?;
     let wanted: Vec<_> =
         mutants(&source.subject).into_iter().filter(|m| only.is_none_or(|o| o == m.name)).collect();
     let progress = progress_bar(wanted.len() as u64);
@@ -638,7 +664,7 @@ fn run_mutants(
                     let next = queue.lock().expect("no worker panics").next();
                     let Some(mutant) = next else { return };
                     let make = |seed: u64, name: &str| {
-                        make_plan(&source.subject, seed, name).expect("the subject was validated")
+                        make_plan(source, seed, name).expect("the subject was validated")
                     };
                     let caught = test_mutant(mutant, seeds, &make);
                     results.lock().expect("no worker panics").push(caught);
@@ -698,6 +724,18 @@ fn list() {
     print_line!("workloads");
     for (name, description) in WORKLOADS {
         print_line!("  {name:<16} {description}");
+    }
+    print_line!("generated SQL (--without takes these names and groups)");
+    for kind in Kind::ALL {
+        print_line!(
+            "  {:<24} {:<14} {:?}",
+            kind.name(),
+            kind.group().name(),
+            kind.keyword().trim()
+        );
+    }
+    for (name, description) in sql_scenario::SWITCHES {
+        print_line!("  {name:<39} {description}");
     }
     print_line!("checks");
     for (check, description) in Check::ALL {

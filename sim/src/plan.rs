@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
+use crate::workload::program::SqlPlan;
 use crate::workload::{Op, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
@@ -39,6 +40,9 @@ pub const SPREADS_ITEMS: &str = "spreads_items";
 /// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
 /// work costs were measured.
 pub const TIMES_SLOWER: &str = "times_slower";
+
+/// The [`Plan::limits`] key for the memory use, in bytes, at which a statement starts to spill.
+pub const SPILL_BYTES: &str = "spill_bytes";
 
 /// All the inputs that determine a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -77,6 +81,9 @@ pub struct Plan {
     /// Whether the faults may exceed what the cluster can tolerate. The cluster may then become
     /// unavailable, but must not return wrong results unless a disk or clock fault is undetectable.
     pub beyond_budget: bool,
+    /// The generated SQL programs, if the scenario has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sql: Option<SqlPlan>,
 }
 
 /// The instances of a cluster, their data centers and the latencies between them.

@@ -7,14 +7,16 @@ use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
 
 use crate::basalt::{Basalt, SubjectProtocol};
-use crate::check::{Failure, FaultFreeCheck, Waivers, check_history};
+use crate::check::{Check, Failure, FaultFreeCheck, Waivers, check_history};
 use crate::faults::FaultCounts;
 use crate::node::Node;
+use crate::oracle;
 use crate::plan::Plan;
 use crate::scenario::Capabilities;
 use crate::toy::{NoopNode, Quorum};
+use crate::workload::program::ProgramHistory;
 use crate::workload::{History, NoWire, PgWire, WorkloadMix};
-use crate::world::{Recorder, World};
+use crate::world::{Recorder, SimOutput, World};
 
 include!(concat!(env!("OUT_DIR"), "/marks.rs"));
 
@@ -35,6 +37,8 @@ pub struct Verdict {
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
+    /// The histories of the generated SQL programs. One that failed ends with the wrong reply.
+    pub programs: Vec<ProgramHistory>,
     /// The event log: timestamped lines that describe faults, phases and failures.
     pub event_log: Vec<String>,
     /// The hit count of each coverage mark that was reached.
@@ -103,10 +107,11 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
             .set(by_seed.unwrap_or_else(|| "the same command (this plan has no seed)".to_owned()));
     }
     let world = World::<N>::new(plan, recorder);
-    let finished = world.run(&last_panic);
+    let mut finished = world.run(&last_panic);
     IN_RUN.set(false);
-    let marks = probe::marks_reached();
+    let mut marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
+    check_programs(plan, &mut finished, &mut marks);
     // The fault-free check applies only to Basalt, because the toy systems may reject any request.
     let is_fault_free =
         plan.faults.is_empty() && plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
@@ -119,11 +124,38 @@ fn run_node<'a, N: Node>(plan: &'a Plan, recorder: Option<Recorder<'a>>) -> Verd
         events: finished.events,
         sim_events: finished.sim_events,
         simulated_ns: finished.simulated_ns,
-        acknowledged: finished.history.ok_count(),
+        acknowledged: finished.history.ok_count()
+            + finished.programs.iter().map(ProgramHistory::committed_count).sum::<u64>(),
         coverage: finished.coverage,
         history: finished.history,
+        programs: finished.programs,
         event_log: finished.event_log,
         marks,
+    }
+}
+
+/// Checks the histories of the generated programs in `finished` with the oracle, which adds to
+/// `counts`. A wrong reply replaces a liveness failure, which may be its consequence.
+///
+/// Must run while no bug is planted, because the reference instances would have it too.
+fn check_programs(plan: &Plan, finished: &mut SimOutput, counts: &mut oracle::Counts) {
+    if finished.failure.as_ref().is_some_and(|failure| failure.check != Check::Liveness) {
+        return;
+    }
+    // Anything that can restart a statement or move a sequence can leave a gap in it.
+    let is_calm = plan.faults.is_empty() && !plan.buggify && finished.programs.len() == 1;
+    let gapless_from_ns =
+        if is_calm { finished.last_migration_ns + 1_000_000_000 } else { u64::MAX };
+    for history in &mut finished.programs {
+        let repeat = REPLAY_COMMAND.with_borrow(String::clone);
+        let failure = match catch_panic(repeat, || oracle::check(history, gapless_from_ns, counts))
+        {
+            Ok(Ok(())) => continue,
+            Ok(Err(message)) => Failure::new(Check::Sql, message),
+            Err(panic) => Failure::new(Check::Crash, format!("on a reference instance: {panic}")),
+        };
+        finished.failure = Some(failure);
+        return;
     }
 }
 

@@ -15,6 +15,7 @@
 //! | `rebalance` | network, clients, kills | bucket migration between two to eight replica sets |
 //! | `txn` | crashes at commit steps, isolated leaders | contended distributed transactions |
 //! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
+//! | `sql` | network, clients, kills, crashes at commit steps | generated SQL, compared with a single instance |
 //!
 //! The seed also varies these properties:
 //!
@@ -41,6 +42,7 @@ use crate::plan::{
     ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
     TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
+use crate::sql_scenario;
 use crate::workload::{
     Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
     add_slow_transactions, add_truncations, generate_bank, generate_bulk, generate_clients,
@@ -70,6 +72,7 @@ enum Shape {
     Rebalance,
     Transactions,
     Membership,
+    Sql,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -204,6 +207,18 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
         shape: Shape::Membership,
     },
+    Scenario {
+        name: sql_scenario::NAME,
+        description: "generated DDL, DML, privileges and settings, compared with a single instance",
+        areas: &[FaultArea::Network, FaultArea::Client],
+        extra_kinds: &[
+            FaultKind::ProcessKill,
+            FaultKind::ProcessPause,
+            FaultKind::ProcessStop,
+            FaultKind::DiskLoseUnsynced,
+        ],
+        shape: Shape::Sql,
+    },
 ];
 
 impl Scenario {
@@ -257,12 +272,31 @@ struct PlanContext<'a> {
 
 /// Generates the plan for `seed` in `scenario`.
 pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
+    plan_without(scenario, seed, capabilities, &[])
+}
+
+/// Generates the plan for `seed` in `scenario`. Its generated SQL, if any, leaves out the kinds of
+/// statement that are named in `without`.
+pub fn plan_without(
+    scenario: &Scenario,
+    seed: u64,
+    capabilities: Capabilities,
+    without: &[String],
+) -> Plan {
+    let mut plan = plan_with_operations(scenario, seed, capabilities);
+    if scenario.shape == Shape::Sql && capabilities.mix == WorkloadMix::Sql {
+        sql_scenario::use_programs(&mut plan, without);
+    }
+    plan
+}
+
+fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
     let topology = &generate_topology(scenario.shape, &mut root.fork("topology"));
     let chaos_ms = match scenario.shape {
         Shape::Big => 20_000,
         Shape::Storm => 4_000,
-        Shape::Transactions => root.fork("length").range(4, 8) * 1_000,
+        Shape::Transactions | Shape::Sql => root.fork("length").range(4, 8) * 1_000,
         _ => root.fork("length").range(4, 20) * 1_000,
     };
     let loads_million_rows = scenario.shape == Shape::Big
@@ -323,6 +357,7 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         core,
         canaries: Vec::new(),
         beyond_budget: scenario.shape == Shape::BeyondBudget,
+        sql: None,
     }
 }
 
@@ -372,6 +407,7 @@ fn generate_cross_shard_faults(
     let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
         Shape::Transactions if has_continuous_migrations(context) => (100, 4_000),
         Shape::Transactions => (500, 700),
+        Shape::Sql => (1_000, 2_000),
         _ => (2_000, 4_000),
     };
     let mut faults = if scenario.shape == Shape::Membership {
@@ -501,7 +537,8 @@ fn generate_sequences(
     let mut rng = root.fork("hand-overs");
     // Skip scenarios that depend on their own faults, because a sequence may replace all other
     // faults.
-    let has_own = matches!(context.scenario.shape, Shape::Transactions | Shape::Membership);
+    let has_own =
+        matches!(context.scenario.shape, Shape::Transactions | Shape::Membership | Shape::Sql);
     let may_hand_over =
         capabilities.has_membership && allowed.contains(&FaultKind::NetDelay) && !has_own;
     if !may_hand_over || topology.replica_set_size() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
@@ -636,6 +673,7 @@ fn choose_sharded_topology(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)
         Shape::Rebalance | Shape::Transactions | Shape::Membership => {
             return rng.choose(SEVERAL_SETS).copied();
         }
+        Shape::Sql => return rng.choose(sql_scenario::TOPOLOGIES).copied(),
         Shape::Storm => return None,
         // Every replica set must be large enough to lose a member.
         Shape::Forever => &[(6, 3)],

@@ -8,10 +8,13 @@
 
 use std::time::Instant;
 
+use basalt_sqlgen::program;
+
 use crate::check::Check;
 use crate::faults::FaultBudget;
 use crate::plan::{ClientPlan, Plan};
 use crate::run::{Verdict, run};
+use crate::workload::program::{Markers, SqlPlan};
 
 /// The result of shrinking: the smallest failing plan, its verdict and the number of runs used.
 #[derive(Debug)]
@@ -64,6 +67,7 @@ pub fn shrink(
         shrinker.drop_faults();
         shrinker.drop_operations();
         shrinker.drop_instances();
+        shrinker.shrink_programs();
         shrinker.shorten_faults();
         shrinker.reset_options();
         if shrinker.best == before || bounds.are_reached(shrinker.runs) {
@@ -123,6 +127,29 @@ impl Shrinker<'_> {
         let mut candidate = self.best.clone();
         candidate.clients.retain(|client: &ClientPlan| !client.ops.is_empty());
         self.attempt(candidate);
+    }
+
+    /// Simplifies the options of the generated programs, removes clients, and shrinks each program.
+    fn shrink_programs(&mut self) {
+        let Some(sql) = self.best.sql.clone() else { return };
+        self.attempt_sql(|sql| sql.checks_outage = false);
+        self.attempt_sql(|sql| (sql.markers, sql.uses_extended_protocol) = (Markers::None, false));
+        self.minimize(sql.programs, |plan, programs| {
+            plan.sql.iter_mut().for_each(|sql| sql.programs.clone_from(&programs));
+        });
+        let programs = self.best.sql.iter().flat_map(|sql| sql.programs.clone());
+        for (k, original) in programs.collect::<Vec<_>>().iter().enumerate() {
+            program::shrink(original, &mut |smaller| {
+                self.attempt_sql(|sql| sql.programs[k].clone_from(smaller))
+            });
+        }
+    }
+
+    /// Attempts the best plan with `edit` applied to its generated programs.
+    fn attempt_sql(&mut self, edit: impl FnMut(&mut SqlPlan)) -> bool {
+        let mut candidate = self.best.clone();
+        candidate.sql.iter_mut().for_each(edit);
+        self.attempt(candidate)
     }
 
     /// Tries clusters of one and then three instances, removing the dropped instances from all

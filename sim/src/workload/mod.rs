@@ -5,6 +5,7 @@
 //!   protocol, and the toy systems use a line protocol.
 //! - [`Transaction`]: a multi-statement list-append operation.
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
+//! - [`program`]: clients that run generated SQL instead of operations.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -16,6 +17,7 @@ mod history;
 mod multi_statement;
 mod op;
 mod pg;
+pub mod program;
 mod protocol;
 mod settings;
 mod snapshot_read;

@@ -11,6 +11,7 @@ use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::node::Node;
+use crate::workload::program::Input;
 use crate::workload::{ClientAction, ClientContext, Op, Role};
 
 /// One direction of a connection: the chunks in transit with their arrival times, in order.
@@ -71,6 +72,9 @@ impl<N: Node> World<'_, N> {
             return;
         }
         self.client_wake_ns[c] = u64::MAX;
+        if self.drive_program_client(client, || Input::Timer) {
+            return;
+        }
         self.with_client(client, |client, context, history, actions| {
             client.on_timer(context, history, actions);
             Ok(())
@@ -230,6 +234,9 @@ impl<N: Node> World<'_, N> {
         let state = &self.connections[connection as usize];
         if state.client_open {
             let client = state.client;
+            if self.drive_program_client(client, || Input::Opened) {
+                return;
+            }
             self.with_client(client, |client, context, _, actions| {
                 client.on_open(context.now_ns, actions);
                 Ok(())
@@ -307,7 +314,7 @@ impl<N: Node> World<'_, N> {
             if node_open && self.hosts[usize::from(node)].incarnation == state.incarnation {
                 self.record_flushed(connection, bytes.len());
             }
-            if client_open {
+            if client_open && !self.drive_program_client(client, || Input::Bytes(bytes.clone())) {
                 self.with_client(client, |client, context, history, actions| {
                     client.on_bytes(context, &bytes, history, actions)
                 });
@@ -358,6 +365,9 @@ impl<N: Node> World<'_, N> {
         }
         let client = state.client;
         self.client_connection[usize::from(client)] = None;
+        if self.drive_program_client(client, || Input::Closed) {
+            return;
+        }
         self.with_client(client, |client, context, history, actions| {
             client.on_closed(context.now_ns, history, actions);
             Ok(())

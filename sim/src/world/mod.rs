@@ -21,6 +21,7 @@ mod inject;
 mod phases;
 mod power_loss;
 mod processes;
+mod program_clients;
 mod shadow;
 mod turns;
 
@@ -39,6 +40,7 @@ use crate::network::{LinkEvent, Network};
 use crate::node::{Node, NodeConfig};
 use crate::plan::{Fault, Plan, TIMES_SLOWER};
 use crate::queue::Queue;
+use crate::workload::program::{ProgramClient, ProgramHistory};
 use crate::workload::{Client, History};
 use connections::Connection;
 use host::Host;
@@ -162,6 +164,8 @@ pub struct World<'a, N: Node> {
     client_connection: Vec<Option<u32>>,
     /// The clients that may connect to only one instance, mapped to that instance.
     pinned_clients: BTreeMap<u16, u16>,
+    /// The clients that run generated SQL programs, by client ID.
+    program_clients: BTreeMap<u16, ProgramClient>,
     connections: Vec<Connection>,
     history: History,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
@@ -200,6 +204,7 @@ pub struct SimOutput {
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
+    pub programs: Vec<ProgramHistory>,
     pub event_log: Vec<String>,
 }
 
@@ -239,6 +244,7 @@ impl<'a, N: Node> World<'a, N> {
             client_wake_ns: Vec::new(),
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
+            program_clients: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
@@ -370,6 +376,7 @@ impl<'a, N: Node> World<'a, N> {
             last_migration_ns: self.monitor.last_migration_ns(),
             coverage,
             history: self.history,
+            programs: self.program_clients.values().map(ProgramClient::history).collect(),
             event_log: self.event_log,
         }
     }

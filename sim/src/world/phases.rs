@@ -157,7 +157,7 @@ impl<N: Node> World<'_, N> {
     /// Advances to the next phase if the current one is complete, or reports a liveness failure if
     /// it has missed its deadline.
     pub(super) fn check_phase(&mut self) {
-        let all_done = self.clients.iter().all(Client::is_done);
+        let all_done = self.clients.iter().all(Client::is_done) && self.are_programs_done();
         let chaos_ns = self.plan.chaos_ms * 1_000_000;
         let heal_ns = chaos_ns + self.plan.heal_ms * 1_000_000;
         let chaos_for_ns = self.now_ns.saturating_sub(self.chaos_start_ns);
@@ -345,6 +345,7 @@ impl<N: Node> World<'_, N> {
             }
         }
         last.into_iter().for_each(|client| self.add_worker(client));
+        self.start_program_clients();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;
@@ -547,7 +548,7 @@ impl<N: Node> World<'_, N> {
         self.add_client(client.dc, Role::Worker, requests, client.think_us);
     }
 
-    fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
+    pub(super) fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
         let id = self.clients.len() as u16;
         let rng = self.root.fork(&format!("client/c{id}"));
         let mut client =

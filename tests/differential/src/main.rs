@@ -5,32 +5,27 @@
 //! tests/python -m tests.differential.run --queries 1000000 --seed 1
 //! ```
 //!
-//! Each round creates random [tables](schema) on both servers and runs a few thousand test cases
-//! against them: [queries](query), [expressions](expression) over boundary values, and DML
-//! transactions. A case with a difference is [shrunk](tree) for as long as it shows the same
-//! difference, and cases that shrink to the same shape are grouped. All cases are determined by the
-//! seed.
+//! Each [`round`] creates random tables on both servers and runs a few thousand test cases against
+//! them: queries, expressions over boundary values, and DML transactions. It then runs some
+//! [programs](program) with DDL, privileges, settings and transaction blocks. A case with a
+//! difference is shrunk for as long as it shows the same difference, and cases that shrink to the
+//! same shape are grouped. All SQL comes from [`basalt_sqlgen`] and is determined by the seed.
 
 mod compare;
 mod connection;
-mod dml;
-mod expression;
-mod grammar;
-mod query;
+mod program;
 mod report;
-mod rng;
 mod round;
-mod schema;
-mod tree;
-mod types;
 
 use std::process::ExitCode;
 
 use anyhow::Result;
+use basalt_sqlgen::expression::Grammars;
+use basalt_sqlgen::grammar::Grammar;
+use basalt_sqlgen::program::Kind;
 use clap::Parser;
 
-use expression::Grammars;
-use grammar::Grammar;
+use program::Programs;
 use report::Report;
 use round::{CaseKind, Servers};
 
@@ -39,7 +34,7 @@ struct Options {
     /// URL of a PostgreSQL 15 server, as postgresql://user:password@host:port/database
     #[arg(long)]
     postgres: String,
-    /// URL of a Basalt instance
+    /// URL of a Basalt instance, with a superuser
     #[arg(long)]
     basalt: String,
     #[arg(long, default_value_t = 1)]
@@ -56,23 +51,47 @@ struct Options {
     /// Number of test cases per round, which share one set of tables
     #[arg(long, default_value_t = 2000)]
     round: u64,
+    /// Number of programs per round
+    #[arg(long, default_value_t = 10)]
+    programs: u64,
+    /// Kinds or groups of statements to leave out of programs, separated by commas
+    #[arg(long, value_delimiter = ',', value_parser = known_kinds)]
+    without: Vec<String>,
+    /// Maximum number of runs for shrinking a program
+    #[arg(long, default_value_t = 150)]
+    shrink_runs: usize,
+}
+
+fn known_kinds(name: &str) -> Result<String, &'static str> {
+    if Kind::named(name).is_empty() { Err("see basalt-sim list") } else { Ok(name.to_owned()) }
 }
 
 fn main() -> Result<ExitCode> {
     let options = Options::parse();
     let mut servers = Servers::open(&options.postgres, &options.basalt)?;
+    let function_oids = servers.basalt.rows("select oid from pg_proc")?.concat();
+    let catalog = servers.postgres.rows(&Grammar::catalog_query(&function_oids))?;
     let grammars = Grammars {
         total: Grammar::total(),
         aggregates: Grammar::aggregates(),
         window: Grammar::window(),
-        catalog: Grammar::from_catalog(&mut servers.postgres, &mut servers.basalt)?,
+        catalog: Grammar::from_catalog(&catalog),
     };
     let mut report = Report::new(options.queries, options.seconds);
+    let omitted = options.without.iter().flat_map(|name| Kind::named(name)).collect();
+    let mut programs =
+        Programs::new([&options.postgres, &options.basalt], omitted, options.shrink_runs);
     let mut seed = options.seed;
     let mut outcome = Ok(());
     while outcome.is_ok() && !report.is_finished() {
         let kinds = options.only.map_or(CaseKind::MIX.to_vec(), |kind| vec![kind]);
-        outcome = round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report);
+        if options.only != Some(CaseKind::Program) {
+            outcome = round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report);
+        }
+        if options.only.is_none_or(|kind| kind == CaseKind::Program) {
+            let seeds = seed * options.programs..(seed + 1) * options.programs;
+            outcome = outcome.and_then(|()| programs.run(seeds, &mut report));
+        }
         report.progress(seed);
         seed += 1;
     }

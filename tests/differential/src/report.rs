@@ -1,8 +1,11 @@
 //! The test report, which groups similar differences.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fmt::{self, Display, Formatter};
 use std::time::Instant;
+
+use anyhow::Result;
 
 use crate::compare::Difference;
 use crate::connection::{Failure, QueryResponse};
@@ -31,6 +34,8 @@ pub struct Report {
     seconds_max: u64,
     started: Instant,
     groups: BTreeMap<String, (u64, Finding)>,
+    /// The count and the smallest script of each group of unexplained differences in programs.
+    program_groups: BTreeMap<String, (u64, String)>,
     /// The number of explained differences, by reason and normalized Basalt error message.
     explained: BTreeMap<(&'static str, String), u64>,
 }
@@ -44,6 +49,7 @@ impl Report {
             seconds_max,
             started: Instant::now(),
             groups: BTreeMap::new(),
+            program_groups: BTreeMap::new(),
             explained: BTreeMap::new(),
         }
     }
@@ -79,6 +85,26 @@ impl Report {
         self.groups.entry(key).or_insert((0, finding)).0 += 1;
     }
 
+    /// Counts a difference in a program under `key`. Calls `script` only for the first in a group.
+    pub fn add_program(
+        &mut self,
+        key: &str,
+        script: impl FnOnce() -> Result<String>,
+    ) -> Result<()> {
+        match self.program_groups.entry(normalize(key)) {
+            Entry::Occupied(mut group) => group.get_mut().0 += 1,
+            Entry::Vacant(group) => _ = group.insert((1, script()?)),
+        }
+        Ok(())
+    }
+
+    /// Returns the number of unexplained differences, and the number of their groups.
+    fn totals(&self) -> (u64, usize) {
+        let of_cases = self.groups.values().map(|(count, _)| count);
+        let of_programs = self.program_groups.values().map(|(count, _)| count);
+        (of_cases.chain(of_programs).sum(), self.groups.len() + self.program_groups.len())
+    }
+
     /// Returns whether the statement limit or the time limit has been reached.
     pub fn is_finished(&self) -> bool {
         self.statements >= self.statements_max
@@ -86,17 +112,16 @@ impl Report {
     }
 
     pub fn is_clean(&self) -> bool {
-        self.groups.is_empty()
+        self.totals() == (0, 0)
     }
 
     pub fn progress(&self, seed: u64) {
-        let different: u64 = self.groups.values().map(|(count, _)| count).sum();
+        let (different, groups) = self.totals();
         eprintln!(
-            "seed {seed}: {} statements in {:.0} s, {} cases rejected by PostgreSQL, {different} differences in {} groups",
+            "seed {seed}: {} statements in {:.0} s, {} cases rejected by PostgreSQL, {different} differences in {groups} groups",
             self.statements,
             self.started.elapsed().as_secs_f64(),
             self.postgres_errors.values().sum::<u64>(),
-            self.groups.len(),
         );
     }
 }
@@ -148,6 +173,9 @@ impl Display for Report {
             }
             writeln!(f)?;
         }
+        for (key, (count, script)) in &self.program_groups {
+            writeln!(f, "== {count} x {key}\n{script}")?;
+        }
         for ((reason, message), count) in &self.explained {
             writeln!(f, "explained: {count} x {reason} {message}")?;
         }
@@ -156,12 +184,11 @@ impl Display for Report {
         for (message, count) in errors.into_iter().take(ERRORS_SHOWN) {
             writeln!(f, "rejected by PostgreSQL: {count} x {message}")?;
         }
-        let different: u64 = groups.iter().map(|(count, _)| count).sum();
+        let (different, groups) = self.totals();
+        let statements = self.statements;
         writeln!(
             f,
-            "{} statements, {different} unexplained differences in {} groups",
-            self.statements,
-            groups.len()
+            "{statements} statements, {different} unexplained differences in {groups} groups"
         )
     }
 }

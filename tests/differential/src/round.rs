@@ -4,17 +4,17 @@
 use std::fmt::Write;
 
 use anyhow::{Context, Result};
+use basalt_sqlgen::expression::{Generator, Grammars, Scope};
+use basalt_sqlgen::rng::SeededRng;
+use basalt_sqlgen::schema::{self, EDGE_ROWS, PRELUDE, Table};
+use basalt_sqlgen::tree;
+use basalt_sqlgen::tree::Tree;
+use basalt_sqlgen::types::TYPES;
 use clap::ValueEnum;
 
 use crate::compare::{self, Difference};
 use crate::connection::{Connection, QueryResponse};
-use crate::expression::{Generator, Grammars, Scope};
 use crate::report::{Finding, Report};
-use crate::rng::SeededRng;
-use crate::schema::{self, EDGE_ROWS, PRELUDE, Table};
-use crate::tree;
-use crate::tree::Tree;
-use crate::types::TYPES;
 
 /// The number of test cases that are pipelined before reading responses.
 const BATCH: u64 = 32;
@@ -31,6 +31,8 @@ pub enum CaseKind {
     Query,
     Expression,
     Change,
+    /// A whole program, which does not use the tables of a round.
+    Program,
 }
 
 impl CaseKind {
@@ -195,6 +197,7 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Query => generator.statement(),
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
+        CaseKind::Program => unreachable!("programs run outside of rounds"),
     };
     Case(Tree::list(";\n", vec![statement]))
 }
@@ -265,7 +268,7 @@ fn record_verdict(
     }
     let text = case.texts(is_transaction).join(";\n");
     let mut script = String::new();
-    for table in tables.iter().filter(|table| mentions(&text, table.name)) {
+    for table in tables.iter().filter(|table| mentions(&text, &table.name)) {
         for line in table.definition.iter().chain(&table.rows) {
             writeln!(script, "{line};")?;
         }

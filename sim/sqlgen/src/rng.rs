@@ -13,6 +13,11 @@ impl SeededRng {
         SeededRng(random)
     }
 
+    /// Returns an independent generator whose seed is drawn from this one.
+    pub fn fork(&mut self) -> SeededRng {
+        SeededRng::new(self.0.next_u64(), 0)
+    }
+
     /// Returns a number in `0..end`. Panics if `end` is 0.
     pub fn below(&mut self, end: usize) -> usize {
         self.0.next_u32() as usize % end
@@ -31,5 +36,11 @@ impl SeededRng {
     /// Returns a random element. Panics if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len())]
+    }
+
+    /// Returns a random item, or `None` if there are none.
+    pub fn choose<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items: Vec<T> = items.into_iter().collect();
+        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len())))
     }
 }

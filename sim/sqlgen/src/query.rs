@@ -17,8 +17,7 @@ impl Generator<'_> {
     /// Generates a top-level query.
     pub fn statement(&mut self) -> Tree {
         let count = self.rng.between(1, 4);
-        let column_types: Vec<Type> =
-            (0..count).map(|_| types::any_ordered(&mut self.rng)).collect();
+        let column_types: Vec<Type> = (0..count).map(|_| self.any_type()).collect();
         let depth = DEPTHS[self.rng.below(DEPTHS.len())];
         self.is_outermost = true;
         let query = self.query(&column_types, depth);
@@ -85,7 +84,7 @@ impl Generator<'_> {
 
     fn types(&mut self, count_max: usize) -> Vec<Type> {
         let count = self.rng.between(1, count_max);
-        (0..count).map(|_| types::any_ordered(&mut self.rng)).collect()
+        (0..count).map(|_| self.any_type()).collect()
     }
 
     fn select(&mut self, column_types: &[Type], depth: usize) -> Tree {
@@ -141,7 +140,7 @@ impl Generator<'_> {
     fn group(&mut self) -> (Tree, Tree) {
         let mut columns: Vec<Column> = Vec::new();
         for _ in 0..self.rng.below(4) {
-            let ty = types::any_ordered(&mut self.rng);
+            let ty = self.any_type();
             let depth = usize::from(self.rng.percent(20));
             let text = self.value(ty, depth).to_string();
             let in_scope = self.scopes.last().map_or(Vec::new(), Scope::columns);
@@ -282,12 +281,14 @@ impl Generator<'_> {
             34..50 if !self.ctes.is_empty() => {
                 let named = self.rng.pick(&self.ctes).clone();
                 let alias = self.alias("n");
+                self.scans += 1;
                 let types: Vec<Type> = named.columns.iter().map(|column| column.ty).collect();
                 (format!("{} as {alias}", named.alias).into(), source(&alias, &types, false))
             }
             _ => {
                 let table = self.rng.pick(self.tables);
                 let alias = self.alias("t");
+                self.scans += 1;
                 (format!("{} as {alias}", table.name).into(), table.source(&alias))
             }
         }
@@ -342,7 +343,7 @@ impl Generator<'_> {
     }
 
     fn subquery_condition(&mut self, depth: usize) -> Tree {
-        let ty = types::any_ordered(&mut self.rng);
+        let ty = self.any_type();
         let depth = depth.min(1);
         match self.rng.below(6) {
             0 | 1 => tree!["exists (", self.select(&[ty], depth), ")"],

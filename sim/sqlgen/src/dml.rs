@@ -5,7 +5,19 @@ use crate::expression::{Generator, Scope, Source};
 use crate::schema::{Table, TableColumn};
 use crate::tree;
 use crate::tree::{Role, Tree};
-use crate::types;
+
+/// A form of statement that changes rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Change {
+    Insert,
+    /// `INSERT` with `ON CONFLICT`.
+    Upsert,
+    Update,
+    Delete,
+    Merge,
+    /// A data-modifying statement in `WITH`.
+    InCte,
+}
 
 impl Generator<'_> {
     /// Generates the statements of a transaction, without `BEGIN` and `ROLLBACK`.
@@ -27,29 +39,46 @@ impl Generator<'_> {
     }
 
     fn dml_statement(&mut self) -> Tree {
+        use Change::{Delete, InCte, Insert, Merge, Update, Upsert};
+        const MIX: [Change; 12] = [
+            Insert, Upsert, Upsert, Upsert, Update, Update, Update, Delete, Delete, Merge, Merge,
+            InCte,
+        ];
         let tables = self.tables;
-        let table = self.rng.pick(tables);
-        match self.rng.below(12) {
-            0..4 => self.insert(table),
-            4..7 => self.update(table),
-            7 | 8 => self.delete(table),
-            9 | 10 => self.merge(table),
-            _ => {
-                let change = match self.rng.below(3) {
-                    0 => self.insert(table),
-                    1 => self.update(table),
-                    _ => self.delete(table),
-                };
+        let (table, change) = (self.rng.pick(tables), *self.rng.pick(&MIX));
+        self.change(change, table)
+    }
+
+    /// Generates a statement that changes the rows of `table`. All of the generator's tables must
+    /// have a key.
+    pub fn change(&mut self, change: Change, table: &Table) -> Tree {
+        let statement = self.change_without_returning(change, table);
+        match change {
+            Change::Merge | Change::InCte => statement,
+            _ => tree![statement, self.returning(table, "x")],
+        }
+    }
+
+    fn change_without_returning(&mut self, change: Change, table: &Table) -> Tree {
+        match change {
+            Change::Insert => self.insert(table),
+            Change::Upsert => tree![self.insert(table), self.on_conflict(table).optional()],
+            Change::Update => self.update(table),
+            Change::Delete => self.delete(table),
+            Change::Merge => self.merge(table),
+            Change::InCte => {
+                let inner = *self.rng.pick(&[Change::Upsert, Change::Update, Change::Delete]);
                 tree![
                     "with changed as (",
-                    change,
+                    self.change_without_returning(inner, table),
                     " returning 1 as one) select count(*), sum(one) from changed"
                 ]
             }
         }
     }
 
-    fn with_scope<T>(&mut self, sources: Vec<Source>, write: impl FnOnce(&mut Self) -> T) -> T {
+    /// Calls `write` with the columns of `sources` in scope.
+    pub fn with_scope<T>(&mut self, sources: Vec<Source>, write: impl FnOnce(&mut Self) -> T) -> T {
         self.scopes.push(Scope { sources, ..Scope::default() });
         let written = write(self);
         self.scopes.pop();
@@ -60,7 +89,7 @@ impl Generator<'_> {
         if !self.rng.percent(40) {
             return Tree::empty();
         }
-        let ty = types::any_ordered(&mut self.rng);
+        let ty = self.any_type();
         let value = self.with_scope(vec![table.source(alias)], |generator| generator.value(ty, 1));
         tree![format!(" returning {alias}.id, "), value].optional()
     }
@@ -84,25 +113,38 @@ impl Generator<'_> {
                 (0..self.rng.between(1, 3)).map(|_| table.row(&columns, self).into()).collect();
             tree!["values ", Tree::list(", ", rows)]
         };
-        let conflict = match self.rng.below(6) {
+        tree![format!("insert into {} as x ({names}) ", table.name), rows]
+    }
+
+    fn on_conflict(&mut self, table: &Table) -> Tree {
+        match self.rng.below(4) {
             0 => " on conflict do nothing".into(),
             1 => " on conflict (id) do nothing".into(),
-            2 | 3 => {
+            _ => {
                 let sources = vec![table.source("x"), table.source("excluded")];
                 let (set, condition) = self.with_scope(sources, |generator| {
                     (generator.assignments(table), generator.condition())
                 });
                 tree![" on conflict (id) do update set ", set, condition]
             }
-            _ => Tree::empty(),
-        };
-        let returning = self.returning(table, "x");
-        tree![
-            format!("insert into {} as x ({names}) ", table.name),
-            rows,
-            conflict.optional(),
-            returning
-        ]
+        }
+    }
+
+    /// Generates a condition on the key of `x`, which lets a distributed database route the
+    /// statement to some of its shards.
+    pub fn key_condition(&mut self) -> String {
+        let (first, second) = (self.rng.between(1, 16), self.rng.between(1, 24));
+        match self.rng.below(6) {
+            0..3 => format!("x.id = {first}"),
+            3 => format!("x.id in ({first}, {second})"),
+            4 => format!("x.id between {first} and {}", first + 3),
+            _ => format!("x.id % 5 = {}", first % 5),
+        }
+    }
+
+    /// Generates the condition that selects the rows of `x` to update or delete.
+    fn target_condition(&mut self) -> Tree {
+        if self.rng.percent(45) { self.key_condition().into() } else { self.value("bool", 2) }
     }
 
     fn condition(&mut self) -> Tree {
@@ -121,6 +163,8 @@ impl Generator<'_> {
         let chosen: Vec<TableColumn> = chosen.cloned().collect();
         let assignment = |column: &TableColumn| {
             let value = match column.name.as_str() {
+                // Negation keeps the set of possible keys small, and with it the table.
+                "id" if self.is_stateful => "-x.id".into(),
                 "id" => "x.id + 100".into(),
                 _ if self.rng.percent(5) => "default".into(),
                 _ => self.value(column.ty, 2),
@@ -136,21 +180,12 @@ impl Generator<'_> {
         let mut sources = vec![table.source("x")];
         sources.extend(other.map(|other| other.source("y")));
         let (set, condition) = self.with_scope(sources, |generator| {
-            (generator.assignments(table), generator.value("bool", 2))
+            (generator.assignments(table), generator.target_condition())
         });
         let from = other.map_or(Tree::empty(), |other| format!(" from {} as y", other.name).into());
         // Join on the primary key, so that each target row matches at most one source row.
         let join = if other.is_some() { "x.id = y.id and " } else { "" };
-        let returning = self.returning(table, "x");
-        tree![
-            format!("update {} as x set ", table.name),
-            set,
-            from,
-            " where ",
-            join,
-            condition,
-            returning
-        ]
+        tree![format!("update {} as x set ", table.name), set, from, " where ", join, condition]
     }
 
     fn delete(&mut self, table: &Table) -> Tree {
@@ -158,11 +193,10 @@ impl Generator<'_> {
         let other = self.rng.percent(40).then(|| self.rng.pick(tables));
         let mut sources = vec![table.source("x")];
         sources.extend(other.map(|other| other.source("y")));
-        let condition = self.with_scope(sources, |generator| generator.value("bool", 2));
+        let condition = self.with_scope(sources, Generator::target_condition);
         let using =
             other.map_or(Tree::empty(), |other| format!(" using {} as y", other.name).into());
-        let returning = self.returning(table, "x");
-        tree![format!("delete from {} as x", table.name), using, " where ", condition, returning]
+        tree![format!("delete from {} as x", table.name), using, " where ", condition]
     }
 
     fn merge(&mut self, table: &Table) -> Tree {
@@ -181,9 +215,9 @@ impl Generator<'_> {
         });
         let matched = tree![" when matched and ", matched, " then update set ", set].optional();
         let deleted = if self.rng.percent(30) { " when matched then delete" } else { "" };
-        let missing =
-            tree![" when not matched and ", missing, " then insert values (y.id", values, ")"]
-                .optional();
+        let names: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
+        let insert = format!(" then insert ({}) values (y.id", names.join(", "));
+        let missing = tree![" when not matched and ", missing, insert, values, ")"].optional();
         let start =
             format!("merge into {} as x using {} as y on x.id = y.id", table.name, other.name);
         tree![start, matched, tree![deleted].optional(), missing]

@@ -100,6 +100,11 @@ pub struct Generator<'a> {
     pub is_edge: bool,
     /// Whether the next `SELECT` is the top-level statement.
     pub is_outermost: bool,
+    /// Whether the statement is part of a program, whose later statements read the values that it
+    /// stores. No difference can be excused then, so equal values must also print identically.
+    pub is_stateful: bool,
+    /// The number of `FROM` items so far that read a table or a common table expression.
+    pub scans: usize,
     aliases: usize,
 }
 
@@ -115,6 +120,8 @@ impl<'a> Generator<'a> {
             allows_window: false,
             is_edge: false,
             is_outermost: false,
+            is_stateful: false,
+            scans: 0,
             aliases: 0,
         }
     }
@@ -125,6 +132,24 @@ impl<'a> Generator<'a> {
         format!("{prefix}{}", self.aliases)
     }
 
+    /// Returns the number of `FROM` items and common table expressions generated so far.
+    pub fn alias_count(&self) -> usize {
+        self.aliases
+    }
+
+    /// Returns a random sortable type. In a program it is usually the type of a column, so that
+    /// results depend on stored rows.
+    pub fn any_type(&mut self) -> Type {
+        if self.is_stateful && self.rng.percent(80) {
+            let columns = self.tables.iter().flat_map(|table| &table.columns);
+            let stored = columns.map(|column| column.ty).filter(|ty| types::is_ordered(ty));
+            if let Some(ty) = self.rng.choose(stored) {
+                return ty;
+            }
+        }
+        types::any_ordered(&mut self.rng)
+    }
+
     /// Generates an expression of type `ty`, nested at most `depth` rules deep.
     pub fn value(&mut self, ty: Type, depth: usize) -> Tree {
         let inner = match self.rng.below(100) {
@@ -133,6 +158,14 @@ impl<'a> Generator<'a> {
             25..33 if !self.is_edge => self.subquery_value(ty, depth - 1),
             33..45 if self.allows_window => self.window_call(ty, depth - 1),
             _ => self.rule_value(ty, depth - 1),
+        };
+        // Grouping and sorting may return any of several equal values, such as 2 and 2.00.
+        let inner = match ty {
+            _ if !self.is_stateful => inner,
+            "numeric" => tree!["round(", inner, ", 2)"],
+            "interval" => tree!["justify_interval(", inner, ")"],
+            "bpchar" => tree!["(", inner, ")::char(4)"],
+            _ => inner,
         };
         inner.with_role(Role::Value(ty))
     }
@@ -248,14 +281,14 @@ impl<'a> Generator<'a> {
 
     fn window(&mut self) -> Tree {
         let partition = if self.rng.percent(50) {
-            let ty = types::any_ordered(&mut self.rng);
+            let ty = self.any_type();
             tree!["partition by ", self.value(ty, 0), " "].optional()
         } else {
             Tree::empty()
         };
         let total = self.scopes.last().map_or("1".into(), Scope::total_order);
         let first = if self.rng.percent(50) {
-            let ty = types::any_ordered(&mut self.rng);
+            let ty = self.any_type();
             tree![self.value(ty, 1), self.direction(), ", "].optional()
         } else {
             Tree::empty()

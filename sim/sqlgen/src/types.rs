@@ -98,6 +98,11 @@ pub fn any_ordered(rng: &mut SeededRng) -> Type {
     }
 }
 
+/// Returns the ordinary values of type `ty`. Panics if the type is not in [`TYPES`].
+pub fn plain_values(ty: Type) -> &'static [&'static str] {
+    find(ty).expect("the generator uses only known types").plain
+}
+
 /// Generates an SQL constant of type `ty`, from the boundary values if `edge` is set.
 pub fn constant(ty: Type, edge: bool, rng: &mut SeededRng) -> String {
     let Some(row) = find(ty) else { return format!("null::{ty}") };

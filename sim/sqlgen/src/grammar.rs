@@ -7,9 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
-
-use crate::connection::Connection;
 use crate::types::{self, TYPES, Type, TypeInfo};
 
 /// A fragment of a rule: literal text or a placeholder.
@@ -162,13 +159,27 @@ impl Grammar {
         self.0.get(ty).map_or(&[], Vec::as_slice)
     }
 
+    /// Removes the rules that put a `numeric` into a JSON value, where `2` and `2.00` are equal but
+    /// print differently.
+    pub fn without_json_numerics(mut self) -> Grammar {
+        let is_numeric = |piece: &Piece| matches!(piece, Piece::Value("numeric" | "numeric[]"));
+        for (_, rules) in self.0.iter_mut().filter(|(ty, _)| ty.starts_with("json")) {
+            rules.retain(|rule| !rule.iter().any(is_numeric));
+        }
+        self
+    }
+
+    /// Returns the PostgreSQL query whose rows [`Grammar::from_catalog`] takes. It lists only the
+    /// functions whose OIDs are in `function_oids`.
+    pub fn catalog_query(function_oids: &[String]) -> String {
+        CATALOG.replace("$known", &function_oids.join(","))
+    }
+
     /// Builds rules from PostgreSQL's functions, aggregates, operators and casts over the supported
-    /// types. Functions are included only if Basalt's `pg_proc` also lists them.
-    pub fn from_catalog(postgres: &mut Connection, basalt: &mut Connection) -> Result<Grammar> {
-        let known: Vec<String> =
-            basalt.rows("select oid from pg_proc")?.into_iter().flatten().collect();
+    /// types. `rows` is the result of [`Grammar::catalog_query`].
+    pub fn from_catalog(rows: &[Vec<String>]) -> Grammar {
         let mut grammar = Grammar::default();
-        for row in postgres.rows(&CATALOG.replace("$known", &known.join(",")))? {
+        for row in rows {
             let [name, result, text] = row.as_slice() else { continue };
             if !NOT_COMPARED.iter().any(|prefix| name.starts_with(prefix)) {
                 grammar.add_polymorphic(result, text);
@@ -181,7 +192,7 @@ impl Grammar {
                 .iter()
                 .for_each(|column| grammar.add(row.name, &format!("{{{}}}::{column}", row.name)));
         }
-        Ok(grammar)
+        grammar
     }
 
     /// Adds the expression template `text` with the result type `result`, unless it uses a type

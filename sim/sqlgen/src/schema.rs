@@ -13,9 +13,10 @@ pub struct TableColumn {
 }
 
 pub struct Table {
-    pub name: &'static str,
-    /// The columns. The first is the `int4` primary key.
+    pub name: String,
     pub columns: Vec<TableColumn>,
+    /// Whether the first column is a unique integer key named `id`, which DML requires.
+    pub has_key: bool,
     /// The DDL statements that create the table and its indexes.
     pub definition: Vec<String>,
     /// One `INSERT` statement per row.
@@ -24,6 +25,8 @@ pub struct Table {
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const ROWS_MAX: usize = 14;
+/// The largest key that a program inserts. It bounds the size of the tables.
+pub const STATEFUL_ID_MAX: usize = 48;
 /// The number of rows in the `edge` table.
 pub const EDGE_ROWS: usize = 36;
 
@@ -43,17 +46,18 @@ impl Table {
         Source {
             alias: alias.into(),
             columns: self.columns.iter().map(column).collect(),
-            has_key: true,
+            has_key: self.has_key,
         }
     }
 
     /// Generates a parenthesized `VALUES` row with a random constant, `NULL` or `DEFAULT` for each
     /// of `columns`.
     pub fn row(&self, columns: &[TableColumn], generator: &mut Generator<'_>) -> String {
+        let id_max = if generator.is_stateful { STATEFUL_ID_MAX } else { 20 };
         let value = |column: &TableColumn| match generator.rng.below(20) {
             0 if column.name != "id" => "default".into(),
             1 | 2 if column.name != "id" => "null".into(),
-            _ if column.name == "id" => (generator.rng.below(20) + 1).to_string(),
+            _ if column.name == "id" => (generator.rng.below(id_max) + 1).to_string(),
             _ => types::constant(column.ty, false, &mut generator.rng),
         };
         format!("({})", columns.iter().map(value).collect::<Vec<_>>().join(", "))
@@ -88,10 +92,11 @@ pub fn edge() -> Table {
     };
     let definition =
         vec![format!("create table edge (id int4 primary key, {})", declared.join(", "))];
-    Table { name: "edge", columns, definition, rows: (0..EDGE_ROWS).map(row).collect() }
+    let rows = (0..EDGE_ROWS).map(row).collect();
+    Table { name: "edge".into(), columns, has_key: true, definition, rows }
 }
 
-fn table(name: &'static str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
+fn table(name: &str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
     let mut columns = vec![TableColumn { name: "id".into(), ty: "int4", declared: "int4" }];
     for at in 2..=generator.rng.between(3, 8) {
         // Make about a third of the columns `int4` or `text`, so that tables have columns to join
@@ -105,7 +110,13 @@ fn table(name: &'static str, earlier: &[&str], generator: &mut Generator<'_>) ->
         let declared = row.columns[generator.rng.below(row.columns.len())];
         columns.push(TableColumn { name: format!("c{at}"), ty: row.name, declared });
     }
-    let mut table = Table { name, columns, definition: Vec::new(), rows: Vec::new() };
+    let mut table = Table {
+        name: name.into(),
+        columns,
+        has_key: true,
+        definition: Vec::new(),
+        rows: Vec::new(),
+    };
     let mut parts = vec!["id int4 primary key".to_string()];
     parts.extend(
         table.columns[1..].iter().map(|column| column_definition(column, earlier, generator)),
@@ -162,7 +173,7 @@ fn check(table: &Table, generator: &mut Generator<'_>) -> String {
         .iter()
         .map(|column| Column { text: column.name.clone(), ty: column.ty })
         .collect();
-    let source = Source { alias: table.name.into(), columns, has_key: true };
+    let source = Source { alias: table.name.clone(), columns, has_key: true };
     generator.scopes.push(Scope { sources: vec![source], ..Scope::default() });
     let rule = generator.rng.pick(generator.grammars.total.rules("bool"));
     let condition = generator.fill(rule, 0);

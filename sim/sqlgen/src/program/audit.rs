@@ -1,0 +1,92 @@
+//! Audits: the queries that read everything that a program has committed.
+//!
+//! An audit runs [`catalog_queries`], and then [`table_queries`] for the tables that the first
+//! catalog query lists. No query returns an OID, or the name of the superuser.
+//!
+//! The simulator decides from an audit whether a transaction committed, so every kind of DDL must
+//! change the result of one of these queries.
+
+use super::{Comparison, Namespace, Reply, Request};
+
+/// The relations of the program, as `c`, and their schemas, as `n`.
+const RELATIONS: &str =
+    "pg_class c join pg_namespace n on n.oid = c.relnamespace and starts_with(n.nspname, 'app_')";
+
+/// The queries that give the same results on Basalt and PostgreSQL. `{relations}` stands for
+/// [`RELATIONS`]. The first query must list the qualified name and the kind of each relation.
+const PORTABLE: [&str; 10] = [
+    "select n.nspname || '.' || c.relname as relation, c.relkind, \
+     substring(pg_get_userbyid(c.relowner)::text from '^app_.*') as owner, \
+     obj_description(c.oid, 'pg_class') from {relations}",
+    "select c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.atthasdef, \
+     a.attidentity, a.attgenerated, col_description(c.oid, a.attnum) from {relations} \
+     join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'v', 'm') and a.attnum > 0 \
+     and not a.attisdropped order by c.relname::text collate \"C\", a.attnum",
+    "select k.conname, k.contype, k.convalidated, k.condeferred, k.confupdtype, k.confdeltype, \
+     nullif(k.conrelid, 0)::regclass::text, nullif(k.confrelid, 0)::regclass::text as parent \
+     from pg_constraint k join pg_namespace n on n.oid = k.connamespace \
+     where starts_with(n.nspname, 'app_')",
+    "select c.relname, i.indrelid::regclass::text, i.indisunique, i.indisprimary, i.indisvalid, \
+     i.indnatts, i.indpred is not null as is_partial from {relations} \
+     join pg_index i on i.indexrelid = c.oid",
+    "select t.typname, t.typtype, t.typdefault, (select string_agg(e.enumlabel::text, ',' \
+     order by e.enumsortorder) from pg_enum e where e.enumtypid = t.oid) from pg_type t \
+     join pg_namespace n on n.oid = t.typnamespace where starts_with(n.nspname, 'app_') \
+     and t.typtype in ('e', 'd')",
+    "select p.proname, p.provolatile, p.prosrc from pg_proc p \
+     join pg_namespace n on n.oid = p.pronamespace where starts_with(n.nspname, 'app_')",
+    "select c.relname, s.seqincrement, s.seqstart, s.seqtypid::regtype::text from {relations} \
+     join pg_sequence s on s.seqrelid = c.oid",
+    "select nspname from pg_namespace where starts_with(nspname, 'app_')",
+    "select r.rolname, r.rolinherit, pg_get_userbyid(m.roleid) from pg_roles r \
+     left join pg_auth_members m on m.member = r.oid where starts_with(r.rolname, 'app_')",
+    "select c.relname, r.rolname, p from {relations}, pg_roles r, \
+     unnest(array['select', 'insert', 'update', 'delete', 'truncate']) as p \
+     where c.relkind in ('r', 'v', 'm') and starts_with(r.rolname, 'app_') \
+     and has_table_privilege(r.oid, c.oid, p)",
+];
+
+/// The queries for definitions and access control lists, which Basalt formats in its own way.
+const BASALT_ONLY: [&str; 5] = [
+    "select c.relname, c.relacl::text, case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
+     when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end as definition from {relations}",
+    "select c.relname, a.attname, a.attacl::text, pg_get_expr(d.adbin, d.adrelid) from {relations} \
+     join pg_attribute a on a.attrelid = c.oid and c.relkind = 'r' and not a.attisdropped \
+     left join pg_attrdef d on d.adrelid = c.oid and d.adnum = a.attnum",
+    "select k.conname, pg_get_constraintdef(k.oid) from pg_constraint k \
+     join pg_namespace n on n.oid = k.connamespace where starts_with(n.nspname, 'app_')",
+    "select n.nspname, n.nspacl::text, d.defaclobjtype, d.defaclacl::text from pg_namespace n \
+     left join pg_default_acl d on d.defaclnamespace = n.oid where starts_with(n.nspname, 'app_')",
+    "select c.relname, t.distribution::text from {relations} join _pico_table t on t.id = c.oid::int8",
+];
+
+/// The databases whose replies are compared.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Audience {
+    BasaltOnly,
+    BasaltAndPostgres,
+}
+
+/// Returns the queries that read the catalog entries of the program in `namespace`.
+pub fn catalog_queries(namespace: &Namespace, audience: Audience) -> Vec<Request> {
+    let own: &[&str] = if audience == Audience::BasaltOnly { &BASALT_ONLY } else { &[] };
+    let request = |text: &&str| {
+        let is_ordered = text.contains(" order by c.relname");
+        let comparison = if is_ordered { Comparison::Ordered } else { Comparison::Unordered };
+        Request { comparison, ..namespace.request(&text.replace("{relations}", RELATIONS)) }
+    };
+    PORTABLE.iter().chain(own).map(request).collect()
+}
+
+/// Returns a query for all rows of each table and materialized view in `relations`, the reply to
+/// the first catalog query.
+pub fn table_queries(namespace: &Namespace, relations: &Reply) -> Vec<Request> {
+    let rows = relations.results.iter().flat_map(|result| &result.rows);
+    let stored = rows.filter_map(|row| match row.as_slice() {
+        [Some(name), Some(kind), ..] if kind == "r" || kind == "m" => Some(name),
+        _ => None,
+    });
+    let mut names: Vec<&String> = stored.collect();
+    names.sort_unstable();
+    names.iter().map(|name| namespace.request(&format!("select * from {name}"))).collect()
+}

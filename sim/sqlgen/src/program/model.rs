@@ -1,0 +1,225 @@
+//! The generator's expectation of the catalog, from which it takes the names and types for the next
+//! statement.
+//!
+//! The model is never used to judge a result. If it is wrong, statements fail on both databases,
+//! which only wastes them.
+
+use crate::schema::{Table, TableColumn};
+use crate::types::Type;
+
+/// A column that expressions may read.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Column {
+    /// The name, which is `id` for a table's key and otherwise unique among all tables.
+    pub name: String,
+    pub ty: Type,
+    /// Whether the column may be `NOT NULL`.
+    pub is_required: bool,
+    /// Whether generated rows have distinct values in this column, so that it can be a unique key.
+    pub is_distinct: bool,
+    /// Whether a default, constraint or index expression may depend on the column's type.
+    pub is_constrained: bool,
+    /// Whether the column is part of a key that never changes, and so is never dropped or altered.
+    pub is_key: bool,
+    /// The table that the column may reference.
+    pub parent: Option<String>,
+}
+
+impl Column {
+    pub fn new(name: String, ty: Type) -> Column {
+        Column {
+            name,
+            ty,
+            is_required: false,
+            is_distinct: false,
+            is_constrained: false,
+            is_key: false,
+            parent: None,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RelationKind {
+    /// A table whose first column, `id`, is unique and not null at all times.
+    Table,
+    /// A table that `CREATE TABLE AS` created. It has no key and is only read.
+    Snapshot,
+    View,
+    MaterializedView,
+}
+
+/// The primary key of a table.
+#[derive(Clone, PartialEq, Debug)]
+pub enum PrimaryKey {
+    Missing,
+    /// A constraint on `id` with this name.
+    Named(String),
+    /// A key on which the table's distribution depends.
+    Fixed,
+}
+
+/// A table or view. Its first column has an integer type.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Relation {
+    /// The name, qualified unless the relation is in the program's main schema.
+    pub name: String,
+    pub kind: RelationKind,
+    pub columns: Vec<Column>,
+    /// The relations and columns that a view's definition names.
+    pub uses: Vec<String>,
+    /// A view's `SELECT` without its `WHERE` clause, as long as the names in it are valid.
+    pub projection: Option<String>,
+    pub primary_key: PrimaryKey,
+    /// Whether `id` has a unique constraint in addition to any primary key.
+    pub has_unique_id: bool,
+    /// Whether the table may have a foreign key. It gets at most one, because the outcome of
+    /// several referential actions on one row depends on their order.
+    pub has_foreign_key: bool,
+}
+
+impl Relation {
+    pub fn new(name: String, kind: RelationKind, columns: Vec<Column>) -> Relation {
+        Relation {
+            name,
+            kind,
+            columns,
+            uses: Vec::new(),
+            projection: None,
+            primary_key: PrimaryKey::Missing,
+            has_unique_id: false,
+            has_foreign_key: false,
+        }
+    }
+
+    pub fn is_table(&self) -> bool {
+        self.kind == RelationKind::Table
+    }
+
+    /// Returns the relation in the form that the generators of queries and DML take.
+    pub fn to_table(&self) -> Table {
+        let column = |column: &Column| TableColumn {
+            name: column.name.clone(),
+            ty: column.ty,
+            declared: column.ty,
+        };
+        Table {
+            name: self.name.clone(),
+            columns: self.columns.iter().map(column).collect(),
+            has_key: self.is_table(),
+            definition: Vec::new(),
+            rows: Vec::new(),
+        }
+    }
+
+    /// Returns the names of the columns, separated by commas.
+    pub fn column_list(&self) -> String {
+        self.columns.iter().map(|column| column.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ObjectKind {
+    Index,
+    Constraint,
+    /// A constraint that was added as `NOT VALID`.
+    UnvalidatedConstraint,
+    /// A column that only audits read.
+    HiddenColumn,
+    Sequence,
+    Function,
+    Enum,
+    Domain,
+    Schema,
+    Role,
+    PreparedStatement,
+}
+
+/// A named object other than a relation.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Object {
+    pub kind: ObjectKind,
+    pub name: String,
+    /// The table that the object belongs to, reads or is used by, if any.
+    pub table: Option<String>,
+}
+
+/// The objects that are expected to exist.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub struct Model {
+    pub relations: Vec<Relation>,
+    pub objects: Vec<Object>,
+    /// Whether a deferrable foreign key was ever created.
+    pub has_deferred_keys: bool,
+    /// The number of names generated. A rollback restores it, so that later objects reuse the names
+    /// of objects that were never committed.
+    names: usize,
+}
+
+impl Model {
+    /// Returns an unused name that starts with `prefix`.
+    pub fn fresh_name(&mut self, prefix: &str) -> String {
+        self.names += 1;
+        format!("{prefix}{}", self.names)
+    }
+
+    /// Adds an object with an unused name that starts with `prefix`, and returns the name.
+    pub fn add_object(&mut self, kind: ObjectKind, prefix: &str, table: Option<&str>) -> String {
+        let name = self.fresh_name(prefix);
+        self.objects.push(Object { kind, name: name.clone(), table: table.map(str::to_owned) });
+        name
+    }
+
+    pub fn table_count(&self) -> usize {
+        self.relations.iter().filter(|relation| relation.is_table()).count()
+    }
+
+    /// Returns whether a view depends on the relation or column `name`.
+    pub fn is_used_by_view(&self, name: &str) -> bool {
+        self.relations.iter().any(|relation| relation.uses.iter().any(|used| used == name))
+    }
+
+    /// Removes the relation, column or object `name` and its dependents, as `CASCADE` does.
+    pub fn remove(&mut self, name: &str) {
+        self.objects.retain(|object| object.name != name && object.table.as_deref() != Some(name));
+        self.relations.retain(|relation| relation.name != name);
+        for relation in &mut self.relations {
+            relation.columns.retain(|column| column.name != name);
+            for column in &mut relation.columns {
+                column.parent.take_if(|parent| parent == name);
+            }
+        }
+        let uses_name = |relation: &&Relation| relation.uses.iter().any(|used| used == name);
+        while let Some(view) = self.relations.iter().find(uses_name).map(|view| view.name.clone()) {
+            self.remove(&view);
+        }
+    }
+
+    /// Renames the relation or column `old`.
+    pub fn rename(&mut self, old: &str, new: &str) {
+        // A function's body is stored as text, so it keeps the old name.
+        self.objects.retain(|object| {
+            object.kind != ObjectKind::Function || object.table.as_deref() != Some(old)
+        });
+        let rename = |name: &mut String| {
+            if name == old {
+                new.clone_into(name);
+            }
+        };
+        self.objects.iter_mut().flat_map(|object| &mut object.table).for_each(rename);
+        for relation in &mut self.relations {
+            relation.projection = None;
+            rename(&mut relation.name);
+            relation.uses.iter_mut().for_each(rename);
+            for column in &mut relation.columns {
+                rename(&mut column.name);
+                column.parent.iter_mut().for_each(rename);
+            }
+        }
+    }
+}
+
+/// Splits a relation's name into its schema prefix, which is empty or ends with a dot, and the rest.
+pub fn split_name(name: &str) -> (&str, &str) {
+    name.split_at(name.find('.').map_or(0, |dot| dot + 1))
+}

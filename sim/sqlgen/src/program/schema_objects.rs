@@ -1,0 +1,222 @@
+//! Generation of the DDL for views, types, schemas, sequences, functions and comments.
+
+use super::Kind;
+use super::builder::Builder;
+use super::model::{Column, Object, ObjectKind, Relation, RelationKind};
+use crate::tree::Tree;
+use crate::types::{self, Type};
+
+/// The maximum number of relations, which keeps queries on the tables that change.
+const RELATIONS_MAX: usize = 9;
+
+impl Builder {
+    /// Generates a statement of a `kind` of DDL that concerns no single table. Returns `None` if
+    /// there is no suitable object.
+    pub fn schema_object(&mut self, kind: Kind) -> Option<String> {
+        match kind {
+            Kind::CreateTableAs => self.derived_relation(RelationKind::Snapshot),
+            Kind::CreateView => self.derived_relation(RelationKind::View),
+            Kind::MaterializedView => self.derived_relation(RelationKind::MaterializedView),
+            Kind::ReplaceView => {
+                let at = self.pick_relation(|view| view.projection.is_some())?;
+                let (view, divisor) = (&self.model.relations[at], self.rng.between(2, 5));
+                let (name, projection) = (&view.name, view.projection.as_ref()?);
+                Some(format!(
+                    "create or replace view {name} as {projection} where x.id % {divisor} > 0"
+                ))
+            }
+            Kind::DropView => {
+                let kinds = [RelationKind::View, RelationKind::MaterializedView];
+                let at = self.pick_relation(|view| kinds.contains(&view.kind))?;
+                let view = self.model.relations[at].clone();
+                self.model.remove(&view.name);
+                Some(format!("drop {} {} cascade", keyword(view.kind), view.name))
+            }
+            Kind::Refresh => {
+                let at = self.pick_relation(|view| view.kind == RelationKind::MaterializedView)?;
+                Some(format!("refresh materialized view {}", self.model.relations[at].name))
+            }
+            Kind::Enum => self.enum_ddl(),
+            Kind::Domain => self.domain_ddl(),
+            Kind::Schema => self.schema_ddl(),
+            Kind::Sequence => Some(self.sequence_ddl()),
+            Kind::Function => self.function_ddl(),
+            Kind::Comment => {
+                let (table, number) = (self.pick_table_name()?, self.rng.below(100));
+                Some(match self.rng.percent(50) {
+                    true => format!("comment on table {table} is 'note {number}'"),
+                    false => format!("comment on column {table}.id is 'note {number}'"),
+                })
+            }
+            _ => unreachable!("{kind:?} is DDL on a table"),
+        }
+    }
+
+    /// Generates a view, materialized view or table that is defined by a query. The query returns
+    /// no more rows than its source, so that nested views stay small.
+    fn derived_relation(&mut self, kind: RelationKind) -> Option<String> {
+        if self.model.relations.len() >= RELATIONS_MAX {
+            return None;
+        }
+        let at = self.pick_relation(|_| true)?;
+        let source = self.model.relations[at].clone();
+        let ordered = source.columns.iter().filter(|column| types::is_ordered(column.ty));
+        let (key, value_type) = (&source.columns[0], self.rng.choose(ordered)?.ty);
+        let (from, id) = (&source.name, &key.name);
+        let (projection, rest, ty) = if self.rng.percent(25) {
+            let select = format!("select x.{id} % 3 as a1, count(*) as a2 from {from} as x");
+            (select, " group by 1".to_owned(), "int8")
+        } else {
+            let value = self.expression_over(&source, value_type);
+            let select = format!("select x.{id} as a1, {value} as a2 from {from} as x");
+            let condition = self.rng.percent(50).then(|| self.expression_over(&source, "bool"));
+            (select, condition.map_or(String::new(), |c| format!(" where {c}")), value_type)
+        };
+        let query = format!("{projection}{rest}");
+        let prefix = match kind {
+            RelationKind::View => "view",
+            RelationKind::MaterializedView => "mat",
+            RelationKind::Table | RelationKind::Snapshot => "snap",
+        };
+        let name = self.model.fresh_name(prefix);
+        let columns = vec![Column::new("a1".into(), key.ty), Column::new("a2".into(), ty)];
+        let mut relation = Relation::new(name.clone(), kind, columns);
+        if kind != RelationKind::Snapshot {
+            let names = source.columns.iter().map(|column| column.name.clone());
+            let words: Vec<&str> = query.split(|c: char| !c.is_alphanumeric()).collect();
+            let used = names.filter(|name| words.contains(&name.as_str()));
+            relation.uses = used.chain([from.clone()]).collect();
+        }
+        let is_replaceable = kind == RelationKind::View && source.is_table() && rest.is_empty();
+        relation.projection = is_replaceable.then_some(projection);
+        self.model.relations.push(relation);
+        Some(format!("create {} {name} as {query}", keyword(kind)))
+    }
+
+    /// Generates an expression of type `ty`, without subqueries, over `source` under the alias `x`.
+    fn expression_over(&mut self, source: &Relation, ty: Type) -> Tree {
+        let tables = [source.to_table()];
+        self.bounded(&tables, 0, |generator| {
+            generator.with_scope(vec![tables[0].source("x")], |generator| generator.value(ty, 1))
+        })
+    }
+
+    /// Picks an object of `kind` to change, or returns `None` if a new one should be created.
+    fn existing(&mut self, kind: ObjectKind) -> Option<Object> {
+        self.pick_object(kind).filter(|_| self.rng.percent(80))
+    }
+
+    /// Generates the addition of a column of the type `user_type`, with the given `default`, to a
+    /// table. Expressions do not read the column.
+    fn use_type(&mut self, user_type: &str, default: &str) -> Option<String> {
+        let table = self.pick_table_name()?;
+        let column = self.model.add_object(ObjectKind::HiddenColumn, "typed", Some(&table));
+        let object = self.model.objects.iter_mut().find(|object| object.name == user_type)?;
+        object.table = Some(table.clone());
+        Some(format!("alter table {table} add column {column} {user_type} default {default}"))
+    }
+
+    fn enum_ddl(&mut self) -> Option<String> {
+        let Some(Object { name, table, .. }) = self.existing(ObjectKind::Enum) else {
+            let name = self.model.add_object(ObjectKind::Enum, "color", None);
+            return Some(format!("create type {name} as enum ('red', 'green')"));
+        };
+        let label = self.model.fresh_name("label");
+        match self.rng.below(6) {
+            0 | 1 if table.is_none() => self.use_type(&name, "'green'"),
+            2 if table.is_none() => {
+                self.model.remove(&name);
+                Some(format!("drop type {name}"))
+            }
+            3 => Some(format!("alter type mood add value '{label}' before 'ok'")),
+            _ => Some(format!("alter type {name} add value '{label}' after 'red'")),
+        }
+    }
+
+    fn domain_ddl(&mut self) -> Option<String> {
+        let Some(Object { name, table, .. }) = self.existing(ObjectKind::Domain) else {
+            let name = self.model.add_object(ObjectKind::Domain, "amount", None);
+            return Some(format!("create domain {name} as int4 check (value >= 0)"));
+        };
+        let (rule, number) = (self.model.fresh_name("rule"), self.rng.between(10, 99));
+        match self.rng.below(6) {
+            0 | 1 if table.is_none() => self.use_type(&name, "3"),
+            2 if table.is_none() => {
+                self.model.remove(&name);
+                Some(format!("drop domain {name}"))
+            }
+            3 => Some(format!("alter domain {name} set default {number}")),
+            _ => {
+                Some(format!("alter domain {name} add constraint {rule} check (value < {number})"))
+            }
+        }
+    }
+
+    fn schema_ddl(&mut self) -> Option<String> {
+        let Some(schema) = self.existing(ObjectKind::Schema).filter(|_| self.rng.percent(50))
+        else {
+            let name = self.model.add_object(ObjectKind::Schema, "app_schema", None);
+            return Some(format!("create schema {name}"));
+        };
+        let prefix = format!("{}.", schema.name);
+        let names = self.model.relations.iter().map(|relation| relation.name.clone());
+        let tables: Vec<String> = names.filter(|name| name.starts_with(&prefix)).collect();
+        if tables.len() == self.model.table_count() {
+            return None;
+        }
+        tables.iter().chain([&schema.name]).for_each(|name| self.model.remove(name));
+        Some(format!("drop schema {} cascade", schema.name))
+    }
+
+    fn sequence_ddl(&mut self) -> String {
+        let step = self.rng.between(1, 3);
+        let Some(Object { name, .. }) = self.existing(ObjectKind::Sequence) else {
+            let name = self.model.add_object(ObjectKind::Sequence, "seq", None);
+            return format!("create sequence {name} increment by {step}");
+        };
+        match self.rng.below(5) {
+            0 => {
+                self.model.remove(&name);
+                format!("drop sequence {name}")
+            }
+            1 => {
+                self.model.remove(&name);
+                let new = self.model.add_object(ObjectKind::Sequence, "seq", None);
+                format!("alter sequence {name} rename to {new}")
+            }
+            2 => format!("alter sequence {name} restart with {}", step * 100),
+            _ => format!("alter sequence {name} increment by {step}"),
+        }
+    }
+
+    fn function_ddl(&mut self) -> Option<String> {
+        let old = self.existing(ObjectKind::Function).map(|function| function.name);
+        if let Some(name) = &old {
+            self.model.remove(name);
+            if self.rng.percent(30) {
+                return Some(format!("drop function {name}(int4)"));
+            }
+        }
+        let table = self.pick_table_name().filter(|_| self.rng.percent(50));
+        let number = self.rng.between(2, 9);
+        let definition = match &table {
+            Some(table) => {
+                format!("stable as 'select count(*)::int4 from {table} where id < n + {number}'")
+            }
+            None => format!("immutable as 'select n % {number}'"),
+        };
+        let name = old.unwrap_or_else(|| self.model.fresh_name("func"));
+        self.model.objects.push(Object { kind: ObjectKind::Function, name: name.clone(), table });
+        let signature = format!("{name}(n int4) returns int4");
+        Some(format!("create or replace function {signature} language sql {definition}"))
+    }
+}
+
+/// Returns the words that name a `kind` of relation in `CREATE` and `DROP`.
+fn keyword(kind: RelationKind) -> &'static str {
+    match kind {
+        RelationKind::Table | RelationKind::Snapshot => "table",
+        RelationKind::View => "view",
+        RelationKind::MaterializedView => "materialized view",
+    }
+}

@@ -1,0 +1,496 @@
+//! Generation of the DDL for tables, columns, constraints and indexes.
+
+use super::builder::Builder;
+use super::model::{Column, ObjectKind, PrimaryKey, Relation, RelationKind, split_name};
+use super::{Kind, SERIAL_PREFIX, Statement};
+use crate::types::{self, TYPES, Type};
+
+const TABLES_MAX: usize = 5;
+const COLUMNS_MAX: usize = 8;
+
+/// A change of a column's type that succeeds for all values.
+struct Conversion {
+    /// The old type, or `None` for any.
+    from: Option<Type>,
+    to: Type,
+    /// The text after `TYPE`, in which `{}` stands for the column.
+    clause: &'static str,
+    /// Whether defaults, constraints and index expressions are also valid for the new type.
+    keeps_rules: bool,
+    /// Whether distinct values stay distinct.
+    is_injective: bool,
+}
+
+#[rustfmt::skip]
+const CONVERSIONS: &[Conversion] = &[
+    Conversion { from: Some("int2"), to: "int4", clause: "int4", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("int4"), to: "int8", clause: "int8", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("int4"), to: "numeric", clause: "numeric(12,2)", keeps_rules: false, is_injective: true },
+    Conversion { from: Some("varchar"), to: "text", clause: "text using {}::text", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("text"), to: "varchar", clause: "varchar", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("text"), to: "int4", clause: "int4 using length({})", keeps_rules: false, is_injective: false },
+    Conversion { from: Some("date"), to: "timestamptz", clause: "timestamptz", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("timestamp"), to: "timestamptz", clause: "timestamptz", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("timestamptz"), to: "timestamp", clause: "timestamp", keeps_rules: true, is_injective: true },
+    Conversion { from: None, to: "text", clause: "text using {}::text", keeps_rules: false, is_injective: true },
+];
+
+const REFERENTIAL_ACTIONS: [&str; 7] = [
+    " on delete cascade",
+    " on delete cascade on update cascade",
+    " on delete set null",
+    " on delete set null on update set null",
+    " on delete set default",
+    " on delete restrict",
+    " on update cascade",
+];
+
+impl Builder {
+    /// Generates the statements of a `kind` of DDL. Returns `None` if there is no suitable object.
+    pub fn ddl(&mut self, kind: Kind) -> Option<Vec<Statement>> {
+        let text = match kind {
+            Kind::CreateTable => {
+                return (self.model.table_count() < TABLES_MAX).then(|| self.create_table());
+            }
+            Kind::DropTable => self.drop_table()?,
+            Kind::DropRestricted => {
+                let table = self.pick_table_name().filter(|t| self.model.is_used_by_view(t))?;
+                format!("drop table {table} restrict")
+            }
+            Kind::RenameTable => {
+                let (old, new) = (self.pick_table_name()?, self.model.fresh_name("tab"));
+                self.model.rename(&old, &format!("{}{new}", split_name(&old).0));
+                format!("alter table {old} rename to {new}")
+            }
+            Kind::SetSchema => {
+                let schema = self.pick_object(ObjectKind::Schema)?.name;
+                let old = self.pick_table_name().filter(|name| !name.contains('.'))?;
+                self.model.rename(&old, &format!("{schema}.{old}"));
+                format!("alter table {old} set schema {schema}")
+            }
+            Kind::Truncate => return self.truncate(),
+            Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
+                self.create_index(kind)?
+            }
+            Kind::DropIndex | Kind::RenameIndex => self.change_index(kind)?,
+            Kind::ValidateConstraint | Kind::DropConstraint => self.change_constraint(kind)?,
+            Kind::CreateTableAs
+            | Kind::CreateView
+            | Kind::ReplaceView
+            | Kind::DropView
+            | Kind::MaterializedView
+            | Kind::Refresh
+            | Kind::Enum
+            | Kind::Domain
+            | Kind::Schema
+            | Kind::Sequence
+            | Kind::Function
+            | Kind::Comment => self.schema_object(kind)?,
+            _ => {
+                let table = self.pick_table_name()?;
+                format!("alter table {table} {}", self.alter_action(kind, &table)?)
+            }
+        };
+        Some(vec![Statement::new(kind, text)])
+    }
+
+    /// Returns the model of the table called `name`, which must exist.
+    pub fn table_mut(&mut self, name: &str) -> &mut Relation {
+        let mut relations = self.model.relations.iter_mut();
+        relations.find(|relation| relation.name == name).expect("the table is in the model")
+    }
+
+    /// Generates a `CREATE TABLE`, usually followed by the `INSERT` that loads the table.
+    pub fn create_table(&mut self) -> Vec<Statement> {
+        let schema = self.pick_object(ObjectKind::Schema).filter(|_| self.rng.percent(50));
+        let prefix = schema.map_or(String::new(), |schema| format!("{}.", schema.name));
+        let name = format!("{prefix}{}", self.model.fresh_name("tab"));
+        let id = Column { is_key: true, is_required: true, ..Column::new("id".into(), "int4") };
+        self.model.relations.push(Relation::new(name.clone(), RelationKind::Table, vec![id]));
+        let mut parts = vec!["id int4 not null".to_owned()];
+        for _ in 0..self.rng.between(1, 4) {
+            parts.push(self.new_column(&name, true));
+        }
+        if self.sometimes(Kind::ForeignKey, 50) {
+            parts.extend(self.referencing_column(&name));
+        }
+        if self.rng.percent(15) {
+            parts.push(self.serial_column(&name));
+        }
+        let (keys, distribution) = self.keys_and_distribution(&name);
+        let text = format!("create table {name} ({}, {keys}){distribution}", parts.join(", "));
+        let mut statements = vec![Statement::new(Kind::CreateTable, text)];
+        if self.sometimes(Kind::Load, 95) {
+            statements.push(self.load(Kind::Load, self.model.relations.len() - 1));
+        }
+        statements
+    }
+
+    /// Generates the constraints that make `id` unique in the new table `name`, and its
+    /// distribution clause, which may be empty.
+    fn keys_and_distribution(&mut self, name: &str) -> (String, String) {
+        let is_explicit = self.sometimes(Kind::Distribution, 60);
+        let (choice, fresh) = (self.rng.below(10), self.model.fresh_name(""));
+        let table = self.table_mut(name);
+        match choice {
+            0 | 1 => {
+                table.has_unique_id = true;
+                ("unique (id)".to_owned(), String::new())
+            }
+            2 | 3 if is_explicit => {
+                let part = format!("col{fresh}");
+                let column = Column::new(part.clone(), "int4");
+                table.columns.push(Column { is_key: true, is_required: true, ..column });
+                table.primary_key = PrimaryKey::Fixed;
+                let keys = format!("{part} int4 default 1, primary key ({part}, id), unique (id)");
+                (keys, format!(" distributed by ({part})"))
+            }
+            _ => {
+                table.primary_key = PrimaryKey::Named(format!("pk{fresh}"));
+                let is_global = is_explicit && choice < 6;
+                let distribution = if is_global { " distributed globally" } else { "" };
+                (format!("constraint pk{fresh} primary key (id)"), distribution.to_owned())
+            }
+        }
+    }
+
+    /// Adds a column to the model of `table`, and returns its definition. Unless the table
+    /// `is_new`, the definition is valid for any existing rows.
+    fn new_column(&mut self, table: &str, is_new: bool) -> String {
+        let common = ["int4", "int4", "text", "text", "timestamp", "timestamptz"];
+        let info = match self.rng.percent(55) {
+            true => types::find(self.rng.pick::<Type>(&common)).expect("the type is known"),
+            false => self.rng.pick(TYPES),
+        };
+        let mut column = Column::new(self.model.fresh_name("col"), info.name);
+        let mut text = format!("{} {}", column.name, self.rng.pick(info.columns));
+        column.is_distinct = ["int4", "text"].contains(&column.ty) && self.rng.percent(35);
+        match self.rng.below(10) {
+            0..5 if column.is_distinct => text.push_str(" unique"),
+            _ if column.is_distinct => {}
+            0..4 => {
+                (column.is_constrained, column.is_required) = (true, self.rng.percent(35));
+                let required = if column.is_required { " not null" } else { "" };
+                text.push_str(&format!("{required} default {}", self.literal(column.ty)));
+            }
+            4 if is_new || column.ty == "int4" => {
+                column.is_constrained = true;
+                text.push_str(&format!(" check ({})", lenient_condition(&column)));
+            }
+            _ => {}
+        }
+        self.table_mut(table).columns.push(column);
+        text
+    }
+
+    /// Adds a column with a foreign key to the model of `table`, and returns its definition.
+    fn referencing_column(&mut self, table: &str) -> Option<String> {
+        let (parent, clause) = self.references(table)?;
+        let column = Column::new(self.model.fresh_name("col"), "int4");
+        let text = format!("{} int4 {clause}", column.name);
+        let column = Column { is_constrained: true, parent: Some(parent), ..column };
+        self.table_mut(table).columns.push(column);
+        Some(text)
+    }
+
+    /// Picks a parent for `table`, and returns its name and a `REFERENCES` clause. Returns `None`
+    /// if there is none, or if the table may have a foreign key already.
+    fn references(&mut self, table: &str) -> Option<(String, String)> {
+        if !self.allows(Kind::ForeignKey) || self.table_mut(table).has_foreign_key {
+            return None;
+        }
+        let parent = if self.sometimes(Kind::SelfReference, 25) {
+            table.to_owned()
+        } else {
+            let others = self.model.relations.iter().filter(|t| t.is_table() && t.name != table);
+            self.rng.choose(others)?.name.clone()
+        };
+        self.table_mut(table).has_foreign_key = true;
+        let mut clause = format!("references {parent} (id)");
+        if self.sometimes(Kind::ReferentialAction, 70) {
+            clause.push_str(self.rng.pick::<&str>(&REFERENTIAL_ACTIONS));
+        }
+        if self.sometimes(Kind::DeferredKey, 25) {
+            self.model.has_deferred_keys = true;
+            clause.push_str(" deferrable initially deferred");
+        }
+        Some((parent, clause))
+    }
+
+    fn serial_column(&mut self, table: &str) -> String {
+        const FORMS: [&str; 4] =
+            ["serial", "bigserial", "serial unique", "int8 generated by default as identity"];
+        let name = self.model.add_object(ObjectKind::HiddenColumn, SERIAL_PREFIX, Some(table));
+        format!("{name} {}", self.rng.pick(&FORMS))
+    }
+
+    fn drop_table(&mut self) -> Option<String> {
+        // Keep a table at all times, because most statements need one.
+        let has_spare = self.model.table_count() > 1;
+        let fits = |t: &Relation| t.kind == RelationKind::Snapshot || t.is_table() && has_spare;
+        let at = self.pick_relation(fits)?;
+        let name = self.model.relations[at].name.clone();
+        self.model.remove(&name);
+        Some(format!("drop table {name} cascade"))
+    }
+
+    fn truncate(&mut self) -> Option<Vec<Statement>> {
+        let at = self.pick_table()?;
+        let restart = *self.rng.pick(&["", " restart identity"]);
+        let text = format!("truncate {}{restart} cascade", self.model.relations[at].name);
+        let mut statements = vec![Statement::new(Kind::Truncate, text)];
+        if self.sometimes(Kind::Refill, 70) {
+            statements.push(self.load(Kind::Refill, at));
+        }
+        Some(statements)
+    }
+
+    /// Generates the actions of an `ALTER TABLE` of `kind` on `table`.
+    fn alter_action(&mut self, kind: Kind, table: &str) -> Option<String> {
+        match kind {
+            Kind::AddColumn => self.add_column(table),
+            Kind::AddSerialColumn => Some(format!("add column {}", self.serial_column(table))),
+            Kind::AddGeneratedColumn => {
+                self.table_mut(table).columns[0].is_constrained = true;
+                let name = self.model.add_object(ObjectKind::HiddenColumn, "twice", Some(table));
+                Some(format!("add column {name} int8 generated always as (id * 2) stored"))
+            }
+            Kind::AddConstrainedColumn => Some(self.add_constrained_column(table)),
+            Kind::DropColumn => self.drop_column(table),
+            Kind::RenameColumn => {
+                let old = self.pick_column(table, |_| true)?.name.clone();
+                let new = self.model.fresh_name("col");
+                self.model.rename(&old, &new);
+                Some(format!("rename column {old} to {new}"))
+            }
+            Kind::SetDefault | Kind::SetNotNull => self.alter_column(kind, table),
+            Kind::AlterType => self.alter_type(table),
+            Kind::RewriteColumn => self.rewrite_column(table),
+            Kind::AlterSeveral => {
+                let first = match self.rng.percent(50) {
+                    true => self.drop_column(table)?,
+                    false => self.alter_type(table)?,
+                };
+                Some(format!("{first}, add column {}", self.new_column(table, false)))
+            }
+            Kind::PrimaryKey => self.change_primary_key(table),
+            Kind::AddUnique | Kind::AddCheck | Kind::AddForeignKey => {
+                self.add_constraint(kind, table)
+            }
+            _ => unreachable!("{kind:?} is not an action of ALTER TABLE"),
+        }
+    }
+
+    /// Picks a column of `table` that satisfies `fits` and is not part of a fixed key.
+    fn pick_column(&mut self, table: &str, fits: impl Fn(&Column) -> bool) -> Option<&mut Column> {
+        let table = self.model.relations.iter_mut().find(|relation| relation.name == table)?;
+        self.rng.choose(table.columns.iter_mut().filter(|column| !column.is_key && fits(column)))
+    }
+
+    fn add_column(&mut self, table: &str) -> Option<String> {
+        if self.table_mut(table).columns.len() >= COLUMNS_MAX {
+            return None;
+        }
+        let referencing = self.rng.percent(20).then(|| self.referencing_column(table)).flatten();
+        let column = referencing.unwrap_or_else(|| self.new_column(table, false));
+        Some(format!("add column {column}"))
+    }
+
+    /// Generates the addition of a column together with a constraint that the rows often violate,
+    /// in which case the column must not remain.
+    fn add_constrained_column(&mut self, table: &str) -> String {
+        let name = self.model.add_object(ObjectKind::HiddenColumn, "extra", Some(table));
+        let references = self.rng.percent(55).then(|| self.references(table)).flatten();
+        let rest = match (references, self.rng.below(4)) {
+            (Some((_, clause)), _) => format!("default {} {clause}", self.rng.pick(&[99, 99, 1])),
+            (None, 0) => "default 1 unique".to_owned(),
+            (None, 1) => format!("default 5 check ({name} < id + 5)"),
+            (None, 2) => format!("default 5, add check ({name} <> id)"),
+            (None, _) => format!("default 5, add unique ({name})"),
+        };
+        format!("add column {name} int4 {rest}")
+    }
+
+    fn drop_column(&mut self, table: &str) -> Option<String> {
+        let hidden = self.pick_object(ObjectKind::HiddenColumn);
+        let name = match hidden.filter(|column| column.table.as_deref() == Some(table)) {
+            Some(column) => column.name,
+            None => self.pick_column(table, |_| true)?.name.clone(),
+        };
+        self.model.remove(&name);
+        Some(format!("drop column if exists {name} cascade"))
+    }
+
+    fn alter_column(&mut self, kind: Kind, table: &str) -> Option<String> {
+        let drops = self.rng.percent(30);
+        let column = self.pick_column(table, |column| column.parent.is_none())?;
+        let (name, ty) = (column.name.clone(), column.ty);
+        let action = match (kind, drops) {
+            (Kind::SetNotNull, true) => "drop not null".to_owned(),
+            (Kind::SetNotNull, false) => {
+                column.is_required = true;
+                "set not null".to_owned()
+            }
+            (_, true) => "drop default".to_owned(),
+            (_, false) => {
+                column.is_constrained = true;
+                format!("set default {}", self.literal(ty))
+            }
+        };
+        Some(format!("alter column {name} {action}"))
+    }
+
+    fn alter_type(&mut self, table: &str) -> Option<String> {
+        let widens_key = self.rng.percent(15) && !self.model.is_used_by_view(table);
+        let id = &mut self.table_mut(table).columns[0];
+        if widens_key && id.ty == "int4" && !id.is_constrained {
+            id.ty = "int8";
+            return Some("alter column id type int8".to_owned());
+        }
+        let (model, mut rng) = (self.model.clone(), self.rng.fork());
+        let column = self.pick_column(table, |column| !model.is_used_by_view(&column.name))?;
+        let conversion = rng.choose(CONVERSIONS.iter().filter(|conversion| {
+            conversion.from.is_none_or(|ty| ty == column.ty)
+                && (conversion.keeps_rules || !column.is_constrained)
+                && (conversion.is_injective || !column.is_distinct)
+        }))?;
+        column.ty = conversion.to;
+        let clause = conversion.clause.replace("{}", &column.name);
+        Some(format!("alter column {} type {clause}", column.name))
+    }
+
+    /// Generates a rewrite that keeps the column's type in the model, and fails for some rows.
+    fn rewrite_column(&mut self, table: &str) -> Option<String> {
+        let (choice, key) = (self.rng.below(3), self.rng.between(1, 40));
+        let column = self.pick_column(table, |column| ["int4", "text"].contains(&column.ty))?;
+        let name = &column.name;
+        let clause = match (column.ty, choice) {
+            ("int4", 0) => format!("int4 using {name} + 1"),
+            ("int4", _) => format!("int4 using 100 / (id - {key}) % 8"),
+            (_, 0) => "varchar(3)".to_owned(),
+            _ => format!("text using upper({name})"),
+        };
+        Some(format!("alter column {name} type {clause}"))
+    }
+
+    /// Generates the addition, removal or replacement of the primary key. Every form keeps `id`
+    /// unique, because the results of many statements would otherwise depend on row order.
+    fn change_primary_key(&mut self, table: &str) -> Option<String> {
+        let (new, replaces) = (self.model.fresh_name("pk"), self.rng.percent(40));
+        let table = self.table_mut(table);
+        let add = format!("add constraint {new} primary key (id)");
+        let (key, actions) = match &table.primary_key {
+            PrimaryKey::Fixed => return None,
+            PrimaryKey::Missing => (PrimaryKey::Named(new), add),
+            PrimaryKey::Named(old) if replaces => {
+                (PrimaryKey::Named(new), format!("drop constraint {old} cascade, {add}"))
+            }
+            PrimaryKey::Named(old) => {
+                let unique = if table.has_unique_id { "" } else { ", add unique (id)" };
+                (PrimaryKey::Missing, format!("drop constraint {old} cascade{unique}"))
+            }
+        };
+        table.has_unique_id |= key == PrimaryKey::Missing;
+        table.primary_key = key;
+        Some(actions)
+    }
+
+    fn add_constraint(&mut self, kind: Kind, table: &str) -> Option<String> {
+        let (is_strict, skips_rows) = (self.rng.percent(35), self.rng.percent(35));
+        let definition = match kind {
+            Kind::AddUnique => format!("unique ({})", self.unique_key(table)?),
+            Kind::AddCheck => {
+                let key = self.rng.between(1, 8);
+                let column = self.pick_column(table, |_| true)?;
+                column.is_constrained = true;
+                // A strict check usually fails, and would reject most later loads if it were added.
+                match is_strict && !skips_rows {
+                    true => format!("check (id <> {key})"),
+                    false => format!("check ({})", lenient_condition(column)),
+                }
+            }
+            _ => {
+                let fits = |column: &Column| column.ty == "int4" && !column.is_distinct;
+                let name = self.pick_column(table, fits)?.name.clone();
+                let (parent, clause) = self.references(table)?;
+                let column = self.pick_column(table, |column| column.name == name)?;
+                (column.is_constrained, column.parent) = (true, Some(parent));
+                format!("foreign key ({name}) {clause}")
+            }
+        };
+        let (object, suffix) = match kind != Kind::AddUnique && skips_rows {
+            true => (ObjectKind::UnvalidatedConstraint, " not valid"),
+            false => (ObjectKind::Constraint, ""),
+        };
+        let name = self.model.add_object(object, "rule", Some(table));
+        Some(format!("add constraint {name} {definition}{suffix}"))
+    }
+
+    /// Generates the columns of a unique key of `table`, which the rows may violate.
+    fn unique_key(&mut self, table: &str) -> Option<String> {
+        let includes_id = self.rng.percent(40);
+        let column = self.pick_column(table, |column| types::is_ordered(column.ty))?;
+        column.is_constrained |= !column.is_distinct;
+        Some(format!("{}{}", column.name, if includes_id { ", id" } else { "" }))
+    }
+
+    fn change_constraint(&mut self, kind: Kind) -> Option<String> {
+        let is_valid = kind == Kind::DropConstraint && self.rng.percent(65);
+        let object =
+            if is_valid { ObjectKind::Constraint } else { ObjectKind::UnvalidatedConstraint };
+        let constraint = self.pick_object(object)?;
+        let (name, table) = (constraint.name, constraint.table?);
+        if kind == Kind::ValidateConstraint {
+            return Some(format!("alter table {table} validate constraint {name}"));
+        }
+        self.model.remove(&name);
+        Some(format!("alter table {table} drop constraint if exists {name}"))
+    }
+
+    fn create_index(&mut self, kind: Kind) -> Option<String> {
+        let table = self.pick_table_name()?;
+        let (choice, bound) = (self.rng.below(3), self.rng.below(10));
+        let definition = if kind == Kind::UniqueIndex {
+            let predicate = if choice == 0 { " where id % 7 = 0" } else { "" };
+            format!("({}){predicate}", self.unique_key(&table)?)
+        } else {
+            let column = self.pick_column(&table, |column| types::is_ordered(column.ty))?;
+            column.is_constrained |= kind != Kind::CreateIndex;
+            let name = &column.name;
+            match (kind, column.ty, choice) {
+                (Kind::ExpressionIndex, "text", _) => format!("(lower({name}))"),
+                (Kind::ExpressionIndex, "int4", 0 | 1) => format!("(({name} % 7), id)"),
+                (Kind::ExpressionIndex, ..) => "((id % 5))".to_owned(),
+                (Kind::PartialIndex, _, 0) => format!("(id) where {name} is null"),
+                (Kind::PartialIndex, ..) => format!("({name}) where id > {bound}"),
+                (.., 0) => format!("({name} desc, id)"),
+                _ => format!("({name})"),
+            }
+        };
+        let unique = if kind == Kind::UniqueIndex { "unique " } else { "" };
+        let name = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
+        Some(format!("create {unique}index {name} on {table} {definition}"))
+    }
+
+    fn change_index(&mut self, kind: Kind) -> Option<String> {
+        let index = self.pick_object(ObjectKind::Index)?;
+        let table = index.table?;
+        let qualified = format!("{}{}", split_name(&table).0, index.name);
+        self.model.remove(&index.name);
+        if kind == Kind::DropIndex {
+            return Some(format!("drop index if exists {qualified}"));
+        }
+        let new = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
+        Some(format!("alter index if exists {qualified} rename to {new}"))
+    }
+}
+
+/// Returns a condition on `column` that all loaded rows satisfy, but that DML can violate.
+fn lenient_condition(column: &Column) -> String {
+    let name = &column.name;
+    match column.ty {
+        "int2" | "int4" | "int8" => format!("{name} < 45"),
+        "text" | "varchar" => format!("length({name}) < 9"),
+        _ => format!("{name} is not null or id < 30"),
+    }
+}

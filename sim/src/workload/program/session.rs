@@ -1,0 +1,337 @@
+//! A program's connection to the cluster, with reconnection, timeouts and retries.
+//!
+//! The client is an `async` function, so that its logic reads in the order in which it runs. There
+//! is no executor: the simulator puts one [`Input`] into the shared [`Link`] and polls the function.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use basalt_core::pgwire::client::{Client as PgClient, ClientEvent};
+use basalt_core::runtime::Rng;
+use basalt_sqlgen::program::{Namespace, Reply, Request};
+use bytes::{Bytes, BytesMut};
+
+use super::history::{Exchange, ProgramEvent, ProgramHistory};
+use super::{SqlPlan, wire};
+use crate::workload::ClientAction;
+
+pub const SECOND_NS: u64 = 1_000_000_000;
+const CONNECT_TIMEOUT_NS: u64 = 2 * SECOND_NS;
+/// How long a healthy cluster may take to reply to a request, and how long it may keep failing it.
+const HEALTHY_PATIENCE_NS: u64 = 20 * SECOND_NS;
+/// The interval at which a waiting client looks at the state of the cluster.
+const WATCH_NS: u64 = SECOND_NS / 4;
+
+/// The SQLSTATEs with which a fault or another client can fail a statement without effect.
+const TRANSIENT: [&str; 5] = ["40001", "40P01", "55P03", "57014", "57P03"];
+/// The SQLSTATEs after which it is unknown whether the statement took effect.
+const AMBIGUOUS: [&str; 4] = ["08006", "08007", "40003", "57P01"];
+
+/// An event that the simulator delivers to a client.
+#[derive(Debug)]
+pub enum Input {
+    Timer,
+    Opened,
+    Bytes(Bytes),
+    Closed,
+}
+
+/// The facts about the simulation that a client may use.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterView {
+    pub now_ns: u64,
+    /// The instances that the client may connect to.
+    pub reachable: Vec<u16>,
+    pub is_after_faults: bool,
+    /// The time since which every instance has been healthy, once the fault phase is over.
+    pub healthy_since_ns: Option<u64>,
+    /// Whether exactly one replica set is down, and the others have had time to notice.
+    pub is_outage: bool,
+}
+
+/// A failure that a client can detect without the oracle.
+#[derive(Debug)]
+pub enum Problem {
+    /// The cluster did not serve a request that it had to serve.
+    Unavailable(String),
+    /// The cluster sent something that is wrong whatever its state.
+    Wrong(String),
+}
+
+/// The reason why a request has no reply that the oracle could judge.
+#[derive(Clone, Debug)]
+pub struct Interruption {
+    pub reason: String,
+    /// Whether the request may have taken effect. If so, the connection has been closed.
+    pub is_ambiguous: bool,
+}
+
+/// The state that the simulator shares with a client's `async` function.
+pub struct Link {
+    pub view: ClusterView,
+    pub input: Option<Input>,
+    pub actions: Vec<ClientAction>,
+    pub history: ProgramHistory,
+}
+
+/// The retries of one request or transaction.
+#[derive(Default)]
+pub struct Retries {
+    count: u32,
+    first_ns: Option<u64>,
+}
+
+/// One client's current connection, if any.
+pub struct Session {
+    link: Rc<RefCell<Link>>,
+    pub namespace: Namespace,
+    /// The only instance to connect to, or `None` for any.
+    pub pinned_node: Option<u16>,
+    connection: Option<PgClient>,
+    /// The random stream for the choice of instances. It is separate, so that removing statements
+    /// from a program does not change the instances.
+    nodes: Rng,
+    pub rng: Rng,
+    think_ns: u64,
+    reply_timeout_ns: u64,
+    uses_extended_protocol: bool,
+}
+
+impl Session {
+    pub fn new(link: Rc<RefCell<Link>>, plan: &SqlPlan, rng: Rng) -> Session {
+        let namespace = link.borrow().history.namespace.clone();
+        Session {
+            link,
+            namespace,
+            pinned_node: None,
+            connection: None,
+            nodes: rng.fork("nodes"),
+            rng,
+            think_ns: plan.think_us * 1_000,
+            reply_timeout_ns: plan.reply_timeout_ms * 1_000_000,
+            uses_extended_protocol: plan.uses_extended_protocol,
+        }
+    }
+
+    pub fn view(&self) -> ClusterView {
+        self.link.borrow().view.clone()
+    }
+
+    pub fn now_ns(&self) -> u64 {
+        self.link.borrow().view.now_ns
+    }
+
+    /// Appends `event` to the history, and returns its index.
+    pub fn record(&self, event: ProgramEvent) -> usize {
+        let events = &mut self.link.borrow_mut().history.events;
+        events.push(event);
+        events.len() - 1
+    }
+
+    /// Replaces the event at `index` in the history.
+    pub fn amend(&self, index: usize, event: ProgramEvent) {
+        self.link.borrow_mut().history.events[index] = event;
+    }
+
+    fn act(&self, action: ClientAction) {
+        self.link.borrow_mut().actions.push(action);
+    }
+
+    pub fn close(&mut self) {
+        self.connection = None;
+        self.act(ClientAction::Close);
+    }
+
+    /// Returns the next input other than a timer, or `None` at `deadline_ns`. The caller must have
+    /// set the timer.
+    async fn input(&self, deadline_ns: u64) -> Option<Input> {
+        poll_fn(|_| {
+            let mut link = self.link.borrow_mut();
+            match link.input.take() {
+                Some(Input::Timer) if link.view.now_ns >= deadline_ns => Poll::Ready(None),
+                Some(Input::Timer) | None => Poll::Pending,
+                input => Poll::Ready(input),
+            }
+        })
+        .await
+    }
+
+    fn set_timer(&self, after_ns: u64) -> u64 {
+        let deadline_ns = self.now_ns() + after_ns;
+        self.act(ClientAction::WakeAt(deadline_ns));
+        deadline_ns
+    }
+
+    /// Passes bytes from the server to the protocol state.
+    fn receive(&mut self, bytes: Bytes) -> Result<(), Problem> {
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        let received = connection.receive(bytes, &mut BytesMut::new());
+        received.map_err(|error| Problem::Wrong(format!("protocol violation: {error}")))
+    }
+
+    /// Waits for `duration_ns`. If the connection breaks meanwhile, the next request reports it.
+    pub async fn sleep(&mut self, duration_ns: u64) -> Result<(), Problem> {
+        let deadline_ns = self.set_timer(duration_ns);
+        while let Some(input) = self.input(deadline_ns).await {
+            match input {
+                Input::Bytes(bytes) => self.receive(bytes)?,
+                _ => self.connection = None,
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a random think time, unless the fault phase is over.
+    pub async fn think(&mut self) -> Result<(), Problem> {
+        let pause_ns = self.rng.below(2 * self.think_ns + 1);
+        if pause_ns == 0 || self.view().is_after_faults {
+            Ok(())
+        } else {
+            self.sleep(pause_ns).await
+        }
+    }
+
+    /// Waits until the cluster's state satisfies `is_ready`.
+    pub async fn wait_until(
+        &mut self,
+        is_ready: impl Fn(&ClusterView) -> bool,
+    ) -> Result<(), Problem> {
+        while !is_ready(&self.view()) {
+            self.sleep(WATCH_NS).await?;
+        }
+        Ok(())
+    }
+
+    /// Pauses before the next retry, with exponential backoff.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `describe` as the message if the attempts keep failing in a healthy cluster.
+    pub async fn back_off(&mut self, retries: &mut Retries, describe: &str) -> Result<(), Problem> {
+        let view = self.view();
+        let first_ns = *retries.first_ns.get_or_insert(view.now_ns);
+        let is_late =
+            |healthy_ns: u64| view.now_ns > healthy_ns.max(first_ns) + HEALTHY_PATIENCE_NS;
+        if view.healthy_since_ns.is_some_and(is_late) {
+            return Err(Problem::Unavailable(format!(
+                "a healthy cluster keeps failing {describe}"
+            )));
+        }
+        retries.count += 1;
+        let pause_ns = 10_000_000 << retries.count.min(7);
+        let jitter_ns = self.rng.below(pause_ns);
+        self.sleep(pause_ns / 2 + jitter_ns).await
+    }
+
+    /// Returns the next event of the connection, or else why the connection is lost. Closes the
+    /// connection if there is no event within `timeout_ns`.
+    async fn event(&mut self, timeout_ns: u64) -> Result<Result<ClientEvent, String>, Problem> {
+        let deadline_ns = self.set_timer(timeout_ns);
+        let reason = loop {
+            match self.connection.as_mut().and_then(PgClient::event) {
+                Some(ClientEvent::Closed(error)) => break error.to_string(),
+                Some(event) => return Ok(Ok(event)),
+                None => {}
+            }
+            match self.input(deadline_ns).await {
+                Some(Input::Bytes(bytes)) => self.receive(bytes)?,
+                Some(_) => break "the connection was closed".to_owned(),
+                None => break "the client timed out".to_owned(),
+            }
+        };
+        self.close();
+        Ok(Err(reason))
+    }
+
+    /// Opens a session unless one is open, trying random instances until one accepts.
+    pub async fn connect(&mut self) -> Result<(), Problem> {
+        let mut retries = Retries::default();
+        while self.connection.is_none() {
+            let drawn = self.nodes.choose(&self.view().reachable).copied();
+            if let Some(node) = self.pinned_node.or(drawn)
+                && self.try_connect(node).await?
+            {
+                self.record(ProgramEvent::Connected { node });
+                break;
+            }
+            self.close();
+            self.back_off(&mut retries, "to open a session").await?;
+        }
+        Ok(())
+    }
+
+    async fn try_connect(&mut self, node: u16) -> Result<bool, Problem> {
+        self.act(ClientAction::Connect { node, has_password: false });
+        let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
+        let Some(Input::Opened) = self.input(deadline_ns).await else { return Ok(false) };
+        let (connection, startup) = wire::start_connection();
+        self.connection = Some(connection);
+        self.act(ClientAction::Send(startup.to_vec()));
+        let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));
+        // An instance that cannot confirm that its catalog is current says so in a notice.
+        let is_current = self.connection.as_ref().is_some_and(|c| c.startup_notices().is_empty());
+        let setup = self.namespace.session_setup();
+        Ok(is_ready && is_current && self.send(&setup).await?.is_ok_and(|r| r.error.is_none()))
+    }
+
+    /// Sends `request` on the current connection, and returns the reply unless it is a transient
+    /// error or never arrives.
+    pub async fn send(
+        &mut self,
+        request: &Request,
+    ) -> Result<Result<Reply, Interruption>, Problem> {
+        if self.connection.is_none() {
+            let reason = "the connection was closed earlier".to_owned();
+            return Ok(Err(Interruption { reason, is_ambiguous: false }));
+        }
+        self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).to_vec()));
+        let is_healthy = self.view().healthy_since_ns.is_some();
+        let timeout_ns = if is_healthy { HEALTHY_PATIENCE_NS } else { self.reply_timeout_ns };
+        let reply = match self.event(timeout_ns).await? {
+            Ok(ClientEvent::Reply(reply)) => wire::decode(reply),
+            Ok(event) => return Err(Problem::Wrong(format!("unexpected {event:?}"))),
+            Err(reason) => return Ok(Err(Interruption { reason, is_ambiguous: true })),
+        };
+        let state = reply.sqlstate().unwrap_or_default();
+        let is_ambiguous = AMBIGUOUS.contains(&state);
+        if is_ambiguous {
+            self.close();
+        }
+        if is_ambiguous || TRANSIENT.contains(&state) {
+            return Ok(Err(Interruption { reason: reply.to_string(), is_ambiguous }));
+        }
+        Ok(Ok(reply))
+    }
+
+    /// Sends `request`, which must be safe to repeat, until the cluster gives a definite reply.
+    pub async fn insist(&mut self, request: Request) -> Result<Exchange, Problem> {
+        let mut retries = Retries::default();
+        loop {
+            self.connect().await?;
+            let time_ns = self.now_ns();
+            match self.send(&request).await? {
+                Ok(reply) => return Ok(Exchange { time_ns, request, reply: Ok(reply) }),
+                Err(Interruption { reason, .. }) => {
+                    self.back_off(&mut retries, &format!("{request} with: {reason}")).await?;
+                }
+            }
+        }
+    }
+
+    /// Sends `request`, which must be safe to repeat, until it succeeds, and returns the reply.
+    ///
+    /// All errors are retried, because an earlier attempt can still be creating the same object.
+    pub async fn require(&mut self, request: &Request) -> Result<Reply, Problem> {
+        let mut retries = Retries::default();
+        loop {
+            let reason = match self.insist(request.clone()).await?.reply {
+                Ok(reply) if reply.error.is_none() => return Ok(reply),
+                Ok(reply) => reply.to_string(),
+                Err(reason) => reason,
+            };
+            self.back_off(&mut retries, &format!("{request} with: {reason}")).await?;
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Conversion of a program's requests and replies to and from the PostgreSQL wire protocol.
+
+use basalt_core::pgwire::client::{self, Client, Login, ResultEnd};
+use basalt_sqlgen::program::{Purpose, Reply, Request, ResultSet, SqlError};
+use bytes::{Bytes, BytesMut};
+
+/// Returns the protocol state and the first bytes of a superuser's connection to the admin socket.
+pub fn start_connection() -> (Client, BytesMut) {
+    let client =
+        Client::new(Login { user: "admin", database: "basalt", password: None, nonce: "" });
+    let mut bytes = BytesMut::new();
+    client.startup(&mut bytes);
+    (client, bytes)
+}
+
+/// Encodes `request` as a simple query. If `prefers_extended` is set, a single statement without
+/// `COPY` data uses the extended query protocol instead.
+pub fn encode(request: &Request, prefers_extended: bool) -> BytesMut {
+    let mut bytes = BytesMut::new();
+    if prefers_extended && request.copy_data.is_none() && request.purpose != Purpose::MultiStatement
+    {
+        client::extended_query(&mut bytes, &request.text, &[]);
+        return bytes;
+    }
+    client::query(&mut bytes, &request.text);
+    if let Some(data) = &request.copy_data {
+        client::copy_data(&mut bytes, Bytes::copy_from_slice(data.as_bytes()));
+        client::copy_done(&mut bytes);
+    }
+    bytes
+}
+
+/// Converts a reply from the wire into the form in which replies are compared.
+pub fn decode(reply: client::Reply) -> Reply {
+    let error = |error: client::ServerError| SqlError {
+        sqlstate: error.code().to_owned(),
+        message: error.message().to_owned(),
+    };
+    Reply {
+        results: reply.results.into_iter().filter_map(decode_result).collect(),
+        error: reply.error.map(error),
+        notifications: reply.notifications.into_iter().map(|(_, payload)| payload).collect(),
+        status: reply.status,
+    }
+}
+
+/// Converts the result of a statement, or returns `None` if the statement did not complete.
+fn decode_result(result: client::ResultSet) -> Option<ResultSet> {
+    let ResultEnd::Complete(tag) = result.end else { return None };
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let lines = result.copy_out.iter().flatten().map(|line| vec![Some(text(line))]);
+    let row = |row: &Vec<Option<Bytes>>| row.iter().map(|value| value.as_ref().map(text)).collect();
+    Some(ResultSet {
+        rows: result.rows.iter().map(row).chain(lines).collect(),
+        columns: result.columns.into_iter().map(|column| (column.name, column.type_oid)).collect(),
+        tag,
+    })
+}

@@ -1,0 +1,74 @@
+//! Connects the clients that run generated SQL programs to the simulation.
+//!
+//! Each of them borrows the ID, data center, timer and connection of an ordinary client that has no
+//! operations of its own.
+
+use super::World;
+use crate::check::Check;
+use crate::faults::FaultKind;
+use crate::node::Node;
+use crate::workload::Role;
+use crate::workload::program::{ClusterView, Input, Problem, ProgramClient};
+
+/// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
+const FAILOVER_NS: u64 = 3_000_000_000;
+
+impl<N: Node> World<'_, N> {
+    /// Starts a client for each of the plan's programs.
+    pub(super) fn start_program_clients(&mut self) {
+        let Some(sql) = &self.plan.sql else { return };
+        for number in 0..sql.programs.len() {
+            let id = self.clients.len() as u16;
+            self.add_client(0, Role::Worker, Vec::new(), 0);
+            let rng = self.root.fork(&format!("program/{number}"));
+            self.program_clients.insert(id, ProgramClient::new(sql, number, rng));
+            self.drive_program_client(id, || Input::Timer);
+        }
+    }
+
+    pub(super) fn are_programs_done(&self) -> bool {
+        self.program_clients.values().all(ProgramClient::is_done)
+    }
+
+    /// Delivers `input` to the client `id` if it runs a program, and returns whether it does.
+    pub(super) fn drive_program_client(&mut self, id: u16, input: impl FnOnce() -> Input) -> bool {
+        if !self.program_clients.contains_key(&id) {
+            return false;
+        }
+        let view = self.cluster_view();
+        let client = self.program_clients.get_mut(&id).expect("the client runs a program");
+        match client.handle(view, input()) {
+            Ok(actions) => actions.into_iter().for_each(|action| self.perform_action(id, action)),
+            Err(Problem::Unavailable(message)) => self.fail(Check::Liveness, message),
+            Err(Problem::Wrong(message)) => self.fail(Check::Sql, message),
+        }
+        true
+    }
+
+    fn cluster_view(&self) -> ClusterView {
+        let is_outage = self.is_outage();
+        let mut reachable = self.reachable();
+        reachable.retain(|node| !is_outage || self.hosts[usize::from(*node)].is_running());
+        ClusterView {
+            now_ns: self.now_ns,
+            reachable,
+            is_after_faults: self.phase.is_after_chaos(),
+            // A message that the network has yet to replay could still commit a transaction.
+            healthy_since_ns: self.healthy_since().map(|ns| ns.max(self.network.last_replay_ns)),
+            is_outage,
+        }
+    }
+
+    /// Returns whether the plan's only fault has kept one whole replica set down for `FAILOVER_NS`,
+    /// while the ring has a quorum.
+    fn is_outage(&self) -> bool {
+        let ([fault], [_]) = (self.plan.faults.as_slice(), self.active_faults.as_slice()) else {
+            return false;
+        };
+        let topology = &self.plan.topology;
+        (fault.kind, fault.nodes.len(), topology.replica_set_size())
+            == (FaultKind::ProcessKill, 1, 1)
+            && topology.nodes.len() >= 3
+            && self.now_ns >= self.chaos_start_ns + fault.at_ms * 1_000_000 + FAILOVER_NS
+    }
+}
