@@ -101,7 +101,7 @@ fn choose_limits(plan: &mut Plan, rng: &mut Rng) {
         |name: &str| TIGHT_LIMITS.contains(&name) || [TIMEOUT_MS, "connections"].contains(&name);
     plan.limits.retain(|name, _| !rejects(name) && name != "slice_rows");
     if rng.below(4) != 0 {
-        plan.limits.insert("slice_rows".to_owned(), 4 << rng.below(5));
+        plan.limits.insert("slice_rows".to_owned(), 4 << rng.below(6));
     }
     if rng.below(3) == 0 {
         plan.limits.insert(SPILL_BYTES.to_owned(), 2 << (10 + rng.below(5)));

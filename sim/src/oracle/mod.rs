@@ -198,11 +198,10 @@ impl Oracle<'_> {
             let expected = "no internal error".to_owned();
             return Some(Difference { aspect: "outcome", expected, actual: actual.to_string() });
         }
-        if actual.error.is_some() {
-            self.count("oracle: error compared");
-        }
-        if expected.sqlstate() != actual.sqlstate() {
-            self.count("oracle: waived which of several errors came first");
+        match (expected.sqlstate(), actual.sqlstate()) {
+            (Some(one), Some(other)) if one != other => self.count("oracle: different errors"),
+            (Some(_), Some(_)) => self.count("oracle: same error"),
+            _ => {}
         }
         let comparison = match exchange.request.comparison {
             Comparison::SequenceValue if exchange.time_ns < self.sequences_settle_ns => {

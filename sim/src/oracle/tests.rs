@@ -1,5 +1,6 @@
 //! Tests of the oracle with histories of a pretended cluster that has planted bugs.
 
+use basalt_sqlgen::program::audit::{Audience, catalog_queries};
 use basalt_sqlgen::program::{Namespace, Request};
 
 use super::*;
@@ -111,11 +112,21 @@ fn transaction_whose_marker_committed_must_be_complete() {
     assert!(recorder.read_and_check().is_err());
 }
 
+/// A query that fails or finds nothing would do so on the reference too, and so would check nothing.
 #[test]
-fn audit_queries_succeed() {
-    use basalt_sqlgen::program::audit::{Audience, catalog_queries};
+fn every_audit_query_finds_its_objects() {
     let mut recorder = Recorder::new();
+    for text in [
+        "alter table t add column n serial",
+        "create type color as enum ('red')",
+        "create function one() returns int4 language sql as 'select 1'",
+        "create role app_role",
+        "grant select on t to app_role",
+    ] {
+        assert_eq!(recorder.run(text).reply.unwrap().error, None, "{text}");
+    }
     for query in catalog_queries(&Namespace::numbered(0), Audience::BasaltOnly) {
-        assert_eq!(recorder.cluster.run(&query).unwrap().error, None, "{query}");
+        let reply = recorder.cluster.run(&query).unwrap();
+        assert!(reply.value().is_some(), "{query}: {reply}");
     }
 }

@@ -1,8 +1,8 @@
 //! Runs generated programs on both servers in lockstep, and shrinks those that show a difference.
 //!
-//! A program ends at its first difference, even an explained one, because the two databases may
-//! hold different data from then on. Every run has a namespace of its own, so it does not matter
-//! what an earlier run failed to remove.
+//! A program ends at its first unexplained difference, and also at an explained one after which the
+//! two databases may hold different data. Every run has a namespace of its own, so it does not
+//! matter what an earlier run failed to remove.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -56,6 +56,8 @@ struct Transcript {
     script: String,
     statements: u64,
     postgres_errors: Vec<Failure>,
+    /// The reason and Basalt's response for each difference that did not end the run.
+    explained: Vec<(&'static str, QueryResponse)>,
     divergence: Option<Divergence>,
 }
 
@@ -77,6 +79,9 @@ impl Programs {
             let transcript = self.run_once(&program).with_context(|| format!("program {seed}"))?;
             report.statements += transcript.statements;
             transcript.postgres_errors.iter().for_each(|error| report.record_postgres_error(error));
+            for (reason, basalt) in &transcript.explained {
+                report.record_explained(reason, basalt);
+            }
             let Some(divergence) = &transcript.divergence else { continue };
             let key = divergence.key();
             match divergence.explanation() {
@@ -218,7 +223,13 @@ impl Run<'_> {
         let Some(difference) = replies[0].difference(&replies[1], comparison) else {
             return Ok(replies.into_iter().next());
         };
-        self.transcript.divergence = Some(Divergence { request, replies, difference });
+        let divergence = Divergence { request, replies, difference };
+        if let Some(reason) = divergence.explanation().filter(|_| divergence.is_harmless()) {
+            let [postgres, basalt] = divergence.replies;
+            self.transcript.explained.push((reason, response(&basalt)));
+            return Ok(Some(postgres));
+        }
+        self.transcript.divergence = Some(divergence);
         Ok(None)
     }
 
@@ -245,6 +256,14 @@ impl Divergence {
     fn symptom(&self) -> (&'static str, [Option<String>; 2]) {
         let states = self.replies.each_ref().map(|reply| reply.sqlstate().map(str::to_owned));
         (self.difference.aspect, states)
+    }
+
+    /// Returns whether the two databases are still in the same state.
+    fn is_harmless(&self) -> bool {
+        let [postgres, basalt] = &self.replies;
+        let is_query = self.request.purpose == Purpose::Statement(Kind::Query);
+        postgres.status == basalt.status
+            && (is_query || postgres.error.is_some() && basalt.error.is_some())
     }
 
     /// Returns the text by which similar differences are grouped.

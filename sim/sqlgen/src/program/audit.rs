@@ -9,8 +9,11 @@
 use super::{Comparison, Namespace, Reply, Request};
 
 /// The relations of the program, as `c`, and their schemas, as `n`.
-const RELATIONS: &str =
-    "pg_class c join pg_namespace n on n.oid = c.relnamespace and starts_with(n.nspname, 'app_')";
+///
+/// The conditions on OIDs here and below do not change any result. They discard built-in objects
+/// before the joins, which would take thousands of the simulator's small time slices.
+const RELATIONS: &str = "pg_class c join pg_namespace n on n.oid = c.relnamespace \
+                         and c.oid >= 16384 and starts_with(n.nspname, 'app_')";
 
 /// The queries that give the same results on Basalt and PostgreSQL. `{relations}` stands for
 /// [`RELATIONS`]. The first query must list the qualified name and the kind of each relation.
@@ -21,7 +24,7 @@ const PORTABLE: [&str; 10] = [
     "select c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.atthasdef, \
      a.attidentity, a.attgenerated, col_description(c.oid, a.attnum) from {relations} \
      join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'v', 'm') and a.attnum > 0 \
-     and not a.attisdropped order by c.relname::text collate \"C\", a.attnum",
+     and a.attrelid >= 16384 and not a.attisdropped order by c.relname, a.attnum",
     "select k.conname, k.contype, k.convalidated, k.condeferred, k.confupdtype, k.confdeltype, \
      nullif(k.conrelid, 0)::regclass::text, nullif(k.confrelid, 0)::regclass::text as parent \
      from pg_constraint k join pg_namespace n on n.oid = k.connamespace \
@@ -32,9 +35,10 @@ const PORTABLE: [&str; 10] = [
     "select t.typname, t.typtype, t.typdefault, (select string_agg(e.enumlabel::text, ',' \
      order by e.enumsortorder) from pg_enum e where e.enumtypid = t.oid) from pg_type t \
      join pg_namespace n on n.oid = t.typnamespace where starts_with(n.nspname, 'app_') \
-     and t.typtype in ('e', 'd')",
+     and t.oid >= 16384 and t.typtype in ('e', 'd')",
     "select p.proname, p.provolatile, p.prosrc from pg_proc p \
-     join pg_namespace n on n.oid = p.pronamespace where starts_with(n.nspname, 'app_')",
+     join pg_namespace n on n.oid = p.pronamespace and p.oid >= 16384 \
+     where starts_with(n.nspname, 'app_')",
     "select c.relname, s.seqincrement, s.seqstart, s.seqtypid::regtype::text from {relations} \
      join pg_sequence s on s.seqrelid = c.oid",
     "select nspname from pg_namespace where starts_with(nspname, 'app_')",
@@ -47,13 +51,20 @@ const PORTABLE: [&str; 10] = [
 ];
 
 /// The queries for definitions and access control lists, which Basalt formats in its own way.
+///
+/// Basalt qualifies a name in a definition if another schema has the same name, which depends on
+/// the progress of other programs. The queries therefore remove the qualification.
 const BASALT_ONLY: [&str; 5] = [
-    "select c.relname, c.relacl::text, case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
-     when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end as definition from {relations}",
-    "select c.relname, a.attname, a.attacl::text, pg_get_expr(d.adbin, d.adrelid) from {relations} \
-     join pg_attribute a on a.attrelid = c.oid and c.relkind = 'r' and not a.attisdropped \
+    "select c.relname, c.relacl::text, replace(case when c.relkind = 'i' \
+     then pg_get_indexdef(c.oid) when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end, \
+     'app_main.', '') as definition from {relations}",
+    "select c.relname, a.attname, a.attacl::text, \
+     replace(pg_get_expr(d.adbin, d.adrelid), 'app_main.', '') as default_value from {relations} \
+     join pg_attribute a on a.attrelid = c.oid and a.attrelid >= 16384 and c.relkind = 'r' \
+     and not a.attisdropped \
      left join pg_attrdef d on d.adrelid = c.oid and d.adnum = a.attnum",
-    "select k.conname, pg_get_constraintdef(k.oid) from pg_constraint k \
+    "select k.conname, replace(pg_get_constraintdef(k.oid), 'app_main.', '') as definition \
+     from pg_constraint k \
      join pg_namespace n on n.oid = k.connamespace where starts_with(n.nspname, 'app_')",
     "select n.nspname, n.nspacl::text, d.defaclobjtype, d.defaclacl::text from pg_namespace n \
      left join pg_default_acl d on d.defaclnamespace = n.oid where starts_with(n.nspname, 'app_')",

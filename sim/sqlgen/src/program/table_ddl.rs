@@ -451,7 +451,8 @@ impl Builder {
         let table = self.pick_table_name()?;
         let (choice, bound) = (self.rng.below(3), self.rng.below(10));
         let definition = if kind == Kind::UniqueIndex {
-            let predicate = if choice == 0 { " where id % 7 = 0" } else { "" };
+            let is_partial = choice == 0 && self.allows(Kind::PartialIndex);
+            let predicate = if is_partial { " where id % 7 = 0" } else { "" };
             format!("({}){predicate}", self.unique_key(&table)?)
         } else {
             let column = self.pick_column(&table, |column| types::is_ordered(column.ty))?;

@@ -19,8 +19,12 @@ use crate::workload::ClientAction;
 
 pub const SECOND_NS: u64 = 1_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 2 * SECOND_NS;
-/// How long a healthy cluster may take to reply to a request, and how long it may keep failing it.
-const HEALTHY_PATIENCE_NS: u64 = 20 * SECOND_NS;
+/// How long a healthy cluster may take to reply. It is long because simulated time passes after each
+/// time slice, and a join of three tables can need thousands of small slices.
+const HEALTHY_REPLY_TIMEOUT_NS: u64 = 120 * SECOND_NS;
+/// How long a healthy cluster may keep failing the same request, while it still rebalances buckets
+/// or other clients change the catalog.
+const HEALTHY_RETRIES_NS: u64 = 30 * SECOND_NS;
 /// The interval at which a waiting client looks at the state of the cluster.
 const WATCH_NS: u64 = SECOND_NS / 4;
 
@@ -80,7 +84,8 @@ pub struct Link {
 #[derive(Default)]
 pub struct Retries {
     count: u32,
-    first_ns: Option<u64>,
+    /// The time of the first failure that was noticed while the cluster was healthy.
+    healthy_failure_ns: Option<u64>,
 }
 
 /// One client's current connection, if any.
@@ -211,10 +216,10 @@ impl Session {
     /// Fails with `describe` as the message if the attempts keep failing in a healthy cluster.
     pub async fn back_off(&mut self, retries: &mut Retries, describe: &str) -> Result<(), Problem> {
         let view = self.view();
-        let first_ns = *retries.first_ns.get_or_insert(view.now_ns);
-        let is_late =
-            |healthy_ns: u64| view.now_ns > healthy_ns.max(first_ns) + HEALTHY_PATIENCE_NS;
-        if view.healthy_since_ns.is_some_and(is_late) {
+        if view.healthy_since_ns.is_some()
+            && view.now_ns
+                > *retries.healthy_failure_ns.get_or_insert(view.now_ns) + HEALTHY_RETRIES_NS
+        {
             return Err(Problem::Unavailable(format!(
                 "a healthy cluster keeps failing {describe}"
             )));
@@ -288,7 +293,7 @@ impl Session {
         }
         self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).to_vec()));
         let is_healthy = self.view().healthy_since_ns.is_some();
-        let timeout_ns = if is_healthy { HEALTHY_PATIENCE_NS } else { self.reply_timeout_ns };
+        let timeout_ns = if is_healthy { HEALTHY_REPLY_TIMEOUT_NS } else { self.reply_timeout_ns };
         let reply = match self.event(timeout_ns).await? {
             Ok(ClientEvent::Reply(reply)) => wire::decode(reply),
             Ok(event) => return Err(Problem::Wrong(format!("unexpected {event:?}"))),
