@@ -296,7 +296,8 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
     let chaos_ms = match scenario.shape {
         Shape::Big => 20_000,
         Shape::Storm => 4_000,
-        Shape::Transactions | Shape::Sql => root.fork("length").range(4, 8) * 1_000,
+        Shape::Transactions => root.fork("length").range(4, 8) * 1_000,
+        Shape::Sql => root.fork("length").range(8, 16) * 1_000,
         _ => root.fork("length").range(4, 20) * 1_000,
     };
     let loads_million_rows = scenario.shape == Shape::Big
@@ -407,7 +408,7 @@ fn generate_cross_shard_faults(
     let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
         Shape::Transactions if has_continuous_migrations(context) => (100, 4_000),
         Shape::Transactions => (500, 700),
-        Shape::Sql => (1_000, 2_000),
+        Shape::Sql => (1_500, 2_500),
         _ => (2_000, 4_000),
     };
     let mut faults = if scenario.shape == Shape::Membership {

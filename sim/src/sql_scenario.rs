@@ -2,7 +2,7 @@
 //!
 //! | share of seeds | faults |
 //! |---|---|
-//! | 2 in 8 | none, so that every error and every gap in a sequence needs an explanation |
+//! | 2 in 8 | none, so that sequences must have no gaps |
 //! | 1 in 8 | bucket migrations only |
 //! | 5 in 8 | migrations, network and client faults, kills, and crashes at commit steps |
 //!
@@ -62,8 +62,7 @@ pub fn use_programs(plan: &mut Plan, without: &[String]) {
     let several = rng.range(2, 3) as usize;
     let clients =
         if rng.below(4) == 0 && allows(SEVERAL_CLIENTS) && !checks_outage { several } else { 1 };
-    let markers = match rng.below(4) {
-        _ if plan.faults.iter().all(|fault| fault.kind == FaultKind::MoveBuckets) => Markers::None,
+    let markers = match rng.below(3) {
         0 => Markers::None,
         // A marker would put DDL into a transaction with another statement.
         _ if omitted.contains(&Kind::DdlInTransaction) => Markers::Dml,
@@ -85,6 +84,7 @@ pub fn use_programs(plan: &mut Plan, without: &[String]) {
         checks_outage,
         uses_extended_protocol: rng.below(3) == 0,
         think_us,
+        hang_up_percent: [0, 5, 20][rng.below(3) as usize],
         reply_timeout_ms: if checks_outage || rng.below(2) == 0 {
             30_000
         } else {

@@ -286,6 +286,7 @@ impl Divergence {
         let ("outcome", [postgres, basalt]) = self.symptom() else { return None };
         let responses = self.replies.each_ref().map(response);
         let difference = compare::Difference::Failure { postgres, basalt };
-        compare::explanation(&self.request.text, responses.each_ref(), &difference)
+        let mut statements = self.request.text.split("; ");
+        statements.find_map(|text| compare::explanation(text, responses.each_ref(), &difference))
     }
 }

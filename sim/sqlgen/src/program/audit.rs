@@ -44,10 +44,8 @@ const PORTABLE: [&str; 10] = [
     "select nspname from pg_namespace where starts_with(nspname, 'app_')",
     "select r.rolname, r.rolinherit, pg_get_userbyid(m.roleid) from pg_roles r \
      left join pg_auth_members m on m.member = r.oid where starts_with(r.rolname, 'app_')",
-    "select c.relname, r.rolname, p from {relations}, pg_roles r, \
-     unnest(array['select', 'insert', 'update', 'delete', 'truncate']) as p \
-     where c.relkind in ('r', 'v', 'm') and starts_with(r.rolname, 'app_') \
-     and has_table_privilege(r.oid, c.oid, p)",
+    "select c.relname, split_part(item, '/', 1) from {relations}, unnest(c.relacl::text[]) as item \
+     where starts_with(item, 'app_') or starts_with(item, '=')",
 ];
 
 /// The queries for definitions and access control lists, which Basalt formats in its own way.

@@ -110,7 +110,7 @@ kinds! {
     Merge "merge" Dml Anywhere 6 Risky "merge into ";
     ModifyingCte "modifying-cte" Dml Anywhere 4 Risky "with changed as ";
     CopyFrom "copy-from" Dml Anywhere 5 Risky " from stdin";
-    ViewDml "view-dml" Dml Anywhere 2 Risky "delete from view";
+    ViewDml "view-dml" Dml Anywhere 6 Risky "delete from view";
 
     CreateTable "create-table" Ddl Anywhere 8 Safe "create table ";
     CreateTableAs "create-table-as" Ddl Anywhere 2 Safe "create table snap";
@@ -123,6 +123,7 @@ kinds! {
     AddSerialColumn "add-serial-column" Ddl Anywhere 2 Safe " add column serial";
     AddGeneratedColumn "add-generated-column" Ddl Anywhere 1 Safe ") stored";
     AddConstrainedColumn "add-constrained-column" Ddl Anywhere 4 Risky " add column extra";
+    AddUniqueColumn "add-unique-column" Ddl Anywhere 1 Safe " int4 unique";
     DropColumn "drop-column" Ddl Anywhere 4 Safe " drop column ";
     RenameColumn "rename-column" Ddl Anywhere 2 Safe " rename column ";
     SetDefault "set-default" Ddl Anywhere 2 Safe " set default ";
@@ -141,7 +142,7 @@ kinds! {
     ExpressionIndex "expression-index" Ddl Anywhere 3 Safe "((id % 5))";
     PartialIndex "partial-index" Ddl Anywhere 2 Safe ") where id > ";
     DropIndex "drop-index" Ddl Anywhere 3 Safe "drop index ";
-    RenameIndex "rename-index" Ddl Anywhere 1 Safe " rename to idx";
+    RenameIndex "rename-index" Ddl Anywhere 1 Risky " rename to idx";
     CreateView "create-view" Ddl Anywhere 4 Safe "create view ";
     ReplaceView "replace-view" Ddl Anywhere 3 Safe "create or replace view ";
     DropView "drop-view" Ddl Anywhere 2 Safe "drop view ";

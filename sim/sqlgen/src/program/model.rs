@@ -70,6 +70,8 @@ pub struct Relation {
     pub uses: Vec<String>,
     /// A view's `SELECT` without its `WHERE` clause, as long as the names in it are valid.
     pub projection: Option<String>,
+    /// Whether the relation is a view that selects plain columns of a table.
+    pub is_updatable_view: bool,
     pub primary_key: PrimaryKey,
     /// Whether `id` has a unique constraint in addition to any primary key.
     pub has_unique_id: bool,
@@ -86,6 +88,7 @@ impl Relation {
             columns,
             uses: Vec::new(),
             projection: None,
+            is_updatable_view: false,
             primary_key: PrimaryKey::Missing,
             has_unique_id: false,
             has_foreign_key: false,

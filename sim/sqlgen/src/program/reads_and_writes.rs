@@ -1,7 +1,7 @@
 //! Generation of the queries and DML of a program.
 
 use super::builder::Builder;
-use super::model::{Column, ObjectKind, Relation, RelationKind};
+use super::model::{Column, ObjectKind, Relation};
 use super::{Comparison, Kind, Statement};
 use crate::dml::Change;
 use crate::schema::{STATEFUL_ID_MAX, Table};
@@ -50,7 +50,7 @@ impl Builder {
             Kind::ModifyingCte => self.change(kind, Change::InCte)?,
             Kind::CopyFrom => self.copy_from()?,
             Kind::ViewDml => {
-                let at = self.pick_relation(|relation| relation.kind == RelationKind::View)?;
+                let at = self.pick_relation(|relation| relation.is_updatable_view)?;
                 let (view, key) = (&self.model.relations[at].name, self.rng.between(1, 12));
                 Statement::new(kind, format!("delete from {view} where a1 = {key}"))
             }
@@ -131,7 +131,10 @@ impl Builder {
         let target = self.model.relations[at].to_table();
         let keyed = self.model.relations.iter().filter(|relation| relation.is_table());
         let tables: Vec<Table> = keyed.map(Relation::to_table).collect();
-        let tree = self.bounded(&tables, 1, |generator| generator.change(change, &target));
+        // Basalt supports few subqueries in the clauses of MERGE and ON CONFLICT.
+        let scans_max =
+            usize::from(!matches!(change, Change::Merge | Change::Upsert | Change::InCte));
+        let tree = self.bounded(&tables, scans_max, |generator| generator.change(change, &target));
         Some(Statement::from_tree(kind, tree))
     }
 

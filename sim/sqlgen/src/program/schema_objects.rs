@@ -61,16 +61,20 @@ impl Builder {
         let at = self.pick_relation(|_| true)?;
         let source = self.model.relations[at].clone();
         let ordered = source.columns.iter().filter(|column| types::is_ordered(column.ty));
-        let (key, value_type) = (&source.columns[0], self.rng.choose(ordered)?.ty);
+        let (key, column) = (&source.columns[0], self.rng.choose(ordered)?);
+        let (is_grouped, is_plain) = (self.rng.percent(25), self.rng.percent(45));
         let (from, id) = (&source.name, &key.name);
-        let (projection, rest, ty) = if self.rng.percent(25) {
+        let (projection, rest, ty) = if is_grouped {
             let select = format!("select x.{id} % 3 as a1, count(*) as a2 from {from} as x");
             (select, " group by 1".to_owned(), "int8")
         } else {
-            let value = self.expression_over(&source, value_type);
+            let value = match is_plain {
+                true => format!("x.{}", column.name),
+                false => self.expression_over(&source, column.ty).to_string(),
+            };
             let select = format!("select x.{id} as a1, {value} as a2 from {from} as x");
             let condition = self.rng.percent(50).then(|| self.expression_over(&source, "bool"));
-            (select, condition.map_or(String::new(), |c| format!(" where {c}")), value_type)
+            (select, condition.map_or(String::new(), |c| format!(" where {c}")), column.ty)
         };
         let query = format!("{projection}{rest}");
         let prefix = match kind {
@@ -87,8 +91,10 @@ impl Builder {
             let used = names.filter(|name| words.contains(&name.as_str()));
             relation.uses = used.chain([from.clone()]).collect();
         }
-        let is_replaceable = kind == RelationKind::View && source.is_table() && rest.is_empty();
-        relation.projection = is_replaceable.then_some(projection);
+        let is_over_table = kind == RelationKind::View && source.is_table() && !is_grouped;
+        relation.is_updatable_view =
+            is_over_table && projection.contains(&format!(" x.{} as a2", column.name));
+        relation.projection = is_over_table.then_some(projection);
         self.model.relations.push(relation);
         Some(format!("create {} {name} as {query}", keyword(kind)))
     }

@@ -56,14 +56,16 @@ impl Shrinker<'_> {
     /// Replaces each transaction by one of its `variants` for as long as one of them fails.
     fn simplify_transactions(&mut self, variants: fn(&Transaction) -> Vec<Transaction>) {
         for at in (0..self.best.transactions.len()).rev() {
-            // After a success, the variants before that position have been tried already.
             let mut position = 0;
             while let Some(variant) =
                 variants(&self.best.transactions[at]).into_iter().nth(position)
             {
                 let mut candidate = self.best.clone();
                 candidate.transactions[at] = variant;
-                position += usize::from(!self.attempt(candidate));
+                // After a success, only the variant just before this one can be new: the removal
+                // of the first statement of a savepoint that was unwrapped.
+                position =
+                    if self.attempt(candidate) { position.saturating_sub(1) } else { position + 1 };
             }
         }
     }

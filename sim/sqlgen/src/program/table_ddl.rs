@@ -166,7 +166,7 @@ impl Builder {
         let mut text = format!("{} {}", column.name, self.rng.pick(info.columns));
         column.is_distinct = ["int4", "text"].contains(&column.ty) && self.rng.percent(35);
         match self.rng.below(10) {
-            0..5 if column.is_distinct => text.push_str(" unique"),
+            0..5 if column.is_distinct && is_new => text.push_str(" unique"),
             _ if column.is_distinct => {}
             0..4 => {
                 (column.is_constrained, column.is_required) = (true, self.rng.percent(35));
@@ -256,6 +256,12 @@ impl Builder {
                 Some(format!("add column {name} int8 generated always as (id * 2) stored"))
             }
             Kind::AddConstrainedColumn => Some(self.add_constrained_column(table)),
+            Kind::AddUniqueColumn => {
+                let column = Column::new(self.model.fresh_name("col"), "int4");
+                let action = format!("add column {} int4 unique", column.name);
+                self.table_mut(table).columns.push(Column { is_distinct: true, ..column });
+                Some(action)
+            }
             Kind::DropColumn => self.drop_column(table),
             Kind::RenameColumn => {
                 let old = self.pick_column(table, |_| true)?.name.clone();
@@ -482,7 +488,7 @@ impl Builder {
             return Some(format!("drop index if exists {qualified}"));
         }
         let new = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
-        Some(format!("alter index if exists {qualified} rename to {new}"))
+        Some(format!("alter index {qualified} rename to {new}"))
     }
 }
 

@@ -17,6 +17,10 @@ use crate::workload::{ClientAction, RESPONSE_NS_MAX};
 
 /// How long the cluster must have been healthy before an unmarked transaction counts as finished.
 const SETTLE_NS: u64 = RESPONSE_NS_MAX + 2 * SECOND_NS;
+/// The shortest wait before a client hangs up. The wait is drawn from a logarithmic scale with
+/// `HANG_UP_DOUBLINGS` steps, so that it ends in every phase of both fast and slow statements.
+const HANG_UP_NS_MIN: u64 = 50_000;
+const HANG_UP_DOUBLINGS: u64 = 12;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Problem>>>>;
 
@@ -35,7 +39,12 @@ impl ProgramClient {
         let link = Link { view: ClusterView::default(), input: None, actions: Vec::new(), history };
         let link = Rc::new(RefCell::new(link));
         let session = Session::new(link.clone(), plan, rng);
-        let runner = Runner { session, markers: plan.markers, last_marker: 0 };
+        let runner = Runner {
+            session,
+            markers: plan.markers,
+            hang_up_percent: plan.hang_up_percent,
+            last_marker: 0,
+        };
         let task = runner.run(plan.programs[number].clone(), plan.checks_outage && number == 0);
         ProgramClient { link, task: Some(Box::pin(task)) }
     }
@@ -72,6 +81,7 @@ impl ProgramClient {
 struct Runner {
     session: Session,
     markers: Markers,
+    hang_up_percent: u64,
     last_marker: u64,
 }
 
@@ -103,8 +113,11 @@ impl Runner {
     /// Repeats `transaction` until an attempt is not interrupted, or is known to have committed.
     async fn run_until_finished(&mut self, transaction: &Transaction) -> Result<(), Problem> {
         let mut retries = Retries::default();
-        while let Some(failure) = self.attempt(transaction).await? {
+        let mut hang_up_percent = self.hang_up_percent;
+        while let Some(failure) = self.attempt(transaction, hang_up_percent).await? {
             self.session.back_off(&mut retries, &failure).await?;
+            // A long transaction would otherwise rarely finish.
+            hang_up_percent /= 2;
         }
         Ok(())
     }
@@ -120,8 +133,13 @@ impl Runner {
     }
 
     /// Runs `transaction` once and records it. Returns a description of the interruption if the
-    /// transaction should be repeated.
-    async fn attempt(&mut self, transaction: &Transaction) -> Result<Option<String>, Problem> {
+    /// transaction should be repeated. If it is marked, `hang_up_percent` of its requests hardly
+    /// wait for their reply.
+    async fn attempt(
+        &mut self,
+        transaction: &Transaction,
+        hang_up_percent: u64,
+    ) -> Result<Option<String>, Problem> {
         self.session.connect().await?;
         let marker = self.next_marker(transaction);
         let mut requests = Requests::new(transaction, &self.session.namespace, marker);
@@ -130,7 +148,13 @@ impl Runner {
         while let Some(request) = requests.next(status).filter(|_| interrupted.is_none()) {
             self.session.think().await?;
             let time_ns = self.session.now_ns();
-            let reply = self.session.send(&request).await?.map_err(|interruption| {
+            let reply = if marker.is_some() && self.session.rng.below(100) < hang_up_percent {
+                let timeout_ns = HANG_UP_NS_MIN << self.session.rng.below(HANG_UP_DOUBLINGS);
+                self.session.send_with_timeout(&request, timeout_ns).await?
+            } else {
+                self.session.send(&request).await?
+            };
+            let reply = reply.map_err(|interruption| {
                 interrupted = Some((request.clone(), interruption.clone()));
                 interruption.reason
             });

@@ -37,6 +37,9 @@ pub struct SqlPlan {
     pub think_us: u64,
     /// How long a client waits for a reply before it closes its connection, while faults are active.
     pub reply_timeout_ms: u64,
+    /// The share of the requests of marked transactions, in percent, after which the client closes
+    /// its connection early. This loses far more replies in the middle of a commit than faults do.
+    pub hang_up_percent: u64,
     /// One program per client. Each has its own schemas and roles, so the clients share only the
     /// catalog, and each history can be judged alone.
     pub programs: Vec<Program>,

@@ -287,13 +287,22 @@ impl Session {
         &mut self,
         request: &Request,
     ) -> Result<Result<Reply, Interruption>, Problem> {
+        let is_healthy = self.view().healthy_since_ns.is_some();
+        let timeout_ns = if is_healthy { HEALTHY_REPLY_TIMEOUT_NS } else { self.reply_timeout_ns };
+        self.send_with_timeout(request, timeout_ns).await
+    }
+
+    /// Sends `request` as [`Session::send`] does, but closes the connection after `timeout_ns`.
+    pub async fn send_with_timeout(
+        &mut self,
+        request: &Request,
+        timeout_ns: u64,
+    ) -> Result<Result<Reply, Interruption>, Problem> {
         if self.connection.is_none() {
             let reason = "the connection was closed earlier".to_owned();
             return Ok(Err(Interruption { reason, is_ambiguous: false }));
         }
         self.act(ClientAction::Send(wire::encode(request, self.uses_extended_protocol).to_vec()));
-        let is_healthy = self.view().healthy_since_ns.is_some();
-        let timeout_ns = if is_healthy { HEALTHY_REPLY_TIMEOUT_NS } else { self.reply_timeout_ns };
         let reply = match self.event(timeout_ns).await? {
             Ok(ClientEvent::Reply(reply)) => wire::decode(reply),
             Ok(event) => return Err(Problem::Wrong(format!("unexpected {event:?}"))),
