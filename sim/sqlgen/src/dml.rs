@@ -123,7 +123,7 @@ impl Generator<'_> {
             _ => {
                 let sources = vec![table.source("x"), table.source("excluded")];
                 let (set, condition) = self.with_scope(sources, |generator| {
-                    (generator.assignments(table), generator.condition())
+                    (generator.assignments(table, true), generator.condition())
                 });
                 tree![" on conflict (id) do update set ", set, condition]
             }
@@ -155,7 +155,8 @@ impl Generator<'_> {
         }
     }
 
-    fn assignments(&mut self, table: &Table) -> Tree {
+    /// Generates the list after `SET`. It gives `id` a new value only if `changes_key` is set.
+    fn assignments(&mut self, table: &Table, changes_key: bool) -> Tree {
         let count = self.rng.between(1, 2);
         let first = self.rng.below(table.columns.len());
         let chosen = (0..count.min(table.columns.len()))
@@ -163,6 +164,7 @@ impl Generator<'_> {
         let chosen: Vec<TableColumn> = chosen.cloned().collect();
         let assignment = |column: &TableColumn| {
             let value = match column.name.as_str() {
+                "id" if !changes_key => "x.id".into(),
                 // Negation keeps the set of possible keys small, and with it the table.
                 "id" if self.is_stateful => "-x.id".into(),
                 "id" => "x.id + 100".into(),
@@ -180,7 +182,7 @@ impl Generator<'_> {
         let mut sources = vec![table.source("x")];
         sources.extend(other.map(|other| other.source("y")));
         let (set, condition) = self.with_scope(sources, |generator| {
-            (generator.assignments(table), generator.target_condition())
+            (generator.assignments(table, true), generator.target_condition())
         });
         let from = other.map_or(Tree::empty(), |other| format!(" from {} as y", other.name).into());
         // Join on the primary key, so that each target row matches at most one source row.
@@ -204,7 +206,9 @@ impl Generator<'_> {
         let other = self.rng.pick(tables);
         let both = vec![table.source("x"), other.source("y")];
         let (set, matched) = self.with_scope(both, |generator| {
-            (generator.assignments(table), generator.value("bool", 1))
+            // MERGE checks uniqueness after each row, so a new key may or may not be free yet.
+            let changes_key = !generator.is_stateful;
+            (generator.assignments(table, changes_key), generator.value("bool", 1))
         });
         let (missing, values) = self.with_scope(vec![other.source("y")], |generator| {
             let values = table.columns[1..]

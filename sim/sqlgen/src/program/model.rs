@@ -75,6 +75,8 @@ pub struct Relation {
     pub primary_key: PrimaryKey,
     /// Whether `id` has a unique constraint in addition to any primary key.
     pub has_unique_id: bool,
+    /// Whether the table may have a unique key that does not include `id`.
+    pub has_other_unique_key: bool,
     /// Whether the table may have a foreign key. It gets at most one, because the outcome of
     /// several referential actions on one row depends on their order.
     pub has_foreign_key: bool,
@@ -91,6 +93,7 @@ impl Relation {
             is_updatable_view: false,
             primary_key: PrimaryKey::Missing,
             has_unique_id: false,
+            has_other_unique_key: false,
             has_foreign_key: false,
         }
     }

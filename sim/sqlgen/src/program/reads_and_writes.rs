@@ -127,7 +127,9 @@ impl Builder {
     }
 
     fn change(&mut self, kind: Kind, change: Change) -> Option<Statement> {
-        let at = self.pick_table()?;
+        // MERGE checks uniqueness after each row, so its success can depend on the order of rows.
+        let is_safe = |table: &Relation| change != Change::Merge || !table.has_other_unique_key;
+        let at = self.pick_relation(|table| table.is_table() && is_safe(table))?;
         let target = self.model.relations[at].to_table();
         let keyed = self.model.relations.iter().filter(|relation| relation.is_table());
         let tables: Vec<Table> = keyed.map(Relation::to_table).collect();

@@ -166,7 +166,10 @@ impl Builder {
         let mut text = format!("{} {}", column.name, self.rng.pick(info.columns));
         column.is_distinct = ["int4", "text"].contains(&column.ty) && self.rng.percent(35);
         match self.rng.below(10) {
-            0..5 if column.is_distinct && is_new => text.push_str(" unique"),
+            0..5 if column.is_distinct && is_new => {
+                self.table_mut(table).has_other_unique_key = true;
+                text.push_str(" unique");
+            }
             _ if column.is_distinct => {}
             0..4 => {
                 (column.is_constrained, column.is_required) = (true, self.rng.percent(35));
@@ -260,6 +263,7 @@ impl Builder {
                 let column = Column::new(self.model.fresh_name("col"), "int4");
                 let action = format!("add column {} int4 unique", column.name);
                 self.table_mut(table).columns.push(Column { is_distinct: true, ..column });
+                self.table_mut(table).has_other_unique_key = true;
                 Some(action)
             }
             Kind::DropColumn => self.drop_column(table),
@@ -314,6 +318,7 @@ impl Builder {
             (None, 2) => format!("default 5, add check ({name} <> id)"),
             (None, _) => format!("default 5, add unique ({name})"),
         };
+        self.table_mut(table).has_other_unique_key |= rest.contains("unique");
         format!("add column {name} int4 {rest}")
     }
 
@@ -435,6 +440,7 @@ impl Builder {
     /// Generates the columns of a unique key of `table`, which the rows may violate.
     fn unique_key(&mut self, table: &str) -> Option<String> {
         let includes_id = self.rng.percent(40);
+        self.table_mut(table).has_other_unique_key |= !includes_id;
         let column = self.pick_column(table, |column| types::is_ordered(column.ty))?;
         column.is_constrained |= !column.is_distinct;
         Some(format!("{}{}", column.name, if includes_id { ", id" } else { "" }))
