@@ -22,6 +22,7 @@ mod inject;
 mod phases;
 mod power_loss;
 mod processes;
+mod program_clients;
 mod shadow;
 mod step_faults;
 mod turns;
@@ -41,6 +42,7 @@ use crate::network::{LinkEvent, Network};
 use crate::node::{Node, NodeConfig};
 use crate::plan::{Fault, Plan, TIMES_SLOWER};
 use crate::queue::Queue;
+use crate::workload::program::{ProgramClient, ProgramHistory};
 use crate::workload::{Client, History};
 use connections::Connection;
 pub use disturbances::SERVED_DURING_FAULT;
@@ -166,6 +168,8 @@ pub struct World<'a, N: Node> {
     client_connection: Vec<Option<u32>>,
     /// The clients that may connect to only one instance, mapped to that instance.
     pinned_clients: BTreeMap<u16, u16>,
+    /// The clients that run generated SQL programs, by client ID.
+    program_clients: BTreeMap<u16, ProgramClient>,
     connections: Vec<Connection>,
     history: History,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
@@ -216,6 +220,7 @@ pub struct SimOutput {
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
+    pub programs: Vec<ProgramHistory>,
     pub event_log: Vec<String>,
 }
 
@@ -255,6 +260,7 @@ impl<'a, N: Node> World<'a, N> {
             client_wake_ns: Vec::new(),
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
+            program_clients: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
@@ -408,6 +414,7 @@ impl<'a, N: Node> World<'a, N> {
             disturbances: self.disturbances,
             coverage,
             history: self.history,
+            programs: self.program_clients.values().map(ProgramClient::history).collect(),
             event_log: self.event_log,
         }
     }
