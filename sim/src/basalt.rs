@@ -177,13 +177,14 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         RequestKind::Statement { .. } => return Some(ProtocolStep::Statement),
         RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
-        RequestKind::Schema { .. } => return Some(ProtocolStep::Schema),
+        RequestKind::CommitDraft(_) => return Some(ProtocolStep::Schema),
         RequestKind::Shard { request, .. } => request,
         _ => return None,
     };
     Some(match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
         BufferWrites { .. } | Lock { .. } => ProtocolStep::Write,
+        Draft(_) => ProtocolStep::Schema,
         Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,

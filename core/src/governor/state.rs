@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term};
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
@@ -238,13 +238,7 @@ impl InstanceLiveness {
 fn merge_schema_facts(facts: &mut ObservedGroup, report: &GroupReport) -> bool {
     let is_newer = report.schema > facts.schema_version;
     facts.schema_version = facts.schema_version.max(report.schema);
-    let version = |refused: &Option<(CatalogVersion, SqlError)>| refused.as_ref().map(|r| r.0);
-    let is_refused = version(&report.refused)
-        > version(&facts.rejected_schema_change).max(Some(facts.schema_version));
-    if is_refused {
-        facts.rejected_schema_change.clone_from(&report.refused);
-    }
-    is_newer || is_refused
+    is_newer
 }
 
 /// Converts a leader's report into the governor's view of its Raft group. Follower lag is measured
@@ -264,14 +258,12 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
             .collect(),
         schema_version: report.schema,
         is_needed: report.is_needed,
-        rejected_schema_change: report.refused.clone(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_base::SqlState;
 
     /// Updates the governor's reachability state once for each turn number in `turns`, with turns
     /// 10 ms apart. Returns the numbers of the turns after which planning is needed.
@@ -324,7 +316,6 @@ mod tests {
             changing: false,
             is_needed: true,
             progress: vec![(InstanceId(2), LogIndex(committed.min(7)), true)],
-            refused: None,
         }
     }
 
@@ -370,28 +361,17 @@ mod tests {
     #[test]
     fn followers_report_schema_progress_without_a_leader() {
         let mut governor = GovernorState::default();
-        let refused = |version| {
-            let error = SqlError::new(SqlState::UniqueViolation, "duplicate key");
-            Some((CatalogVersion(version), error))
-        };
-        let mut record = |from, leads, schema, refused| {
+        let mut record = |from, leads, schema| {
             let mut report = member_report(from, 2, leads);
-            report.groups[0].schema = CatalogVersion(schema);
-            report.groups[0].refused = refused;
+            report.groups[0].schema = basalt_base::CatalogVersion(schema);
             governor.dirty = false;
             governor.record_report(Mono(0), report);
-            let (_, facts) = &governor.groups[&GroupId(1)];
-            (
-                facts.schema_version.0,
-                facts.rejected_schema_change.as_ref().map(|r| r.0.0),
-                governor.dirty,
-            )
+            (governor.groups[&GroupId(1)].1.schema_version.0, governor.dirty)
         };
-        assert_eq!(record(1, true, 4, None), (4, None, true));
-        assert_eq!(record(2, false, 5, None), (4, None, false), "only the leader's report counts");
-        assert_eq!(record(1, false, 4, None), (4, None, true));
-        assert_eq!(record(2, false, 5, refused(6)), (5, Some(6), true));
-        assert_eq!(record(3, false, 4, refused(3)), (5, Some(6), false), "lagging follower");
+        assert_eq!(record(1, true, 4), (4, true));
+        assert_eq!(record(2, false, 5), (4, false), "only the leader's report counts");
+        assert_eq!(record(1, false, 4), (4, true));
+        assert_eq!(record(2, false, 5), (5, true));
     }
 
     #[test]

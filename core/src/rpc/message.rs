@@ -347,6 +347,7 @@ mod tests {
             RequestedRowLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
+            table_locks: Vec::new(),
             backends: vec![Backend {
                 pid: 1 << 18 | 1,
                 user: UserId(10),
@@ -479,7 +480,6 @@ mod tests {
                 progress: vec![(InstanceId(1), LogIndex(3), true)],
                 changing: true,
                 is_needed: true,
-                refused: Some((CatalogVersion(2), SqlError::internal("no"))),
             }],
         }));
         let kind = RequestKind::EndTransaction {

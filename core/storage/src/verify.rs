@@ -104,6 +104,9 @@ impl Store {
                     continue;
                 }
                 for row in chain.versions().filter_map(|version| version.row) {
+                    if index.excludes(table.layout(), row) {
+                        continue;
+                    }
                     let index_key = index.key_of(table.layout(), row, key);
                     let index_key =
                         index_key.ok_or_else(|| format!("row {key:02x?} is corrupt"))?;

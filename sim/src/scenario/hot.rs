@@ -106,6 +106,7 @@ pub(super) fn plan(
         core: Vec::new(),
         canaries: Vec::new(),
         beyond_budget: false,
+        sql: None,
     };
     let rng = &mut root.fork("faults");
     plan.faults = match stress {
