@@ -275,7 +275,7 @@ impl Dialect for BasaltDialect {
     }
 
     fn is_column_alias(&self, keyword: &Keyword, parser: &mut Parser) -> bool {
-        *keyword != Keyword::FOR
+        ![Keyword::FOR, Keyword::ON].contains(keyword)
             && (UNRESERVED.contains(keyword) || BASE.is_column_alias(keyword, parser))
     }
 

@@ -679,3 +679,20 @@ fn a_row_of_100_bytes_takes_less_than_120() {
     }
     assert!(store.bytes() / 10_000 < 120, "{} bytes per row", store.bytes() / 10_000);
 }
+
+#[test]
+fn check_accepts_rows_that_a_partial_index_excludes() {
+    let mut def = TableDef::clone(&table(1, true));
+    def.columns[1] = column("predicate", SqlType::Bool);
+    def.indexes[0].is_partial = true;
+    let layout = RowLayout::new(&def.columns, 0);
+    let mut store = Store::new();
+    store.create_table(Arc::new(def));
+    for (id, predicate) in [(1, Datum::Bool(true)), (2, Datum::Bool(false)), (3, Datum::Null)] {
+        let mut row = Vec::new();
+        layout.encode(&[Datum::Int8(id), predicate, Datum::Null], &mut row).unwrap();
+        let at = id.unsigned_abs();
+        store.apply(LogIndex(at), Timestamp(at), &[write(1, 1, id, Some(row.into()))]);
+    }
+    assert_eq!(store.check(), Ok(()));
+}
