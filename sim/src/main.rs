@@ -668,9 +668,8 @@ fn run_mutants(
     }
     wanted.retain(|mutant| only.is_empty() || only.iter().any(|name| name == mutant.name));
     let progress = progress_bar(wanted.len() as u64);
-    let make = |seed: u64, name: &str| {
-        make_plan(source, seed, name).expect("the subject was validated")
-    };
+    let make =
+        |seed: u64, name: &str| make_plan(source, seed, name).expect("the subject was validated");
     let on_result = |result: &MutantResult| {
         progress.suspend(|| print_line!("{}", result.describe()));
         progress.inc(1);

@@ -132,7 +132,8 @@ fn run_node<'a, N: Node>(
     }
     // Only Basalt's errors need causes, because the toy systems may reject any request.
     let is_basalt = plan.subject == <PgWire as SubjectProtocol>::SUBJECT;
-    let causes = is_basalt.then(|| ErrorCauses::new(plan, std::mem::take(&mut finished.disturbances)));
+    let causes =
+        is_basalt.then(|| ErrorCauses::new(plan, std::mem::take(&mut finished.disturbances)));
     if finished.failure.is_none() {
         finished.failure = check_history(&finished.history, &waivers, causes.as_ref());
     }

@@ -38,6 +38,9 @@ pub enum DraftRequest {
         opened_at: LogIndex,
         tables: BTreeMap<TableId, Option<TableId>>,
     },
+    /// Runs the deferred foreign key checks that the leader keeps for the transaction and that
+    /// involve `tables`, whose definitions are about to change.
+    CheckDeferredKeys { transaction: TransactionProgress, tables: Vec<TableId> },
 }
 
 /// The definition under which a transaction uses one relation.
@@ -88,6 +91,7 @@ wire_enum!(DraftRequest {
     3 = Fill { transaction, writes },
     4 = Sequence { transaction, sequence, operation },
     5 = Fence { transaction, opened_at, tables },
+    6 = CheckDeferredKeys { transaction, tables },
 });
 wire_enum!(SequenceOperation {
     0 = Next { count },

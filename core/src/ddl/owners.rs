@@ -320,6 +320,21 @@ impl Owners<'_> {
         }
     }
 
+    /// Runs the deferred foreign key checks that involve `tables` and that a leader keeps because it
+    /// executed the statement itself. Fails with `55006` on a violation.
+    pub async fn check_deferred_keys(&self, tables: Vec<TableId>) -> SqlResult<()> {
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let writers = self.transaction.participants().into_iter().filter(|(_, wrote)| *wrote);
+        let groups: Vec<GroupId> = writers.map(|(group, _)| group).collect();
+        let request = |group| DraftRequest::CheckDeferredKeys {
+            transaction: self.transaction.progress(group),
+            tables: tables.clone(),
+        };
+        self.round(&groups, request).await.map(drop)
+    }
+
     /// Locks a committed table for a schema change, under the session's `lock_timeout`.
     pub async fn lock_for_change(
         &self,

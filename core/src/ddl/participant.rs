@@ -86,6 +86,10 @@ impl State {
             DraftRequest::Fence { transaction, opened_at, tables } => {
                 self.try_fence(*transaction, *opened_at, tables)?
             }
+            DraftRequest::CheckDeferredKeys { transaction, tables } => {
+                self.begin_statement(*transaction, std::iter::empty())?;
+                self.check_deferred_fks_of(transaction.id, tables).map(|()| true)?
+            }
         };
         status.buckets = u16::try_from(self.owned_bucket_count().0).unwrap_or(u16::MAX);
         status.has_global_bucket = self.owns(BucketId::GLOBAL);
@@ -137,13 +141,7 @@ impl State {
             return self.transactions.table_locks.wait(request, blockers, self.now).map(|()| false);
         }
         self.transactions.table_locks.stop_waiting(id);
-        if !is_at_rest || mode.blocks_writes() && self.is_table_locked(table) {
-            return Ok(false);
-        }
-        if mode >= TableLockMode::ShareRowExclusive && mode != TableLockMode::AccessExclusive {
-            self.check_deferred_fks_of(id, table)?;
-        }
-        Ok(true)
+        Ok(is_at_rest && !(mode.blocks_writes() && self.is_table_locked(table)))
     }
 
     /// Takes one step toward serving `tables` to the transaction, and returns whether none is left.
@@ -316,16 +314,16 @@ impl State {
         self.propose_draft_change(progress.id, state, ops)
     }
 
-    /// Runs the deferred foreign key checks of the transaction `id` that were planned for `table`,
-    /// because they cannot run once its definition has changed.
+    /// Runs the deferred foreign key checks of the transaction `id` that were planned for any of
+    /// `tables`, because they cannot run once those definitions have changed.
     ///
     /// # Errors
     /// `55006` if one of them fails.
-    fn check_deferred_fks_of(&self, id: TransactionId, table: TableId) -> SqlResult<()> {
+    fn check_deferred_fks_of(&self, id: TransactionId, tables: &[TableId]) -> SqlResult<()> {
         let is_current =
             |used: &TableDef| self.transactions.draft_definition(id, used.id).is_none();
         let checked = self.check_deferred_fks_if(id, |check| {
-            check.tables().any(|used| used.id == table) && check.tables().all(is_current)
+            check.tables().any(|used| tables.contains(&used.id)) && check.tables().all(is_current)
         });
         checked.map_err(pending_checks_error)
     }

@@ -305,6 +305,7 @@ async fn execute_resolved(
     owners.install(stored.keys().copied()).await?;
     let checked = deferred_fk::check_before_change(instance, transaction, &stored, interrupt).await;
     checked.map_err(pending_checks_error)?;
+    owners.check_deferred_keys(stored.keys().copied().collect()).await?;
     let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
     for op in ops {
         match (op, old(op)) {
