@@ -15,18 +15,24 @@
 //! | `rebalance` | network, clients, kills | bucket migration between two to eight replica sets |
 //! | `txn` | crashes at commit steps, isolated leaders | contended distributed transactions |
 //! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
+//! | `sql` | network, clients, kills, crashes at commit steps | generated SQL, compared with a single instance |
+//! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
 //!
-//! The seed also varies these properties:
+//! In the other scenarios, the seed also varies these properties:
 //!
 //! - Work takes simulated time, and in a quarter of the seeds all CPUs are several times slower.
 //! - Some seeds have several replica sets. If such a run has faults, they include bucket migrations
 //!   and crashes at commit steps.
+//! - Some seeds have few buckets, small log entries and pages, or short server timeouts.
 //! - Some seeds set a resource limit lower than the clients need.
 //! - In half of the seeds, the bootstrap instance is never given a peer list, as operators often
 //!   leave it.
 //! - A few clients run multi-statement transactions, except in the runs that load a million rows.
 //! - In some seeds of `net`, `disk`, `clock`, `dc3` and `everything`, only a quorum of the
 //!   instances is healed, and the others stay faulty.
+
+mod hot;
+mod server_limits;
 
 use std::collections::BTreeMap;
 
@@ -38,9 +44,10 @@ use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SPREADS_ITEMS, TIGHT_LIMITS,
-    TIMEOUT_MS, TIMES_SLOWER, Topology,
+    ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+    TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
+use crate::sql_scenario;
 use crate::workload::{
     Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
     add_slow_transactions, add_truncations, generate_bank, generate_bulk, generate_clients,
@@ -71,6 +78,8 @@ enum Shape {
     Rebalance,
     Transactions,
     Membership,
+    Sql,
+    Hot(hot::Stress),
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -205,9 +214,60 @@ pub const SCENARIOS: &[Scenario] = &[
         ],
         shape: Shape::Membership,
     },
+    Scenario {
+        name: sql_scenario::NAME,
+        description: "generated DDL, DML, privileges and settings, compared with a single instance",
+        areas: &[FaultArea::Network, FaultArea::Client],
+        extra_kinds: &[
+            FaultKind::ProcessKill,
+            FaultKind::ProcessPause,
+            FaultKind::ProcessStop,
+            FaultKind::DiskLoseUnsynced,
+        ],
+        shape: Shape::Sql,
+    },
+    Scenario::hot(
+        "hot-calm",
+        hot::Stress::Calm,
+        "no faults; contention on one invariant, so that only conflicts explain errors",
+    ),
+    Scenario::hot(
+        "hot-failover",
+        hot::Stress::Failover,
+        "contention on one invariant while leaders are isolated, replaced or slow",
+    ),
+    Scenario::hot(
+        "hot-disk",
+        hot::Stress::Disk,
+        "contention on one invariant while disks fail and instances restart",
+    ),
+    Scenario::hot(
+        "hot-commit",
+        hot::Stress::Commit,
+        "contention on one invariant with faults at the steps of distributed commits",
+    ),
+    Scenario::hot(
+        "hot-delays",
+        hot::Stress::Delays,
+        "contention on one invariant while single messages are late by a few round trips",
+    ),
+    Scenario::hot(
+        "hot-moves",
+        hot::Stress::Moves,
+        "contention on one invariant during continuous bucket migrations",
+    ),
+    Scenario::hot(
+        "hot-outage",
+        hot::Stress::Outage,
+        "contention on one invariant while a replica set or a minority is down",
+    ),
 ];
 
 impl Scenario {
+    const fn hot(name: &'static str, stress: hot::Stress, description: &'static str) -> Scenario {
+        Scenario { name, description, areas: &[], extra_kinds: &[], shape: Shape::Hot(stress) }
+    }
+
     pub fn by_name(name: &str) -> Option<&'static Scenario> {
         SCENARIOS.iter().find(|scenario| scenario.name == name)
     }
@@ -258,12 +318,45 @@ struct PlanContext<'a> {
 
 /// Generates the plan for `seed` in `scenario`.
 pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
+    plan_without(scenario, seed, capabilities, &[])
+}
+
+/// Generates the plan for `seed` in `scenario`. Its generated SQL, if any, leaves out the kinds of
+/// statement that are named in `without`.
+pub fn plan_without(
+    scenario: &Scenario,
+    seed: u64,
+    capabilities: Capabilities,
+    without: &[String],
+) -> Plan {
+    let mut plan = plan_with_operations(scenario, seed, capabilities);
+    if scenario.shape == Shape::Sql && capabilities.mix == WorkloadMix::Sql {
+        sql_scenario::use_programs(&mut plan, without);
+    }
+    plan
+}
+
+fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
+    let is_sql = capabilities.mix == WorkloadMix::Sql;
+    match scenario.shape {
+        Shape::Hot(stress) if is_sql => hot::plan(scenario, stress, seed, capabilities),
+        // Registers are the only contended workload without SQL.
+        Shape::Hot(_) => {
+            mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
+        }
+        _ => mixed_plan(scenario, seed, capabilities),
+    }
+}
+
+/// Generates the plan for `seed` in a scenario whose clients mix many workloads.
+fn mixed_plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
     let topology = &generate_topology(scenario.shape, &mut root.fork("topology"));
     let chaos_ms = match scenario.shape {
         Shape::Big => 20_000,
         Shape::Storm => 4_000,
         Shape::Transactions => root.fork("length").range(4, 8) * 1_000,
+        Shape::Sql => root.fork("length").range(8, 16) * 1_000,
         _ => root.fork("length").range(4, 20) * 1_000,
     };
     let loads_million_rows = scenario.shape == Shape::Big
@@ -305,7 +398,7 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
     };
     let buggify = wants_buggify && !faults.iter().any(stays_full);
     let is_sharded = topology.has_several_sets();
-    Plan {
+    let mut plan = Plan {
         format: FORMAT,
         seed,
         scenario: scenario.name.to_owned(),
@@ -324,7 +417,14 @@ pub fn plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Plan 
         core,
         canaries: Vec::new(),
         beyond_budget: scenario.shape == Shape::BeyondBudget,
+        sql: None,
+    };
+    if capabilities.mix == WorkloadMix::Sql && !loads_million_rows {
+        server_limits::add_small_sizes(&mut plan, &mut root.fork("sizes"));
+        server_limits::add_short_timeouts(&mut plan, &mut root.fork("timeouts"));
+        server_limits::add_step_faults(&mut plan, &mut root.fork("step faults"));
     }
+    plan
 }
 
 /// Returns the fault kinds that the scenario allows and the generated faults. Cross-shard faults
@@ -373,6 +473,7 @@ fn generate_cross_shard_faults(
     let (moves_gap_ms, steps_gap_ms) = match scenario.shape {
         Shape::Transactions if has_continuous_migrations(context) => (100, 4_000),
         Shape::Transactions => (500, 700),
+        Shape::Sql => (1_500, 2_500),
         _ => (2_000, 4_000),
     };
     let mut faults = if scenario.shape == Shape::Membership {
@@ -502,7 +603,8 @@ fn generate_sequences(
     let mut rng = root.fork("hand-overs");
     // Skip scenarios that depend on their own faults, because a sequence may replace all other
     // faults.
-    let has_own = matches!(context.scenario.shape, Shape::Transactions | Shape::Membership);
+    let has_own =
+        matches!(context.scenario.shape, Shape::Transactions | Shape::Membership | Shape::Sql);
     let may_hand_over =
         capabilities.has_membership && allowed.contains(&FaultKind::NetDelay) && !has_own;
     if !may_hand_over || topology.replica_set_size() <= 2 || rng.below(SEQUENCES_EVERY) != 0 {
@@ -638,6 +740,7 @@ fn choose_sharded_topology(shape: Shape, rng: &mut Rng) -> Option<(usize, usize)
         Shape::Rebalance | Shape::Transactions | Shape::Membership => {
             return rng.choose(SEVERAL_SETS).copied();
         }
+        Shape::Sql => return rng.choose(sql_scenario::TOPOLOGIES).copied(),
         Shape::Storm => return None,
         // Every replica set must be large enough to lose a member.
         Shape::Forever => &[(6, 3)],
@@ -760,7 +863,7 @@ fn generate_slice_limit(clients: &[ClientPlan], rng: &mut Rng) -> Option<(String
     let selected = rng.below(if has_changes { 2 } else { 3 }) == 0;
     // Use at least 2, because a sorted row counts twice and one-row slices would make the final
     // reads time out.
-    selected.then(|| ("slice_rows".to_owned(), rng.range(min, min * 8).max(2)))
+    selected.then(|| (SLICE_ROWS.to_owned(), rng.range(min, min * 8).max(2)))
 }
 
 /// Generates a per-instance connection limit as (name, value), which may be below the number of

@@ -223,7 +223,7 @@ impl State {
         if !self.owns_all_of(&outcome.writes) {
             return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
         }
-        if attempt.locks_many_rows() || is_large(&outcome.writes) {
+        if attempt.locks_many_rows() || is_large(&outcome.writes, self.config.limits.entry_rows) {
             return AttemptOutcome::Large(outcome);
         }
         let requests: Vec<_> =
@@ -266,11 +266,12 @@ pub async fn buffer_large_writes(
     let ExecOutcome { tag, writes, locks } = outcome;
     let has_writes = !writes.is_empty();
     let (mut requests, mut writes) = (attempt.take_lock_requests(locks), writes.into_iter());
+    let batch_rows = instance.borrow().config.limits.entry_rows;
     for number in 0.. {
         let batch = WriteBatch {
             number,
-            requests: requests.by_ref().take(TURN_ROWS).collect(),
-            writes: writes.by_ref().take(TURN_ROWS).collect(),
+            requests: requests.by_ref().take(batch_rows).collect(),
+            writes: writes.by_ref().take(batch_rows).collect(),
         };
         if batch.requests.is_empty() && batch.writes.is_empty() {
             break;

@@ -27,9 +27,7 @@ use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, Waitin
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
 
-/// The approximate maximum number of rows examined for one response. [`PAGE_BYTES`] limits its
-/// size.
-const PAGE_ROWS: usize = 1_024;
+/// The approximate maximum size of one page of a scan.
 const PAGE_BYTES: usize = 1 << 20;
 /// The number of rows examined, and the bytes of rows found, after which a response omits the
 /// remaining lookups of its request. The coordinator sends them again.
@@ -178,7 +176,8 @@ impl State {
                         }
                         _ => Ok(()),
                     };
-                    let (found, count) = scan_page(&reader, &request, position, retain)?;
+                    let page_rows = self.config.limits.page_rows;
+let (found, count) = scan_page(&reader, &request, position, page_rows, retain)?;
                     scanned += if skips_locked { 2 * count } else { count };
                     LookupResult { buckets, schema, ..found }
                 }
@@ -228,11 +227,13 @@ impl State {
 }
 
 /// Scans one page of the range in `request` from `position`, and applies its filter and then
-/// `retain`, which may remove further rows. Returns the page and the number of rows examined.
+/// `retain`, which may remove further rows. Returns the page and the number of rows examined,
+/// which is about `page_rows` at most.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
     mut position: ScanPosition,
+    page_rows: usize,
     retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
     let wanted = position.first_rows.map_or(usize::MAX, |first| first.count as usize);
@@ -241,9 +242,9 @@ fn scan_page(
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-    while !position.done && scanned < PAGE_ROWS && bytes < PAGE_BYTES {
+    while !position.done && scanned < page_rows && bytes < PAGE_BYTES {
         let mut step = Vec::with_capacity(STEP_ROWS);
-        scanned += reader.scan(request, &mut position, STEP_ROWS, &mut step)?.max(1);
+        scanned += reader.scan(request, &mut position, STEP_ROWS.min(page_rows), &mut step)?.max(1);
         if let Some(filter) = &filter {
             apply_filter(&mut step, &layout, filter);
         }

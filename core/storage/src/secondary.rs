@@ -102,6 +102,16 @@ impl SecondaryIndex {
         self.bytes
     }
 
+    /// Returns whether `row` has no entry by design: the index is not a tree, or it is partial and
+    /// the row does not satisfy its predicate.
+    pub fn excludes(&self, layout: &RowLayout, row: &[u8]) -> bool {
+        let fails_predicate = || {
+            let value = RowRef::new(layout, row).and_then(|row| row.datum(self.columns[0].column));
+            value.is_ok_and(|value| value != Datum::Bool(true))
+        };
+        !self.def.is_tree() || (self.def.is_partial && fails_predicate())
+    }
+
     /// Returns the index key of a row. Returns `None` if a partial index excludes the row, the
     /// index is not a tree, or the row cannot be decoded, which cannot happen to a row that was
     /// validated when written.

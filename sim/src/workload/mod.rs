@@ -5,6 +5,7 @@
 //!   protocol, and the toy systems use a line protocol.
 //! - [`Transaction`]: a multi-statement list-append operation.
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
+//! - [`program`]: clients that run generated SQL instead of operations.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -16,6 +17,7 @@ mod history;
 mod multi_statement;
 mod op;
 mod pg;
+pub mod program;
 mod protocol;
 mod read_committed;
 mod settings;
@@ -23,7 +25,8 @@ mod snapshot_read;
 mod transaction;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
-pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role};
+pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
+pub use generate::contended::{Contention, generate_contended, generate_probe};
 pub use generate::{
     WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
     generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,

@@ -11,6 +11,7 @@ use super::{SimEvent, World};
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::node::Node;
+use crate::workload::program::Input;
 use crate::workload::{ClientAction, ClientContext, Op, Role};
 
 /// One direction of a connection: the chunks in transit with their arrival times, in order.
@@ -71,6 +72,9 @@ impl<N: Node> World<'_, N> {
             return;
         }
         self.client_wake_ns[c] = u64::MAX;
+        if self.drive_program_client(client, || Input::Timer) {
+            return;
+        }
         self.with_client(client, |client, context, history, actions| {
             client.on_timer(context, history, actions);
             Ok(())
@@ -106,6 +110,7 @@ impl<N: Node> World<'_, N> {
             is_healthy,
         };
         let mut actions = Vec::new();
+        let first_entry = self.history.entries.len();
         let target = &mut self.clients[usize::from(client)];
         let result = act(target, context, &mut self.history, &mut actions);
         let (is_done, has_left, started_write) =
@@ -113,6 +118,7 @@ impl<N: Node> World<'_, N> {
         if let Err(message) = result {
             self.fail(Check::Sql, format!("client c{client}: {message}"));
         }
+        self.check_spared_outcomes(client, first_entry);
         for action in actions {
             self.perform_action(client, action);
         }
@@ -151,6 +157,13 @@ impl<N: Node> World<'_, N> {
     fn connected_to(&self, client: u16) -> Option<u16> {
         let connection = self.client_connection[usize::from(client)]?;
         Some(self.connections[connection as usize].node)
+    }
+
+    /// Returns the instance that `client` is connected to, unless that connection broke without
+    /// the client noticing.
+    pub(super) fn live_connection_of(&self, client: u16) -> Option<u16> {
+        let state = &self.connections[self.client_connection[usize::from(client)]? as usize];
+        (state.node_open && !state.is_broken).then_some(state.node)
     }
 
     pub(super) fn perform_action(&mut self, client: u16, action: ClientAction) {
@@ -230,6 +243,9 @@ impl<N: Node> World<'_, N> {
         let state = &self.connections[connection as usize];
         if state.client_open {
             let client = state.client;
+            if self.drive_program_client(client, || Input::Opened) {
+                return;
+            }
             self.with_client(client, |client, context, _, actions| {
                 client.on_open(context.now_ns, actions);
                 Ok(())
@@ -307,7 +323,7 @@ impl<N: Node> World<'_, N> {
             if node_open && self.hosts[usize::from(node)].incarnation == state.incarnation {
                 self.record_flushed(connection, bytes.len());
             }
-            if client_open {
+            if client_open && !self.drive_program_client(client, || Input::Bytes(bytes.clone())) {
                 self.with_client(client, |client, context, history, actions| {
                     client.on_bytes(context, &bytes, history, actions)
                 });
@@ -358,6 +374,9 @@ impl<N: Node> World<'_, N> {
         }
         let client = state.client;
         self.client_connection[usize::from(client)] = None;
+        if self.drive_program_client(client, || Input::Closed) {
+            return;
+        }
         self.with_client(client, |client, context, history, actions| {
             client.on_closed(context.now_ns, history, actions);
             Ok(())

@@ -15,23 +15,26 @@
 
 mod connections;
 mod crash_points;
+mod disturbances;
 mod healing;
 mod host;
 mod inject;
 mod phases;
 mod power_loss;
 mod processes;
+mod program_clients;
 mod shadow;
+mod step_faults;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use basalt_core::base::{GroupId, OpId};
+use basalt_core::base::{GroupId, LogIndex, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
 
-use crate::check::{Check, Failure, Monitor, Waivers};
+use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
 use crate::disk::{Disk, Latency};
 use crate::faults::{FaultCounts, FaultKind};
@@ -39,10 +42,13 @@ use crate::network::{LinkEvent, Network};
 use crate::node::{Node, NodeConfig};
 use crate::plan::{Fault, Plan, TIMES_SLOWER};
 use crate::queue::Queue;
+use crate::workload::program::{ProgramClient, ProgramHistory};
 use crate::workload::{Client, History};
 use connections::Connection;
+pub use disturbances::SERVED_DURING_FAULT;
 use host::Host;
 use phases::{Phase, Recovery};
+use step_faults::{ArmedStep, WatchedCall};
 
 /// An event in the simulator's queue.
 #[derive(Debug)]
@@ -162,6 +168,8 @@ pub struct World<'a, N: Node> {
     client_connection: Vec<Option<u32>>,
     /// The clients that may connect to only one instance, mapped to that instance.
     pinned_clients: BTreeMap<u16, u16>,
+    /// The clients that run generated SQL programs, by client ID.
+    program_clients: BTreeMap<u16, ProgramClient>,
     connections: Vec<Connection>,
     history: History,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
@@ -171,6 +179,16 @@ pub struct World<'a, N: Node> {
     migration_destinations: BTreeSet<GroupId>,
     /// The active faults, each with its plan index and the leader that it targeted when it started.
     active_faults: Vec<(u32, Fault, Option<u16>)>,
+    /// The step faults that have started but not triggered, in the order in which they started.
+    armed_steps: Vec<ArmedStep>,
+    watched_calls: Vec<WatchedCall>,
+    disturbances: Disturbances,
+    /// The highest commit index of each group at the last periodic state check.
+    sampled_commits: BTreeMap<GroupId, LogIndex>,
+    /// The value of [`Plan::is_dense`], which every turn needs.
+    is_dense: bool,
+    /// The checks that are expected to fail because of a planted bug, or none in an ordinary run.
+    sought: Vec<Check>,
     phase: Phase,
     recovery: Recovery,
     /// The simulated time at which the fault phase started.
@@ -197,9 +215,12 @@ pub struct SimOutput {
     pub simulated_ns: u64,
     /// The simulated time of the last change of bucket ownership.
     pub last_migration_ns: u64,
+    /// The periods in which faults and bucket migrations were in effect.
+    pub disturbances: Disturbances,
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
+    pub programs: Vec<ProgramHistory>,
     pub event_log: Vec<String>,
 }
 
@@ -239,11 +260,18 @@ impl<'a, N: Node> World<'a, N> {
             client_wake_ns: Vec::new(),
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
+            program_clients: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
             migration_destinations: BTreeSet::new(),
             active_faults: Vec::new(),
+            armed_steps: Vec::new(),
+            watched_calls: Vec::new(),
+            disturbances: Disturbances::default(),
+            sampled_commits: BTreeMap::new(),
+            is_dense: plan.is_dense(),
+            sought: Vec::new(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
             chaos_start_ns: 0,
@@ -257,6 +285,19 @@ impl<'a, N: Node> World<'a, N> {
             hosts,
             root,
         }
+    }
+
+    /// Makes the run look only for a failure of one of the checks `sought`, and end as soon as it
+    /// has one.
+    pub fn seek(&mut self, sought: &[Check]) {
+        self.waivers = Waivers::seeking(self.plan, sought);
+        self.monitor = Monitor::new(self.hosts.len(), self.waivers.clone());
+        self.sought = sought.to_vec();
+    }
+
+    /// Returns the checks that this run skips.
+    pub fn waivers(&self) -> &Waivers {
+        &self.waivers
     }
 
     /// Executes the plan until it ends or a check fails. `last_panic` returns the message of a
@@ -324,7 +365,9 @@ impl<'a, N: Node> World<'a, N> {
         self.take_failure();
         self.shadow_when_due();
         self.retry_expulsions();
+        self.sample_disturbances();
         self.check_response_times();
+        self.check_spared_response_times();
         if matches!(self.phase, Phase::Setup | Phase::Heal) {
             self.check_phase();
         }
@@ -368,8 +411,10 @@ impl<'a, N: Node> World<'a, N> {
             events: trace.count(),
             simulated_ns: self.now_ns,
             last_migration_ns: self.monitor.last_migration_ns(),
+            disturbances: self.disturbances,
             coverage,
             history: self.history,
+            programs: self.program_clients.values().map(ProgramClient::history).collect(),
             event_log: self.event_log,
         }
     }

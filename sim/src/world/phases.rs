@@ -21,7 +21,7 @@ use basalt_core::consensus::group::GroupTiming;
 
 use super::host::Host;
 use super::{SAMPLE_NS, SimEvent, World};
-use crate::check::Check;
+use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::node::{
     BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES,
@@ -157,13 +157,15 @@ impl<N: Node> World<'_, N> {
     /// Advances to the next phase if the current one is complete, or reports a liveness failure if
     /// it has missed its deadline.
     pub(super) fn check_phase(&mut self) {
-        let all_done = self.clients.iter().all(Client::is_done);
+        let all_done = self.clients.iter().all(Client::is_done) && self.are_programs_done();
         let chaos_ns = self.plan.chaos_ms * 1_000_000;
         let heal_ns = chaos_ns + self.plan.heal_ms * 1_000_000;
         let chaos_for_ns = self.now_ns.saturating_sub(self.chaos_start_ns);
         self.check_recovery();
         match self.phase {
-            Phase::Setup if all_done && self.is_formed() => self.begin_chaos(),
+            Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
+                self.begin_chaos()
+            }
             Phase::Setup if self.now_ns >= SETUP_NS => {
                 self.fail_liveness("the cluster did not form")
             }
@@ -210,6 +212,14 @@ impl<N: Node> World<'_, N> {
                 self.replica_set_size(size),
                 size,
             )
+    }
+
+    /// Returns whether the initial rebalancing is over, which only a dense run waits for.
+    fn is_balanced(&self) -> bool {
+        let sets = self.hosts.len() / self.plan.topology.replica_set_size();
+        !self.is_dense
+            || sets == 1
+            || (self.monitor.owner_count() == sets && self.is_placement_settled())
     }
 
     /// Returns the number of members in a full replica set, for a cluster of `size` instances.
@@ -345,6 +355,7 @@ impl<N: Node> World<'_, N> {
             }
         }
         last.into_iter().for_each(|client| self.add_worker(client));
+        self.start_program_clients();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;
@@ -368,6 +379,9 @@ impl<N: Node> World<'_, N> {
             }
         });
         self.heal_all();
+        if self.is_dense {
+            self.clients.iter_mut().for_each(|client| client.limit_remaining(1));
+        }
         if self.chosen_core.is_some() {
             self.move_clients_to_core();
         }
@@ -396,6 +410,13 @@ impl<N: Node> World<'_, N> {
     fn begin_final_writes(&mut self) {
         self.phase = Phase::FinalWrites;
         self.log("clients are done; starting the final writes".to_owned());
+        if !self.sought.is_empty()
+            && let Some(failure) = check_history(&self.history, &self.waivers, None)
+            && self.sought.contains(&failure.check)
+        {
+            // The rest of the run could only confirm the failure.
+            return self.fail(failure.check, failure.message);
+        }
         let is_required = !N::Protocol::final_reads(&[]).is_empty() && !self.plan.beyond_budget;
         let core: Vec<u16> = self.core().map(|host| host.config.node).collect();
         for (k, node) in core.into_iter().filter(|_| is_required).enumerate() {
@@ -504,6 +525,7 @@ impl<N: Node> World<'_, N> {
     fn fail_liveness(&mut self, problem: &str) {
         if self.plan.beyond_budget {
             self.log(format!("unavailable, which a beyond-budget run allows: {problem}"));
+            Waiver::Unavailable.record();
             self.phase = Phase::Over;
             return;
         }
@@ -547,7 +569,7 @@ impl<N: Node> World<'_, N> {
         self.add_client(client.dc, Role::Worker, requests, client.think_us);
     }
 
-    fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
+    pub(super) fn add_client(&mut self, dc: u8, role: Role, requests: Vec<Request>, think_us: u64) {
         let id = self.clients.len() as u16;
         let rng = self.root.fork(&format!("client/c{id}"));
         let mut client =

@@ -1,0 +1,357 @@
+//! The plans that expose each planted bug soonest.
+//!
+//! An aim only filters the seeds of a scenario, so a sweep also runs every plan that detects a bug.
+//! Most of the plans of an aim should detect its bug. Detection then takes a run or two, and does
+//! not depend on the schedule of a lucky seed, which any change to the code alters.
+
+use crate::faults::FaultKind::{self, *};
+use crate::faults::steps::{ProtocolStep, StepTrigger};
+use crate::plan::{ENTRY_ROWS, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS};
+use crate::workload::Contention::{self, *};
+use crate::workload::{Op, SchemaChange, Step};
+
+/// A subset of the plans of a scenario.
+#[derive(Clone, Copy, Debug)]
+pub struct Aim {
+    pub scenario: &'static str,
+    /// The workload, if the scenario is a hot one.
+    contention: Option<Contention>,
+    accepts: fn(&Plan) -> bool,
+}
+
+/// The number of seeds that are searched for the plans of an aim.
+const SEEDS_SEARCHED: u64 = 4_000_000;
+
+impl Aim {
+    /// Returns the aim of the bug called `name`. A bug that is not listed uses `everything`.
+    pub fn of(name: &str) -> Aim {
+        let listed = AIMS.iter().find(|(_, names)| names.contains(&name));
+        listed.map_or(ordinary("everything", |_| true), |(aim, _)| *aim)
+    }
+
+    /// Returns the plans of this aim, in the order of their seeds. `make` builds the plan for a
+    /// seed and scenario name.
+    pub fn plans(self, make: &dyn Fn(u64, &str) -> Plan) -> impl Iterator<Item = Plan> {
+        let has_workload =
+            move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));
+        let plans =
+            (0..SEEDS_SEARCHED).filter(has_workload).map(move |seed| make(seed, self.scenario));
+        plans.filter(move |plan| (self.accepts)(plan))
+    }
+}
+
+const fn hot(scenario: &'static str, contention: Contention, accepts: fn(&Plan) -> bool) -> Aim {
+    Aim { scenario, contention: Some(contention), accepts }
+}
+
+const fn ordinary(scenario: &'static str, accepts: fn(&Plan) -> bool) -> Aim {
+    Aim { scenario, contention: None, accepts }
+}
+
+/// Each aim, with the names of the bugs that it exposes.
+pub(super) const AIMS: &[(Aim, &[&str])] = &[
+    // One instance without faults.
+    (
+        hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),
+        &[
+            "CommitUnvalidated",
+            "RefreshBlindly",
+            "ForgetReadRanges",
+            "UseOldestSavepoint",
+            "LockNothing",
+            "KeepRowLock",
+            "FindDeletedByIndex",
+        ],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_alone(plan) && is_plain(plan) && skews_by(plan, Step::Savepoint)
+        }),
+        &["ForgetFailedReads"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| is_alone(plan) && is_plain(plan)),
+        &["KeepIndexEntry", "SkipUniqueCheck", "CollectDeleteAlone"],
+    ),
+    (hot("hot-calm", Inserts, is_alone), &["CommitEachStatement", "KeepLocalSetting"]),
+    (hot("hot-calm", Bank, is_alone), &["LoseLastRow"]),
+    (
+        hot("hot-calm", Bank, |plan| is_alone(plan) && plan.limits.get(SLICE_ROWS) == Some(&2)),
+        &["SliceReadsNewest", "SliceWritesBlindly", "KeepMemory"],
+    ),
+    (
+        hot("hot-calm", Schema, |plan| is_alone(plan) && repeats(plan, SchemaChange::CreateOnce)),
+        &["BuildUniqueBlindly"],
+    ),
+    (
+        ordinary("bulk", |plan| is_alone(plan) && plan.has_op(|op| op.rows_added() > 20_000)),
+        &["CommitInOneTurn"],
+    ),
+    // Replication and recovery.
+    (
+        hot("hot-failover", Inserts, |plan| is_one_set(plan) && has(plan, NetIsolateLeader)),
+        &[
+            "AckBeforeCommit",
+            "AckAfterStepDown",
+            "AckReplaced",
+            "KeepSpeculation",
+            "SkipTail",
+            "ReadUncommitted",
+            "LeaseTooLong",
+            "ForgetVote",
+            "ForgetMembership",
+        ],
+    ),
+    (
+        hot("hot-failover", Registers, |plan| is_one_set(plan) && has(plan, NetOneWay)),
+        &["ServeWithoutLease"],
+    ),
+    (
+        hot("hot-failover", Registers, |plan| is_one_set(plan) && count(plan, NetDelay) > 5),
+        &["KeepLeaseOnTransfer"],
+    ),
+    (
+        hot("hot-failover", Registers, |plan| is_one_set(plan) && has(plan, NetDuplicate)),
+        &["ExecuteTwice"],
+    ),
+    (
+        hot("hot-failover", SlowLists, |plan| {
+            is_one_set(plan) && plan.clients[0].stays_on.is_some()
+        }),
+        &["CommitHalf"],
+    ),
+    (
+        hot("hot-failover", Inserts, |plan| {
+            is_one_set(plan) && has(plan, NetIsolateLeader) && plan.limits.contains_key(KEYLESS)
+        }),
+        &["SameRandomNumbers"],
+    ),
+    (
+        hot("hot-disk", Inserts, |plan| is_replicated(plan) && count(plan, DiskStall) > 2),
+        &["AckBeforePersist", "SkipSync", "SkipSyncDir", "LeakGcPin"],
+    ),
+    (
+        hot("hot-calm", Inserts, |plan| {
+            is_one_set(plan) && is_replicated(plan) && has_small_files(plan)
+        }),
+        &["SnapshotDropsRow"],
+    ),
+    (
+        hot("hot-disk", Inserts, |plan| {
+            plan.faults.iter().any(|fault| fault.kind == DiskSyncError && fault.amount > 200_000)
+        }),
+        &["IgnoreSyncError"],
+    ),
+    (
+        hot("hot-disk", Inserts, |plan| {
+            is_replicated(plan) && !has_small_files(plan) && count(plan, DiskBitRot) > 4
+        }),
+        &["IgnoreBatchChecksum", "KeepIdentity"],
+    ),
+    // Schema changes.
+    (
+        hot("hot-outage", Schema, |plan| {
+            is_one_set(plan) && has(plan, NetHalves) && plan.faults[0].at_ms == 0
+        }),
+        &["ServeOldCatalog"],
+    ),
+    (
+        hot("hot-delays", Schema, |plan| {
+            is_sharded(plan)
+                && repeats(plan, SchemaChange::AlterLists)
+                && !has(plan, MoveBuckets)
+                && delays(plan, ProtocolStep::Write)
+        }),
+        &["RunOldPlan"],
+    ),
+    // Distributed transactions.
+    (
+        hot("hot-calm", Bank, |plan| is_sharded(plan) && is_plain(plan)),
+        &["TornSnapshot", "SnapshotWithoutFreeze"],
+    ),
+    (
+        hot("hot-delays", Bank, |plan| {
+            is_sharded(plan) && delays(plan, ProtocolStep::End) && !has(plan, MoveBuckets)
+        }),
+        &["ReadPastPrepared", "SnapshotWithoutDrain"],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_sharded(plan) && is_plain(plan) && skews_by(plan, Step::Read(1))
+        }),
+        &["SkipReadValidation"],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_sharded(plan) && is_plain(plan) && skews_by(plan, Step::Append(1))
+        }),
+        &["IgnoreDistributedDeadlock"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| is_sharded(plan) && plan.limits.contains_key(SPREADS_ITEMS)),
+        &["LocalIndexOnly"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            strikes(plan, StepIsolate, |at| at.is_request_to_callee(ProtocolStep::Prepare))
+        }),
+        &["VoteBeforeDurable", "KeepUncommittedPrepare"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_request_to_callee(ProtocolStep::Decide) && at.delay_ms >= 10
+                })
+        }),
+        &["DecideBeforeDurable"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan)
+                && plan.limits[IN_DOUBT_MS] < 200
+                && strikes(plan, StepPartition, |at| {
+                    at.is_request_to_callee(ProtocolStep::End) && at.delay_ms == 0
+                })
+        }),
+        &["AbortUnilaterally"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan) && strikes(plan, StepDelay, |at| at.is_request(ProtocolStep::End))
+        }),
+        &["ForgetDecisionEarly"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| {
+            is_sharded(plan) && strikes(plan, StepDelay, |at| at.is_request(ProtocolStep::Decide))
+        }),
+        &["PresumeCommit"],
+    ),
+    (
+        hot("hot-commit", Bank, |plan| is_sharded(plan) && count(plan, StepPowerLoss) > 4),
+        &["NeverResolveInDoubt"],
+    ),
+    (
+        hot("hot-calm", Bank, |plan| {
+            !is_one_set(plan) && is_replicated(plan) && has_small_files(plan)
+        }),
+        &["SnapshotOmitsTransactions"],
+    ),
+    // Bucket migrations.
+    (hot("hot-moves", Inserts, only_migrates), &["ServeLeavingBucket", "MoveDropsRow"]),
+    (
+        hot("hot-delays", Bank, |plan| {
+            is_sharded(plan) && has(plan, MoveBuckets) && delays(plan, ProtocolStep::End)
+        }),
+        &["SendRowsEarly"],
+    ),
+    (
+        hot("hot-moves", Inserts, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_response_to_caller(ProtocolStep::TakeOwnership)
+                })
+        }),
+        &["OwnBeforeHandoff"],
+    ),
+    (hot("hot-moves", Bank, only_migrates), &["ServeForeignBucket", "ScanMissesBuckets"]),
+    (hot("hot-moves", SlowLists, only_migrates), &["IgnoreBucketMoves"]),
+    (
+        hot("hot-moves", Inserts, |plan| {
+            is_sharded(plan)
+                && strikes(plan, StepPowerLoss, |at| {
+                    at.is_response_to_caller(ProtocolStep::IngestRows)
+                })
+        }),
+        &["KeepRowsOfFailedMove"],
+    ),
+];
+
+fn is_alone(plan: &Plan) -> bool {
+    plan.topology.nodes.len() == 1
+}
+
+fn is_one_set(plan: &Plan) -> bool {
+    !plan.topology.has_several_sets()
+}
+
+fn is_replicated(plan: &Plan) -> bool {
+    plan.topology.replica_set_size() > 1
+}
+
+/// Returns whether the cluster has several replica sets of one instance each, which is the cheapest
+/// cluster with distributed transactions.
+fn is_sharded(plan: &Plan) -> bool {
+    plan.topology.has_several_sets() && !is_replicated(plan)
+}
+
+/// Returns whether no option slows statements down or excuses their errors.
+fn is_plain(plan: &Plan) -> bool {
+    !plan.buggify && !plan.limits.contains_key(SLICE_ROWS) && !plan.limits.contains_key(ENTRY_ROWS)
+}
+
+fn only_migrates(plan: &Plan) -> bool {
+    is_sharded(plan) && is_plain(plan) && count(plan, MoveBuckets) == plan.faults.len()
+}
+
+fn has(plan: &Plan, kind: FaultKind) -> bool {
+    count(plan, kind) > 0
+}
+
+fn count(plan: &Plan, kind: FaultKind) -> usize {
+    plan.faults.iter().filter(|fault| fault.kind == kind).count()
+}
+
+fn has_small_files(plan: &Plan) -> bool {
+    plan.limits.contains_key("log_before_snapshot_bytes")
+}
+
+/// Returns the number of faults of `kind` whose trigger satisfies `accepts`.
+fn count_steps(plan: &Plan, kind: FaultKind, accepts: impl Fn(StepTrigger) -> bool) -> usize {
+    let faults = plan.faults.iter().filter(|fault| fault.kind == kind);
+    faults.filter(|fault| accepts(StepTrigger::of(fault))).count()
+}
+
+/// Returns whether several faults of `kind` have a trigger that satisfies `accepts`.
+fn strikes(plan: &Plan, kind: FaultKind, accepts: fn(StepTrigger) -> bool) -> bool {
+    is_plain(plan) && count_steps(plan, kind, accepts) > 3
+}
+
+/// Returns whether most short delays affect the requests of `step`.
+fn delays(plan: &Plan, step: ProtocolStep) -> bool {
+    is_plain(plan)
+        && 2 * count_steps(plan, StepDelay, |at| at.is_request(step)) > count(plan, StepDelay)
+}
+
+/// Returns whether more than a tenth of the transactions start with `step`, and have only an
+/// append after it and its savepoint.
+fn skews_by(plan: &Plan, step: Step) -> bool {
+    let length = if step == Step::Savepoint { 4 } else { 2 };
+    let is_skewed = |op: &&Op| {
+        let Op::Transaction(transaction) = op else { return false };
+        transaction.steps[0] == Some(step) && transaction.steps.iter().flatten().count() == length
+    };
+    let ops = || plan.clients.iter().flat_map(|client| &client.ops);
+    10 * ops().filter(is_skewed).count() > ops().count()
+}
+
+/// Returns whether `change` is among the most frequent schema changes.
+fn repeats(plan: &Plan, change: SchemaChange) -> bool {
+    let ops = plan.clients.iter().flat_map(|client| &client.ops);
+    ops.filter(|op| **op == Op::Schema { change }).count() > 15
+}
+
+impl StepTrigger {
+    fn is_request(self, step: ProtocolStep) -> bool {
+        self.step == step && !self.on_response
+    }
+
+    fn is_request_to_callee(self, step: ProtocolStep) -> bool {
+        self.is_request(step) && self.hits_callee
+    }
+
+    fn is_response_to_caller(self, step: ProtocolStep) -> bool {
+        self.step == step && self.on_response && !self.hits_callee
+    }
+}
