@@ -76,8 +76,9 @@ pub fn advance(instance: &InstanceHandle) {
     let (delivery, reachability) = (&mut state.rpc.notifications, &state.rpc.reachability);
     delivery.next_report = now + state.config.times.report;
     delivery.missed.retain(|id| members.contains(id));
-    let peers: BTreeSet<InstanceId> =
-        delivery.missed.extract_if(.., |id| reachability.has_gossip_from(*id)).collect();
+    let (peers, silent): (BTreeSet<InstanceId>, _) =
+        delivery.missed.iter().partition(|id| reachability.has_gossip_from(**id));
+    delivery.missed = silent;
     if !peers.is_empty() {
         let instance = instance.clone();
         let report =

@@ -87,6 +87,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         ordinary("bulk", |plan| is_alone(plan) && plan.has_op(|op| op.rows_added() > 20_000)),
         &["CommitInOneTurn"],
     ),
+    // Races at READ COMMITTED.
+    (ordinary("clock", |plan| is_alone(plan) && races(plan)), &["SkipParentLock"]),
+    (ordinary("txn", |plan| is_sharded(plan) && races(plan)), &["SkipStatementValidation"]),
     // Replication and recovery.
     (
         hot("hot-failover", Inserts, |plan| is_one_set(plan) && has(plan, NetIsolateLeader)),
@@ -289,6 +292,10 @@ fn is_sharded(plan: &Plan) -> bool {
 /// Returns whether no option slows statements down or excuses their errors.
 fn is_plain(plan: &Plan) -> bool {
     !plan.buggify && !plan.limits.contains_key(SLICE_ROWS) && !plan.limits.contains_key(ENTRY_ROWS)
+}
+
+fn races(plan: &Plan) -> bool {
+    is_plain(plan) && plan.has_op(|op| matches!(op, Op::Race { .. }))
 }
 
 fn only_migrates(plan: &Plan) -> bool {
