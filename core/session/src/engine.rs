@@ -471,7 +471,8 @@ impl Transaction {
     /// COMMITTED that locked nothing. The transaction no longer depends on them, so it survives
     /// their leader changes and commits without them.
     pub fn forget_new_participants(&self) {
-        if self.has_global_snapshot() {
+        // Even a query installs the definitions of a draft, which later statements rely on.
+        if self.has_global_snapshot() || self.has_draft() {
             return;
         }
         self.participants.borrow_mut().retain(|group, part| {

@@ -136,6 +136,17 @@ impl<E: Engine> Session<E> {
         }
     }
 
+    /// Drops the temporary schema as part of the client's transaction, which can roll it back.
+    pub(super) async fn drop_temp_schema_in_transaction(&mut self) -> SqlResult<()> {
+        let Some(sql) = self.temporary.schema().map(drop_schema) else { return Ok(()) };
+        let context = SessionContext {
+            transaction: self.context.transaction.clone(),
+            ..self.internal_context()
+        };
+        let prepared = self.engine.prepare(&context, &sql, &[])?;
+        self.run_prepared_internal(&context, &prepared).await.map(drop)
+    }
+
     /// Runs an internal query with [`Session::run_internal`] and returns its first value as
     /// text, or `None` for NULL or no rows.
     pub(super) async fn query_internal(&self, sql: &str) -> SqlResult<Option<String>> {

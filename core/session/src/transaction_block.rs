@@ -369,6 +369,10 @@ impl<E: Engine> Session<E> {
                     .await;
                 Ok(tag("ROLLBACK"))
             }
+            SessionStmt::Discard(DiscardTarget::Temp) if self.block.is_some() => {
+                self.drop_temp_schema_in_transaction().await?;
+                utility::run(self, stmt, prepared, formats)
+            }
             SessionStmt::Discard(DiscardTarget::All | DiscardTarget::Temp) => {
                 let tag = utility::run(self, stmt, prepared, formats)?;
                 if *stmt == SessionStmt::Discard(DiscardTarget::All) {

@@ -68,7 +68,6 @@ use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
-use draft_view::DraftView;
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
@@ -237,7 +236,12 @@ impl OpenTransaction {
                 shard.ledger.changed_since(self.bucket_changes, reads.buckets())
                     && !basalt_runtime::canary!(IgnoreBucketMoves)
             };
-            reads.is_empty() || !has_moved() && reads.is_valid_since(&shard.store, self.snapshot_ts)
+            // The change may have committed already, and its writes are in other storage.
+            let is_replaced = |table| reads.has_read(table) && !self.draft.contains(table);
+            reads.is_empty()
+                || !shard.tables_being_replaced().any(is_replaced)
+                    && !has_moved()
+                    && reads.is_valid_since(&shard.store, self.snapshot_ts)
         };
         self.is_invalidated = self.is_invalidated || !holds(&self.reads);
         match (self.is_invalidated, holds(&self.latest.reads)) {
@@ -357,6 +361,27 @@ fn write_position(statement: u64, part: u64) -> LogIndex {
 /// Returns the size of a write's key and row in bytes.
 pub fn size_of_write(write: &RowWrite) -> usize {
     write.key.len() + write.row.as_ref().map_or(0, Bytes::len)
+}
+
+/// The part of an open transaction's state that concerns its own schema changes.
+#[derive(Debug, Default)]
+struct DraftView {
+    /// The draft's definition of each relation. Its `id` is that of the stored table.
+    definitions: BTreeMap<TableId, TableRef>,
+    /// The stored tables that the view has pointed to. No other transaction can change them.
+    storage: BTreeSet<TableId>,
+    /// Whether the transaction has locked or installed a table, which it must do on every owner of
+    /// the table's rows. No bucket may then leave this replica set.
+    pins_buckets: bool,
+    /// The attempt number of the last batch of rewritten rows, by which duplicates are recognized.
+    last_fill: u64,
+}
+
+impl DraftView {
+    /// Returns whether `table`, as a relation or as a stored table, is in the view.
+    fn contains(&self, table: TableId) -> bool {
+        self.storage.contains(&table) || self.definitions.contains_key(&table)
+    }
 }
 
 impl Transactions {
@@ -667,7 +692,8 @@ impl Transactions {
         // locks. Otherwise other transactions could starve it.
         let keeps_locks = !open.roll_back_to(progress.last_statement) || is_retry;
         self.locks.release_above(id, progress.completed_statements + u64::from(keeps_locks));
-        if progress.completed_statements == 0 && open.reads.is_empty() && !open.is_read_committed {
+        let has_read = !open.reads.is_empty() || !open.latest.reads.is_empty();
+        if progress.completed_statements == 0 && !has_read && !open.is_read_committed {
             // The client has not seen any result yet.
             open.table_versions.clear();
         }

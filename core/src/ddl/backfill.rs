@@ -29,7 +29,9 @@ use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
-use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest};
+use crate::rpc::message::{
+    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
+};
 use crate::state::State;
 use crate::wait;
 
@@ -106,7 +108,9 @@ async fn read_page(
     let kind = LookupKind::Range { source, range, filter: None, after, first_rows: None };
     let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
     let (transaction, columns) = (owners.transaction.progress(group), Default::default());
-    let request = ShardRequest::Read { transaction, columns, lookups };
+    // The transaction has locked the table, so the read cannot wait for a table lock.
+    let waiter = WaitingSession { pid: 0, timeout_ms: None };
+    let request = ShardRequest::Read { transaction, waiter, columns, lookups };
     owners.transaction.record_request(group);
     let ResponseKind::LookupResults(mut pages) = owners.send(group, request).await? else {
         return Err(SqlError::internal("unexpected response type"));

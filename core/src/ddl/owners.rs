@@ -219,6 +219,8 @@ impl Owners<'_> {
         let acquired = self.acquire(pid, table, mode, wait).await;
         self.instance.borrow_mut().monitor.wait_events.end(pid);
         let Some(schema) = acquired? else { return Ok(false) };
+        // A rollback releases only the locks of earlier attempts.
+        self.transaction.next_attempt();
         self.transaction.next_statement();
         if mode >= TableLockMode::ShareUpdateExclusive {
             self.transaction.drop_global_snapshot();

@@ -266,6 +266,13 @@ fn required_locks(
                 _ => TableLockMode::Redefine,
             },
         );
+        if op.new_storage().is_some() {
+            // Row locks in the new storage would not exclude the foreign key checks of others.
+            let parents = old.constraints.foreign_keys.iter().map(|key| key.references);
+            for related in parents.chain(old.constraints.referenced_by.iter().copied()) {
+                require(related, TableLockMode::ShareRowExclusive);
+            }
+        }
         // A parent row must not be deleted after a child was validated against it.
         let keys = op.new_definition().into_iter().flat_map(|new| &new.constraints.foreign_keys);
         for key in keys.filter(|key| !old.constraints.foreign_keys.contains(key)) {

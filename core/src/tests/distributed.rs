@@ -12,7 +12,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::rebalance::start_migration;
 use super::*;
-use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest};
+use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::txn::leader_state::LockedTables;
 
@@ -865,6 +865,7 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
                     let progress = transaction.progress(group);
                     let request = ShardRequest::Read {
                         transaction: progress,
+                        waiter: WaitingSession { pid: 0, timeout_ms: None },
                         columns: Default::default(),
                         lookups: Vec::new(),
                     };
@@ -928,7 +929,12 @@ fn global_snapshot_is_current_despite_earlier_reads() {
             }
             for group in groups {
                 let (transaction, lookups) = (transaction.progress(group), vec![lookup.clone()]);
-                let kind = ShardRequest::Read { transaction, columns: Default::default(), lookups };
+                let kind = ShardRequest::Read {
+                    transaction,
+                    waiter: WaitingSession { pid: 0, timeout_ms: None },
+                    columns: Default::default(),
+                    lookups,
+                };
                 let answer = crate::rpc::client::call_shard(&shared, group, kind, deadline).await;
                 answers.borrow_mut().push(format!("{answer:?}"));
             }

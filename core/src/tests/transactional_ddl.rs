@@ -105,6 +105,81 @@ fn writes_continue_while_a_nonunique_index_is_uncommitted() {
 }
 
 #[test]
+fn foreign_keys_hold_while_a_table_gets_new_storage() {
+    for level in ["serializable", "read committed"] {
+        run_on_one_and_three(&format!(
+            "a: set default_transaction_isolation = '{level}' => SET
+             b: set default_transaction_isolation = '{level}' => SET
+             a: create table c (id int primary key, p int references t) => CREATE TABLE
+             a: begin; truncate c; insert into c values (5, 1) => INSERT 0 1
+             b: delete from t where id = 1 => ...
+             a: commit => COMMIT
+             b => 23503
+             a: begin; alter table c alter id type bigint; insert into c values (6, 2) => INSERT 0 1
+             b: update t set id = 20 where id = 2 => ...
+             a: commit => COMMIT
+             b => 23503
+             a: begin; alter table t alter v type bigint; delete from t where id = 3 => DELETE 1
+             b: insert into c values (7, 3) => ...
+             a: commit => COMMIT
+             b => 23503"
+        ));
+    }
+}
+
+#[test]
+fn new_sequence_works_at_read_committed() {
+    run_on_one_and_three(
+        "a: begin isolation level read committed; create sequence q => CREATE SEQUENCE
+         a: select setval('q', 50) => 50
+         a: savepoint s; select nextval('q'); rollback to s; select nextval('q') => 52
+         a: create table n (id serial primary key); insert into n default values => INSERT 0 1
+         a: commit => COMMIT
+         b: select 'n' || nextval('q') + id from n => n54",
+    );
+}
+
+#[test]
+fn discard_temp_is_part_of_its_transaction() {
+    run_on_one_and_three(
+        "a: create temp table y as select 1 a => SELECT 1
+         a: begin; insert into y values (2); discard temp => DISCARD TEMP
+         a: table y => 42P01
+         a: rollback; select 'n' || sum(a) from y => n1
+         a: begin; discard temp; create temp table y (b int); commit => COMMIT
+         a: select b from y => SELECT 0",
+    );
+}
+
+#[test]
+fn scan_honors_lock_timeout() {
+    run_on_one_and_three(
+        "a: begin; lock t => LOCK TABLE
+         b: set lock_timeout = 100 => SET
+         b: select * from t => 55P03
+         b: select count(*) from t => 55P03
+         a: rollback => ROLLBACK",
+    );
+}
+
+#[test]
+fn rollback_to_savepoint_releases_table_locks() {
+    run_on_one_and_three(
+        "a: begin; savepoint s; create index on t (v, id); rollback to s => ROLLBACK
+         b: alter table t add x int default 5 => ALTER TABLE
+         a: insert into t values (5, 50); commit => COMMIT
+         b: select 'n' || sum(x) from t => n20
+         a: begin; savepoint s; lock t; rollback to s => ROLLBACK
+         b: insert into t values (4, 40) => INSERT 0 1
+         a: rollback; begin isolation level read committed; lock t in share mode => LOCK TABLE
+         a: select count(*) from t; select count(*) from t => SELECT 1
+         b: insert into t values (6, 60) => ...
+         a: commit => COMMIT
+         b => INSERT 0 1",
+    );
+}
+
+#[test]
 fn second_of_two_conflicting_drafts_fails() {
     run_on_one_and_three(
         "a: begin; create table n (a int); insert into n values (1) => INSERT 0 1

@@ -20,12 +20,22 @@ use crate::ddl::message::DraftRequest;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardRequest {
     /// Reads rows at the transaction's snapshot and adds their `columns` to its read set.
-    Read { transaction: TransactionProgress, columns: ColumnsRead, lookups: Vec<Lookup> },
+    Read {
+        transaction: TransactionProgress,
+        waiter: WaitingSession,
+        columns: ColumnsRead,
+        lookups: Vec<Lookup>,
+    },
     /// Like `Read`, but for rows that will be locked afterward: they are not added to the read set,
     /// and range lookups skip rows that could not be locked in `mode`.
-    ReadUnchecked { transaction: TransactionProgress, mode: RowLock, lookups: Vec<Lookup> },
+    ReadUnchecked {
+        transaction: TransactionProgress,
+        waiter: WaitingSession,
+        mode: RowLock,
+        lookups: Vec<Lookup>,
+    },
     /// Executes an encoded plan fragment at the transaction's snapshot.
-    RunFragment { transaction: TransactionProgress, part: Bytes },
+    RunFragment { transaction: TransactionProgress, waiter: WaitingSession, part: Bytes },
     /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
     BufferWrites {
         transaction: TransactionProgress,
@@ -259,14 +269,14 @@ macro_rules! put {
 impl Wire for ShardRequest {
     fn write(&self, w: &mut Writer) {
         match self {
-            ShardRequest::Read { transaction, columns, lookups } => {
-                put!(w, 1, transaction, columns, lookups)
+            ShardRequest::Read { transaction, waiter, columns, lookups } => {
+                put!(w, 1, transaction, waiter, columns, lookups)
             }
             ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes } => {
                 put!(w, 2, transaction, waiter, part, is_last, writes);
             }
-            ShardRequest::ReadUnchecked { transaction, mode, lookups } => {
-                put!(w, 20, transaction, mode, lookups)
+            ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
+                put!(w, 20, transaction, waiter, mode, lookups)
             }
             ShardRequest::Lock { transaction, waiter, mode, rows } => {
                 put!(w, 11, transaction, waiter, mode, rows);
@@ -274,7 +284,9 @@ impl Wire for ShardRequest {
             ShardRequest::TryLock { transaction, mode, rows } => {
                 put!(w, 21, transaction, mode, rows);
             }
-            ShardRequest::RunFragment { transaction, part } => put!(w, 16, transaction, part),
+            ShardRequest::RunFragment { transaction, waiter, part } => {
+                put!(w, 16, transaction, waiter, part)
+            }
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
             ShardRequest::Freeze { transaction, tables } => put!(w, 12, transaction, tables),
@@ -303,6 +315,7 @@ impl Wire for ShardRequest {
         Ok(match r.u8()? {
             1 => ShardRequest::Read {
                 transaction: Wire::read(r)?,
+                waiter: Wire::read(r)?,
                 columns: Wire::read(r)?,
                 lookups: Wire::read(r)?,
             },
@@ -321,6 +334,7 @@ impl Wire for ShardRequest {
             },
             20 => ShardRequest::ReadUnchecked {
                 transaction: Wire::read(r)?,
+                waiter: Wire::read(r)?,
                 mode: Wire::read(r)?,
                 lookups: Wire::read(r)?,
             },
@@ -351,7 +365,11 @@ impl Wire for ShardRequest {
             },
             15 => ShardRequest::Thaw { transaction: Wire::read(r)? },
             17 => ShardRequest::PinBuckets { transaction: Wire::read(r)? },
-            16 => ShardRequest::RunFragment { transaction: Wire::read(r)?, part: Wire::read(r)? },
+            16 => ShardRequest::RunFragment {
+                transaction: Wire::read(r)?,
+                waiter: Wire::read(r)?,
+                part: Wire::read(r)?,
+            },
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
@@ -390,10 +408,11 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     vec![
         ShardRequest::Read {
             transaction,
+            waiter,
             columns: ColumnsRead::default(),
             lookups: lookups.clone(),
         },
-        ShardRequest::ReadUnchecked { transaction, mode: RowLock::NoKeyUpdate, lookups },
+        ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
         ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
         ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
@@ -405,7 +424,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Decide { transaction: id, others: vec![other] },
         ShardRequest::End { transaction: id, commit: true },
         ShardRequest::ResolveOutcome { transaction: id },
-        ShardRequest::RunFragment { transaction, part: Bytes::from_static(b"part") },
+        ShardRequest::RunFragment { transaction, waiter, part: Bytes::from_static(b"part") },
         ShardRequest::Freeze { transaction: id, tables: vec![TableId(9)] },
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },

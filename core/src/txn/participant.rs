@@ -50,16 +50,16 @@ pub async fn handle_request(
         LockAcquirer { instance, locker, waiter, interrupt }
     };
     let done = match request {
-        ShardRequest::Read { transaction, columns, lookups } => {
+        ShardRequest::Read { transaction, waiter, columns, lookups } => {
             let mode = ReadMode::Checked(&columns);
-            return read(instance, transaction, lookups, mode, interrupt).await;
+            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
         }
-        ShardRequest::ReadUnchecked { transaction, mode, lookups } => {
+        ShardRequest::ReadUnchecked { transaction, waiter, mode, lookups } => {
             let mode = ReadMode::Unchecked(mode);
-            return read(instance, transaction, lookups, mode, interrupt).await;
+            return read(instance, transaction, waiter, lookups, mode, interrupt).await;
         }
-        ShardRequest::RunFragment { transaction, part: batch_number } => {
-            return fragment::run(instance, transaction, &batch_number, interrupt).await;
+        ShardRequest::RunFragment { transaction, waiter, part: batch_number } => {
+            return fragment::run(instance, transaction, waiter, &batch_number, interrupt).await;
         }
         ShardRequest::BufferWrites {
             transaction,

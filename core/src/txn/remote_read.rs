@@ -58,6 +58,7 @@ pub enum ReadMode<'a> {
 pub async fn read(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    waiter: WaitingSession,
     mut lookups: Vec<Lookup>,
     mode: ReadMode<'_>,
     interrupt: &Interrupt,
@@ -67,7 +68,6 @@ pub async fn read(
     loop {
         yield_if_slice_spent(instance).await;
         let uses = lookups.iter().map(|lookup| (lookup.table, TableLockMode::Read));
-        let waiter = WaitingSession { pid: 0, timeout_ms: None };
         let admitted = wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await;
         if let Err(error) = admitted.and_then(|()| interrupt.check()) {
             return ResponseKind::Failed(error);
@@ -177,7 +177,7 @@ impl State {
                         _ => Ok(()),
                     };
                     let page_rows = self.config.limits.page_rows;
-let (found, count) = scan_page(&reader, &request, position, page_rows, retain)?;
+                    let (found, count) = scan_page(&reader, &request, position, page_rows, retain)?;
                     scanned += if skips_locked { 2 * count } else { count };
                     LookupResult { buckets, schema, ..found }
                 }

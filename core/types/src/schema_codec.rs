@@ -214,7 +214,7 @@ mod tests {
             owner: UserId(10),
             kind: RelationKind::Table,
             columns: vec![ColumnDef {
- removed_before: 0,
+                removed_before: 0,
                 name: "a".into(),
                 ty: SqlType::Int4,
                 typmod: -1,

@@ -139,7 +139,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         (
             "rows",
             response(ResponseKind::Rows {
- changes: Default::default(),
+                changes: Default::default(),
                 tag: 1,
                 count: 1,
                 types: vec![SqlType::Int4],

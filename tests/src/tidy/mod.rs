@@ -162,7 +162,6 @@ const FOLDERS_WITH_CYCLES: &[&str] = &[
     "planner/bind",
     "planner/optimizer",
     "session",
-    "session/ddl",
     "session/settings",
     "storage",
     "storage/snapshot",

@@ -14,7 +14,7 @@ use basalt_types::privilege::{AclKind, GrantAction, Privileges};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::user_type::TypeDef;
 
-use super::invalid_grant;
+use super::errors::invalid_grant;
 use crate::catalog::Catalog;
 use crate::ddl::Namespace;
 use crate::ddl::namespaces::PUBLIC_NAMESPACE;

@@ -12,8 +12,9 @@ use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 
 use super::acl::{Acl, AclChange, AclEditor, AclItem, AclObject, DefaultAcl, Securable};
+use super::errors::{denied, invalid_grant};
 use super::request::{DefaultPrivilegeChange, GrantSpec, PrivilegeChange};
-use super::{Editor, check_change_count, denied, invalid_grant};
+use super::{Editor, check_change_count};
 use crate::ddl::namespaces::DATABASE;
 
 /// A `GRANT` or `REVOKE` whose grantees have been resolved.

@@ -5,7 +5,7 @@ use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 
 use super::acl::{AclObject, DefaultAcl, Securable};
-use super::denied;
+use super::errors::denied;
 use crate::catalog::Catalog;
 use crate::ddl::namespaces::{DATABASE, RESERVED_PREFIX};
 use crate::ddl::{SchemaOp, describe_relation, format_dependents, qualified_name};

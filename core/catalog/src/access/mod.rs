@@ -17,6 +17,7 @@
 //! | `lifecycle` | the effects of schema changes on ACLs, and the dependencies on a role |
 
 mod acl;
+mod errors;
 mod grants;
 mod lifecycle;
 mod request;
@@ -25,6 +26,7 @@ mod rights;
 mod role_changes;
 
 pub use acl::{Acl, AclItem, AclObject, Acls, DefaultAcl, Securable};
+pub(crate) use errors::denied;
 pub use request::{
     AccessChange, AccessRequest, AlterRole, CreateRole, DefaultPrivilegeChange, DropRoles,
     GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
@@ -76,16 +78,6 @@ impl Editor {
     fn report(&mut self, state: SqlState, message: String) {
         self.messages.push(SqlError::new(state, message));
     }
-}
-
-/// Returns a 42501 error.
-pub(crate) fn denied(message: impl Into<String>) -> SqlError {
-    SqlError::new(SqlState::InsufficientPrivilege, message)
-}
-
-/// Returns a 0LP01 error.
-fn invalid_grant(message: impl Into<String>) -> SqlError {
-    SqlError::new(SqlState::InvalidGrantOperation, message)
 }
 
 /// Fails with 54000 if `changes` exceeds the number of changes allowed per statement.

@@ -15,7 +15,7 @@ use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, RelationKind, TableDef};
 
 use super::acl::Securable;
-use super::denied;
+use super::errors::denied;
 use super::rights::{Access, Rights, denial_message};
 use crate::catalog::Catalog;
 use crate::roles::READ_ALL_DATA;

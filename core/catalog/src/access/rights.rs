@@ -7,7 +7,7 @@ use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::user_type::TypeDef;
 
 use super::acl::{Acl, AclItem, AclObject, Securable};
-use super::denied;
+use super::errors::denied;
 use crate::catalog::{Catalog, relation_kind_name};
 use crate::ddl::namespaces::{DATABASE, TEMPORARY_PREFIX};
 use crate::ddl::{Namespace, qualified_name};

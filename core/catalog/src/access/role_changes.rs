@@ -9,10 +9,11 @@ use basalt_types::privilege::RoleAttribute::{self, BypassRls, Replication, Super
 use basalt_types::privilege::{GrantAction, Privileges};
 
 use super::acl::{AclObject, Securable};
+use super::errors::{denied, invalid_grant};
 use super::request::{
     AlterRole, CreateRole, DropRoles, MembershipChange, RoleAlteration, RoleProperties,
 };
-use super::{Editor, check_change_count, denied, invalid_grant};
+use super::{Editor, check_change_count};
 use crate::ddl::{PG_AUTHID, check_name};
 use crate::roles::{
     self, ADMIN, CREATE_ROLES, DATABASE_OWNER, MAX_USERS, Membership, PUBLIC_NAME, User,

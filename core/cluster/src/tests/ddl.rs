@@ -212,7 +212,7 @@ fn a_table_without_a_key_gets_a_hidden_one() {
     assert_eq!(
         show(&state),
         "catalog 2; plain#16384 v1 (a b c _rowid!) key plain_pkey#16385 [3] by [3]; \
-         by_b#16386 v2 (a b c _rowid!) key by_b_pkey#16387 [1, 3] by [1]"
+         by_b#16386 v2 (a b! c _rowid!) key by_b_pkey#16387 [1, 3] by [1]"
     );
 }
 

@@ -81,7 +81,7 @@ impl FakeEngine {
     fn run(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
         if let Plan::Ddl(change, _) = &call.prepared.plan {
             self.db.borrow_mut().change_schema(change);
-            let tag = Tag { command: "CREATE TABLE", rows: None };
+            let tag = Tag { command: change.tag, rows: None };
             return Outcome {
                 result: Ok(CommandCompletion { tag, notices: Vec::new() }),
                 barrier: None,

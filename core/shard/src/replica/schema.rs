@@ -41,6 +41,12 @@ impl ShardReplica {
         found.map(|(id, _)| *id)
     }
 
+    /// Returns the tables whose rows a committing schema change is about to replace.
+    pub fn tables_being_replaced(&self) -> impl Iterator<Item = TableId> {
+        let fenced = self.drafts.values().flat_map(|draft| &draft.fenced);
+        fenced.filter(|(table, storage)| table != storage).map(|(table, _)| *table)
+    }
+
     /// Returns whether the stored definition of `table` has been extended for a draft.
     pub fn is_claimed(&self, table: TableId) -> bool {
         self.drafts.values().any(|draft| draft.tables.contains(&table))

@@ -17,27 +17,6 @@ use super::{
 };
 use crate::ShardReplica;
 
-/// The part of an open transaction's state that concerns its own schema changes.
-#[derive(Debug, Default)]
-pub(super) struct DraftView {
-    /// The draft's definition of each relation. Its `id` is that of the stored table.
-    definitions: BTreeMap<TableId, TableRef>,
-    /// The stored tables that the view has pointed to. No other transaction can change them.
-    pub storage: BTreeSet<TableId>,
-    /// Whether the transaction has locked or installed a table, which it must do on every owner of
-    /// the table's rows. No bucket may then leave this replica set.
-    pub pins_buckets: bool,
-    /// The attempt number of the last batch of rewritten rows, by which duplicates are recognized.
-    last_fill: u64,
-}
-
-impl DraftView {
-    /// Returns whether `table`, as a relation or as a stored table, is in the view.
-    pub fn contains(&self, table: TableId) -> bool {
-        self.storage.contains(&table) || self.definitions.contains_key(&table)
-    }
-}
-
 impl Transactions {
     /// Returns the definition under which the transaction `id` uses `table`, if its draft has
     /// changed the table. The definition's ID is that of the stored table.
@@ -135,7 +114,10 @@ impl Transactions {
         mode: TableLockMode,
     ) -> impl Iterator<Item = TransactionId> {
         let conflicts = move |(other, open): &(&TransactionId, &OpenTransaction)| {
-            let held = if open.writes.table(table).is_some() {
+            // An installed definition also creates a table in the write buffer.
+            let is_only_installed =
+                open.draft.contains(table) && open.writes.table_keys(table) == 0;
+            let held = if open.writes.table(table).is_some() && !is_only_installed {
                 TableLockMode::RowExclusive
             } else if self.locks.holds_row_of(**other, table) {
                 TableLockMode::RowShare

@@ -67,10 +67,15 @@ impl RemoteExecutor<'_> {
         let count = lookups.len();
         let transaction = self.transaction.progress(group);
         let request = match is_unchecked {
-            true => ShardRequest::ReadUnchecked { transaction, mode: self.lock_mode(), lookups },
+            true => ShardRequest::ReadUnchecked {
+                transaction,
+                waiter: self.waiter,
+                mode: self.lock_mode(),
+                lookups,
+            },
             false => {
                 let columns = self.access.columns_read.clone();
-                ShardRequest::Read { transaction, columns, lookups }
+                ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
         };
         match self.call(group, request).await? {
@@ -103,8 +108,10 @@ impl RemoteExecutor<'_> {
     ) -> SqlResult<Rc<[ResultRows]>> {
         let run = async |group: GroupId| {
             let transaction = self.transaction.progress(group);
-            let response =
-                self.call(group, ShardRequest::RunFragment { transaction, part: part.clone() });
+            let response = self.call(
+                group,
+                ShardRequest::RunFragment { transaction, waiter: self.waiter, part: part.clone() },
+            );
             self.transaction.record_response(group);
             response.await
         };

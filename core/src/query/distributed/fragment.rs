@@ -36,6 +36,7 @@ use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent}
 pub async fn run(
     instance: &InstanceHandle,
     progress: TransactionProgress,
+    waiter: WaitingSession,
     fragment: &Bytes,
     interrupt: &Interrupt,
 ) -> ResponseKind {
@@ -44,7 +45,6 @@ pub async fn run(
         yield_if_slice_spent(instance).await;
         let uses =
             Fragment::table_of(fragment).map(|table| (table, TableLockMode::Read)).into_iter();
-        let waiter = WaitingSession { pid: 0, timeout_ms: None };
         if let Err(error) =
             wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await
         {
