@@ -310,14 +310,20 @@ impl Draft {
         self.state.resolve(change, self.oids.start, CatalogVersion(self.versions.start))
     }
 
+    /// Marks the OIDs and the version of `resolution` as used. A change that fails can leave rows in
+    /// its private storage, so no later change may get the same IDs.
+    pub fn consume(&mut self, Resolution { step, oids, .. }: &Resolution) {
+        (self.oids.start, self.versions.start) = (step.first_oid + oids, step.version.0 + 1);
+        let is_reserved = self.oids.start <= self.oids.end && step.version.0 < self.versions.end;
+        assert!(is_reserved, "a draft uses unreserved OIDs");
+    }
+
     /// Applies a change that [`Draft::resolve`] has returned, as statement number `statement`.
     pub fn push(&mut self, statement: u64, resolution: &Resolution) -> SqlResult<()> {
         let Some(effect) = resolution.effect.clone() else { return Ok(()) };
-        assert!(self.shortage(resolution.oids).is_none(), "a draft uses unreserved OIDs");
         let mut state = RingState::clone(&self.state);
         state.apply_change(&effect)?;
-        self.oids.start += resolution.oids;
-        self.versions.start += 1;
+        self.consume(resolution);
         self.used += resolution.oids.max(1);
         self.record_relations(&effect);
         self.steps.push(AppliedStep { statement, step: resolution.step.clone(), effect });

@@ -306,6 +306,7 @@ async fn execute_resolved(
     resolution: &Resolution,
 ) -> SqlResult<()> {
     let Owners { instance, transaction, interrupt } = owners;
+    owners.with_draft(|draft, _| draft.consume(resolution))?;
     let ops = resolution.ops();
     // A table that the draft has created and never used has no rows, and needs no replica set.
     let stored: BTreeMap<TableId, TableRef> = owners.with_draft(|draft, ring| {

@@ -180,6 +180,18 @@ fn rollback_to_savepoint_releases_table_locks() {
 }
 
 #[test]
+fn failed_rewrite_leaves_no_rows_for_the_next_one() {
+    run_on_one_and_three(
+        "a: create table u (id int primary key, a int, b int) => CREATE TABLE
+         a: insert into u select g, g, g from generate_series(1, 3000) g => INSERT 0 3000
+         a: begin; savepoint s; alter table u alter a type int using 1 / (id - 2999) => 22012
+         a: rollback to s; alter table u alter a type int using 1 / (id - 2) => 22012
+         a: rollback to s; alter table t alter v type text; commit => COMMIT
+         b: select string_agg(v, '/' order by id) from t => 10/20/30C",
+    );
+}
+
+#[test]
 fn second_of_two_conflicting_drafts_fails() {
     run_on_one_and_three(
         "a: begin; create table n (a int); insert into n values (1) => INSERT 0 1
