@@ -61,6 +61,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         primary_key_name: format!("{name}_pkey"),
         primary_key_id: IndexId(id + 1),
         distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+        has_default_distribution_key: true,
         engine: Engine::Memtx,
         unlogged: false,
         indexes: Vec::new(),

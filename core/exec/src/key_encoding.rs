@@ -2,7 +2,7 @@
 
 use basalt_base::limits::KEY_BYTES_MAX;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
-use basalt_types::bucket::bucket_of;
+use basalt_types::bucket::BucketHasher;
 use basalt_types::memcomparable::{self, columns_end, prefix_end};
 use basalt_types::schema::{ColumnIndex, Distribution, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, SqlType};
@@ -77,11 +77,11 @@ pub fn bucket<'v>(
     match &table.distribution {
         Distribution::Global => Ok(BucketId::GLOBAL),
         Distribution::Sharded { columns, .. } => {
-            let typed: Vec<(SqlType, &Datum)> = columns
-                .iter()
-                .map(|column| (table.columns[usize::from(*column)].ty, value(*column)))
-                .collect();
-            bucket_of(&typed, count())
+            let mut hasher = BucketHasher::default();
+            for column in columns {
+                hasher.write(table.columns[usize::from(*column)].ty, value(*column))?;
+            }
+            Ok(hasher.bucket(count()))
         }
     }
 }

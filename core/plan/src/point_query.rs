@@ -19,9 +19,8 @@ pub struct PointPlan {
     pub layout: Arc<RowLayout>,
     /// The source of each primary key column's value.
     pub key: Vec<KeySlot>,
-    /// The number of distribution columns if they are a prefix of the primary key, so that the
-    /// bucket can be computed from the leading key bytes. `None` otherwise.
-    pub distribution_prefix: Option<usize>,
+    /// The position in `key` of each distribution column. Empty for a global table.
+    pub distribution_slots: Vec<usize>,
     /// The table columns to output.
     pub columns: Vec<ColumnIndex>,
 }
@@ -54,14 +53,14 @@ impl PointPlan {
         let types = scan.table.primary_key.iter().map(|c| scan.table.columns[usize::from(*c)].ty);
         let slots: Option<Vec<KeySlot>> =
             key.iter().zip(types).map(|(expr, ty)| slot(expr, ty, params)).collect();
-        let distribution = scan.table.distribution_columns();
-        let distribution_prefix =
-            scan.table.primary_key.starts_with(distribution).then_some(distribution.len());
+        let position = |column| scan.table.primary_key.iter().position(|key| key == column);
+        let distribution_slots =
+            scan.table.distribution_columns().iter().map(position).collect::<Option<_>>()?;
         Some(PointPlan {
             table: scan.table.clone(),
             layout: scan.layout.clone(),
             key: slots?,
-            distribution_prefix,
+            distribution_slots,
             columns: scan.columns.clone(),
         })
     }

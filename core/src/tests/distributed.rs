@@ -764,19 +764,18 @@ fn long_update_on_pinned_snapshot_terminates() {
     let mut world = replica_sets(2);
     (0..2).for_each(|at| world.connect(at, B));
     let create = "create table g (k int, id int, v int, primary key (k, id)) distributed by (k)";
-    let fill = "insert into g select 1, generate_series(1, 20000), 0";
-    world.expect(0, A, &[(create, "CREATE TABLE"), (fill, "INSERT 0 20000")]);
-    let concurrent_update = [("update g set v = v + 1 where k = 1 and id = 7", "UPDATE 1")];
+    let k = accounts_in(&world, 1).next().unwrap();
+    let fill = format!("insert into g select {k}, generate_series(1, 20000), 0");
+    world.expect(0, A, &[(create, "CREATE TABLE"), (&fill, "INSERT 0 20000")]);
+    let update_one = format!("update g set v = v + 1 where k = {k} and id = 7");
     begin_on_pinned_snapshot(&mut world);
-    world.expect(0, B, &concurrent_update);
-    world.expect(
-        0,
-        A,
-        &[("update g set v = 9 where k = 1 and id % 1000 = 7", "UPDATE 20"), ("commit", "40001")],
-    );
+    world.expect(0, B, &[(&update_one, "UPDATE 1")]);
+    let update_many = format!("update g set v = 9 where k = {k} and id % 1000 = 7");
+    world.expect(0, A, &[(&update_many, "UPDATE 20"), ("commit", "40001")]);
     begin_on_pinned_snapshot(&mut world);
-    world.expect(0, B, &concurrent_update);
-    world.expect(0, A, &[("select id from g where k = 1 and v = 1 for update", "40001")]);
+    world.expect(0, B, &[(&update_one, "UPDATE 1")]);
+    let lock = format!("select id from g where k = {k} and v = 1 for update");
+    world.expect(0, A, &[(&lock, "40001")]);
 }
 
 /// Checks that a long distributed statement yields to other work, even while it reads local rows,

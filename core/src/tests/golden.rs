@@ -207,7 +207,8 @@ fn cross_type_keys_script() {
 #[test]
 fn distribution_script() {
     check_on_one_and_three_sets("distribution.txt", include_str!("scripts/distribution.txt"));
-    check("distribution_drop.txt", include_str!("scripts/distribution_drop.txt"));
+    let script = include_str!("scripts/default_distribution.txt");
+    check_on_one_and_three_sets("default_distribution.txt", script);
 }
 
 #[test]

@@ -55,6 +55,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         primary_key_name: format!("t{id}_pkey"),
         primary_key_id: IndexId(id + 500),
         distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+        has_default_distribution_key: true,
         engine: Engine::Memtx,
         unlogged: false,
         indexes: if indexed { vec![index] } else { vec![] },

@@ -32,7 +32,7 @@ use basalt_storage::{DiskHandle, SpillSpace};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, Constraints, Distribution, IndexColumn, IndexDef, IndexMethod,
-    RelationKind, TableDef, TableRef,
+    RelationKind, TableDef, TableRef, default_distribution_key,
 };
 use basalt_types::user_type::TypeDef;
 use basalt_types::{
@@ -457,8 +457,12 @@ impl TestDb {
         }
         let distribution = match &create.distribution {
             DistributionRequest::Global => Distribution::Global,
-            DistributionRequest::Sharded { columns, tier } => Distribution::Sharded {
-                columns: if columns.is_empty() { primary_key.clone() } else { columns.clone() },
+            DistributionRequest::Sharded { columns: key, tier } => Distribution::Sharded {
+                columns: if key.is_empty() {
+                    default_distribution_key(&primary_key, &columns)
+                } else {
+                    key.clone()
+                },
                 tier: tier.clone().unwrap_or_else(|| "default".into()),
             },
         };
@@ -505,6 +509,7 @@ impl TestDb {
                 .unwrap_or_else(|| format!("{}_pkey", create.name)),
             primary_key_id: IndexId(self.next_id + 1),
             distribution,
+            has_default_distribution_key: create.distribution.has_default_key(),
             engine: create.engine,
             unlogged: create.unlogged,
             indexes,

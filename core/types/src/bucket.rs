@@ -1,117 +1,128 @@
-//! The hash function that maps a row's distribution columns to its bucket.
+//! The mapping from a row's distribution columns to its bucket.
 //!
-//! ```text
-//!   bucket = murmur3_32(seed 13, memcomparable encoding of the values) % count + 1
-//! ```
-//!
-//! The memcomparable encoding is identical for equal values, so `1.0` and `1.00`, or -0 and 0, map
-//! to the same bucket. Values must have the columns' *declared* types. For example, the literal `1`
-//! must be cast before it is used to look up a `bigint` column, because hashing it as `integer`
-//! would select a different bucket.
+//! The hash and the encodings of the common types are defined by [`basalt_bucket`], which drivers
+//! share. All other types are hashed in their [`memcomparable`] encoding. Equal values have the same
+//! bucket, including integers of different widths and the different string types.
 //!
 //! Buckets are numbered from 1. The function determines where data is stored, so it must never
 //! change.
-//!
-//! Source: MurmurHash3_x86_32 by Austin Appleby (public domain).
 
 use basalt_base::{BucketId, SqlResult};
+use basalt_bucket::{Decimal, KeyHasher, KeyValue};
 
-use crate::{Datum, KeyOrder, SqlType, memcomparable};
-
-/// The MurmurHash3 seed.
-const SEED: u32 = 13;
+use crate::{Datum, KeyOrder, Numeric, SqlType, compare, memcomparable};
 
 /// Returns the bucket, out of `count`, of a row whose distribution columns have the given types and
-/// values.
+/// values. Panics if `count` is 0.
 ///
 /// Errors: as [`memcomparable::encode`].
 #[inline]
 pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketId> {
-    let mut key = Vec::with_capacity(32);
-    for (ty, value) in columns {
-        memcomparable::encode(*ty, value, KeyOrder::ASCENDING, &mut key)?;
-    }
-    Ok(bucket_of_key(&key, count))
+    let mut hasher = BucketHasher::default();
+    columns.iter().try_for_each(|(ty, value)| hasher.write(*ty, value))?;
+    Ok(hasher.bucket(count))
 }
 
-/// Returns the bucket, out of `count`, for already encoded distribution columns. Panics if `count`
-/// is 0.
-#[inline]
-pub fn bucket_of_key(key: &[u8], count: u16) -> BucketId {
-    assert!(count > 0, "a tier must have at least one bucket");
-    let bucket = murmur3_32(key, SEED) % u32::from(count) + 1;
-    BucketId(u16::try_from(bucket).expect("bucket id is at most the bucket count"))
-}
+/// An incremental form of [`bucket_of`], which takes the distribution columns one at a time.
+#[derive(Clone, Debug, Default)]
+pub struct BucketHasher(KeyHasher);
 
-/// Computes the 32-bit MurmurHash3 (x86 variant) of `bytes`.
-pub fn murmur3_32(bytes: &[u8], seed: u32) -> u32 {
-    let scramble =
-        |block: u32| block.wrapping_mul(0xcc9e_2d51).rotate_left(15).wrapping_mul(0x1b87_3593);
-    let mut hash = seed;
-    let mut blocks = bytes.chunks_exact(4);
-    for block in &mut blocks {
-        let block = u32::from_le_bytes([block[0], block[1], block[2], block[3]]);
-        hash = (hash ^ scramble(block)).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
+impl BucketHasher {
+    /// Appends the `value` of the next distribution column, which has type `ty`.
+    ///
+    /// Errors: as [`memcomparable::encode`].
+    #[inline]
+    pub fn write(&mut self, ty: SqlType, value: &Datum) -> SqlResult<()> {
+        let value = match (ty, value) {
+            (_, Datum::Null) => KeyValue::Null,
+            (_, Datum::Bool(value)) => KeyValue::Boolean(*value),
+            (_, Datum::Int2(value)) => KeyValue::Integer(i64::from(*value)),
+            (_, Datum::Int4(value)) => KeyValue::Integer(i64::from(*value)),
+            (_, Datum::Int8(value)) => KeyValue::Integer(*value),
+            (_, Datum::Float4(value)) => KeyValue::Double(f64::from(*value)),
+            (_, Datum::Float8(value)) => KeyValue::Double(*value),
+            (_, Datum::Uuid(value)) => KeyValue::Uuid(*value),
+            (SqlType::Text | SqlType::Varchar | SqlType::Name, Datum::Text(value)) => {
+                KeyValue::Text(value)
+            }
+            (SqlType::Bpchar, Datum::Text(value)) => KeyValue::Text(compare::trim_padding(value)),
+            (SqlType::TimestampTz, Datum::Timestamp(micros)) => {
+                KeyValue::from_postgres_timestamp(*micros)
+            }
+            (_, Datum::Numeric(value)) => {
+                self.write_numeric(value);
+                return Ok(());
+            }
+            _ => return self.write_memcomparable(ty, value),
+        };
+        self.0.write(value);
+        Ok(())
     }
-    let tail = blocks.remainder();
-    let tail = tail.iter().rev().fold(0, |block, byte| block << 8 | u32::from(*byte));
-    hash ^= scramble(tail);
-    // The algorithm uses the length modulo 2^32. Keys are far shorter than that.
-    hash ^= bytes.len() as u32;
-    hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
-    hash = (hash ^ hash >> 13).wrapping_mul(0xc2b2_ae35);
-    hash ^ hash >> 16
+
+    /// Returns the bucket, out of `count`, of the columns appended so far. Panics if `count` is 0.
+    #[inline]
+    pub fn bucket(&self, count: u16) -> BucketId {
+        BucketId(self.0.bucket_id(count))
+    }
+
+    fn write_numeric(&mut self, value: &Numeric) {
+        let text = value.to_string();
+        self.0.write(match value {
+            Numeric::NegInfinity => KeyValue::Double(f64::NEG_INFINITY),
+            Numeric::Infinity => KeyValue::Double(f64::INFINITY),
+            Numeric::NaN => KeyValue::Double(f64::NAN),
+            Numeric::Small { .. } | Numeric::Large(_) => KeyValue::Decimal(
+                Decimal::parse(&text).expect("a finite numeric is displayed in plain notation"),
+            ),
+        });
+    }
+
+    fn write_memcomparable(&mut self, ty: SqlType, value: &Datum) -> SqlResult<()> {
+        let mut key = Vec::with_capacity(32);
+        memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut key)?;
+        self.0.write(KeyValue::Encoded(&key));
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Numeric;
+    use crate::{binary_format, text_format};
     use std::collections::BTreeMap;
 
-    /// Checks the hash function against published MurmurHash3 test vectors.
-    #[test]
-    fn published_vectors() {
-        for (text, seed, expected) in [
-            ("", 0, 0),
-            ("", 1, 0x514e_28b7),
-            ("", 0xffff_ffff, 0x81f1_6f39),
-            ("a", 0x9747_b28c, 0x7fa0_9ea6),
-            ("aa", 0x9747_b28c, 0x5d21_1726),
-            ("aaa", 0x9747_b28c, 0x283e_0130),
-            ("aaaa", 0x9747_b28c, 0x5a97_808a),
-            ("Hello, world!", 0x9747_b28c, 0x2488_4cba),
-            ("The quick brown fox jumps over the lazy dog", 0x9747_b28c, 0x2fa8_26cd),
-        ] {
-            assert_eq!(murmur3_32(text.as_bytes(), seed), expected, "{text:?} {seed:x}");
-        }
-    }
-
-    /// Checks that fixed keys map to fixed buckets. The mapping determines where rows are stored,
-    /// so it must never change.
+    /// Checks that fixed keys map to fixed buckets, and that a driver that hashes their binary
+    /// format agrees. The mapping determines where rows are stored, so it must never change.
     #[test]
     fn golden_buckets() {
-        let bucket = |ty, value: Datum| bucket_of(&[(ty, &value)], 3000).unwrap().0;
-        let got = [
-            bucket(SqlType::Int4, Datum::Int4(1)),
-            bucket(SqlType::Int8, Datum::Int8(1)),
-            bucket(SqlType::Text, Datum::text("basalt")),
-            bucket(SqlType::Uuid, Datum::Uuid([7; 16])),
-        ];
-        assert_eq!(got, GOLDEN);
-    }
-
-    const GOLDEN: [u16; 4] = [789, 1435, 639, 2151];
-
-    #[test]
-    fn equal_values_share_a_bucket() {
-        let numeric = |digits, scale| {
-            let value = Datum::Numeric(Numeric::from_parts(digits, scale));
-            bucket_of(&[(SqlType::Numeric, &value)], 3000).unwrap()
-        };
-        assert_eq!(numeric(10, 1), numeric(100, 2));
-        let padded = |s| bucket_of(&[(SqlType::Bpchar, &Datum::text(s))], 3000).unwrap();
-        assert_eq!(padded("a"), padded("a   "));
+        for (ty, text, expected) in [
+            (SqlType::Bool, "true", 2131),
+            (SqlType::Int2, "1", 1934),
+            (SqlType::Int4, "1", 1934),
+            (SqlType::Int8, "1", 1934),
+            (SqlType::Float4, "1.5", 510),
+            (SqlType::Float8, "-0", 84),
+            (SqlType::Numeric, "1.00", 2135),
+            (SqlType::Numeric, "-12.340", 1933),
+            (SqlType::Numeric, "1e-3", 298),
+            (SqlType::Numeric, "1234567890123456789012345678.0", 2001),
+            (SqlType::Numeric, "NaN", 2629),
+            (SqlType::Text, "basalt", 2613),
+            (SqlType::Varchar, "basalt", 2613),
+            (SqlType::Name, "basalt", 2613),
+            (SqlType::Bpchar, "basalt  ", 2613),
+            (SqlType::Uuid, "00112233-4455-6677-8899-aabbccddeeff", 1957),
+            (SqlType::TimestampTz, "2026-01-01 03:00:00.5+03", 2926),
+            (SqlType::Date, "2000-01-02", 789),
+        ] {
+            let value = text_format::parse(ty, -1, text).unwrap();
+            assert_eq!(bucket_of(&[(ty, &value)], 3000).unwrap().0, expected, "{ty:?} {text}");
+            let (mut bytes, mut driver) = (Vec::new(), KeyHasher::new());
+            binary_format::encode(ty, &value, &mut bytes).unwrap();
+            let bucket = driver.write_binary(ty.info().oid, Some(&bytes)).ok();
+            let bucket = bucket.map(|()| driver.bucket_id(3000));
+            assert_eq!(bucket, (ty != SqlType::Date).then_some(expected), "{ty:?} {text}");
+        }
     }
 
     #[test]

@@ -150,6 +150,24 @@ pub enum Distribution {
     Sharded { columns: Vec<ColumnIndex>, tier: String },
 }
 
+/// Returns the distribution key of a table that declares none: the first column of `primary_key`, so
+/// that rows with a common key prefix are stored together. If the column's type has too few values
+/// to fill the buckets, as `boolean` and enum types do, the key extends to the next column.
+pub fn default_distribution_key(
+    primary_key: &[ColumnIndex],
+    columns: &[ColumnDef],
+) -> Vec<ColumnIndex> {
+    let has_many_values = |column: &ColumnIndex| {
+        !matches!(
+            columns[usize::from(*column)].ty,
+            SqlType::Bool | SqlType::Char | SqlType::Enum(_)
+        )
+    };
+    let length =
+        primary_key.iter().position(has_many_values).map_or(primary_key.len(), |at| at + 1);
+    primary_key[..length].to_vec()
+}
+
 /// The storage engine of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
@@ -330,6 +348,9 @@ pub struct TableDef {
     pub primary_key_name: String,
     pub primary_key_id: IndexId,
     pub distribution: Distribution,
+    /// Whether the distribution key was chosen by [`default_distribution_key`] and not by the user.
+    /// It then follows changes of the primary key.
+    pub has_default_distribution_key: bool,
     pub engine: Engine,
     pub unlogged: bool,
     pub indexes: Vec<IndexDef>,
@@ -444,6 +465,11 @@ impl TableDef {
     /// Returns whether replica sets store the relation, which is true of all but plain views.
     pub fn has_storage(&self) -> bool {
         self.view().is_none()
+    }
+
+    /// Returns the distribution key if the user has declared it, and otherwise no columns.
+    pub fn declared_distribution_key(&self) -> &[ColumnIndex] {
+        if self.has_default_distribution_key { &[] } else { self.distribution_columns() }
     }
 
     /// Returns the columns whose hash determines a row's bucket. Empty for a global table.

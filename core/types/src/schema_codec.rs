@@ -189,6 +189,7 @@ wire_struct!(TableDef {
     primary_key_name,
     primary_key_id,
     distribution,
+    has_default_distribution_key,
     engine,
     unlogged,
     indexes,
@@ -232,6 +233,7 @@ mod tests {
             primary_key_name: "t_pkey".into(),
             primary_key_id: IndexId(16_385),
             distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+            has_default_distribution_key: true,
             engine: Engine::Memtx,
             unlogged: false,
             indexes: vec![IndexDef {

@@ -1,7 +1,7 @@
 //! Test rows for the `accounts` table, which has `bigint`, `text`, `numeric` and `timestamptz`
 //! columns.
 
-use basalt_core::types::bucket::bucket_of_key;
+use basalt_core::types::bucket::bucket_of;
 use basalt_core::types::schema::TableRef;
 use basalt_core::types::{Datum, KeyOrder, Numeric, RowLayout, RowWrite, SqlType, memcomparable};
 use basalt_fuzz::schema::Schema;
@@ -26,7 +26,7 @@ impl Accounts {
         let mut row = Vec::new();
         self.layout.encode(&values(id), &mut row).expect("values match the column types");
         let key = key(id);
-        let bucket = bucket_of_key(&key, BUCKETS);
+        let bucket = bucket_of(&[(SqlType::Int8, &Datum::Int8(id))], BUCKETS).expect("an integer");
         RowWrite { table: self.table.id, bucket, key, row: Some(row.into()) }
     }
 }

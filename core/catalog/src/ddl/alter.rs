@@ -3,9 +3,7 @@
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
-use basalt_types::schema::{
-    ColumnIndex, Distribution, Identity, RelationKind, TableDef, TableRef, ViewDef,
-};
+use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef, TableRef, ViewDef};
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
@@ -207,6 +205,9 @@ impl Resolver<'_> {
             return Ok(false);
         };
         self.drop_dependents(builder, position, cascade)?;
+        if builder.table.distribution_columns().contains(&position) {
+            builder.table.has_default_distribution_key = true;
+        }
         if builder.table.primary_key.contains(&position) {
             self.drop_primary_key(builder)?;
         }
@@ -327,15 +328,9 @@ impl Resolver<'_> {
         }
         let index = table.primary_key_id;
         table.constraints.deferrable.retain(|deferrable| *deferrable != index);
-        let old = std::mem::replace(&mut table.primary_key, vec![key]);
-        match &mut table.distribution {
-            // The default distribution follows the primary key.
-            Distribution::Sharded { columns, .. } if *columns == old => *columns = vec![key],
-            Distribution::Sharded { columns, .. } => {
-                drop(table.primary_key.splice(0..0, columns.clone()))
-            }
-            Distribution::Global => {}
-        }
+        table.primary_key = table.declared_distribution_key().to_vec();
+        table.primary_key.push(key);
+        builder.update_default_distribution_key();
         builder.has_new_key = true;
         Ok(())
     }
@@ -369,15 +364,13 @@ impl Resolver<'_> {
             Some(name) => names.claim(name)?,
             None => table.primary_key_name.clone(),
         };
-        if let Distribution::Sharded { columns: by, .. } = &mut table.distribution {
-            if by.iter().any(|column| hidden.contains(column)) {
-                *by = columns.to_vec();
-            } else if let Some(missing) = by.iter().find(|column| !columns.contains(column)) {
-                let missing = &table.columns[usize::from(*missing)].name;
-                return Err(missing_distribution_column(&table.name, missing));
-            }
+        let declared = table.declared_distribution_key();
+        if let Some(missing) = declared.iter().find(|column| !columns.contains(column)) {
+            let missing = &table.columns[usize::from(*missing)].name;
+            return Err(missing_distribution_column(&table.name, missing));
         }
         table.primary_key = columns.to_vec();
+        builder.update_default_distribution_key();
         hidden.into_iter().for_each(|column| builder.drop_column(column));
         builder.has_new_key = true;
         Ok(())

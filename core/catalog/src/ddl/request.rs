@@ -729,6 +729,13 @@ impl Wire for NamespaceAlteration {
     }
 }
 
+impl DistributionRequest {
+    /// Returns whether the table is sharded by a key that the request does not specify.
+    pub fn has_default_key(&self) -> bool {
+        matches!(self, DistributionRequest::Sharded { columns, .. } if columns.is_empty())
+    }
+}
+
 impl Wire for DistributionRequest {
     fn write(&self, w: &mut Writer) {
         match self {

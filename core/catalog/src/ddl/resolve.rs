@@ -15,7 +15,7 @@ use basalt_expr::{Expr, function};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
-    RelationKind, TableDef, TableRef,
+    RelationKind, TableDef, TableRef, default_distribution_key,
 };
 use basalt_types::{SqlType, memcomparable};
 
@@ -157,6 +157,7 @@ impl Resolver<'_> {
             primary_key_name,
             primary_key_id,
             distribution,
+            has_default_distribution_key: request.distribution.has_default_key(),
             engine: request.engine,
             unlogged: request.unlogged,
             indexes: Vec::new(),
@@ -223,8 +224,7 @@ impl Resolver<'_> {
             return Ok((primary_key, Distribution::Global));
         };
         let distribution_key = match distribution_key.is_empty() {
-            true if request.primary_key.is_empty() => vec![primary_key[primary_key.len() - 1]],
-            true => primary_key.clone(),
+            true => default_distribution_key(&primary_key, columns),
             false => distribution_key.clone(),
         };
         check_contains(&primary_key, &distribution_key, columns, "primary key")?;

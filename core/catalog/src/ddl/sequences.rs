@@ -113,6 +113,7 @@ impl Resolver<'_> {
             primary_key: key.clone(),
             primary_key_id: IndexId(self.allocate_oid()),
             distribution: Distribution::Sharded { columns: key, tier: self.tier(None)? },
+            has_default_distribution_key: true,
             engine: Engine::Memtx,
             unlogged: false,
             indexes: Vec::new(),

@@ -28,7 +28,9 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Distribution, TableDef, TableRef};
+use basalt_types::schema::{
+    ColumnDef, ColumnIndex, Distribution, TableDef, TableRef, default_distribution_key,
+};
 use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
 
@@ -86,7 +88,7 @@ pub(super) struct TableBuilder {
     converted: BTreeSet<ColumnIndex>,
     /// Whether existing rows must be scanned because they may violate a new constraint.
     pub needs_validation: bool,
-    /// Whether the primary key changes.
+    /// Whether the primary key or the distribution changes.
     pub has_new_key: bool,
     /// Whether a generated column was added, whose values must be computed for existing rows.
     pub has_new_generated_columns: bool,
@@ -163,6 +165,18 @@ impl TableBuilder {
         self.dropped.insert(column);
     }
 
+    /// Derives the distribution key from the primary key again, unless the user has declared it.
+    pub fn update_default_distribution_key(&mut self) {
+        let table = &mut self.table;
+        if let Distribution::Sharded { columns, .. } = &mut table.distribution
+            && table.has_default_distribution_key
+        {
+            let key = default_distribution_key(&table.primary_key, &table.columns);
+            self.has_new_key |= *columns != key;
+            *columns = key;
+        }
+    }
+
     fn needs_rewrite(&self) -> bool {
         let is_new = |values: &ColumnValueSource| {
             matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
@@ -178,6 +192,8 @@ impl TableBuilder {
     /// existing rows as needed.
     pub fn finish(mut self, resolver: &mut Resolver<'_>) -> SqlResult<SchemaOp> {
         self.check_foreign_key_types(resolver)?;
+        // The default key also depends on the types of the primary key's columns.
+        self.update_default_distribution_key();
         let needs_rewrite = self.needs_rewrite();
         for (column, values) in self.table.columns.iter_mut().zip(&self.values) {
             match values {

@@ -58,6 +58,7 @@ impl Resolver<'_> {
             primary_key: primary_key.clone(),
             primary_key_id: IndexId(self.allocate_oid()),
             distribution: Distribution::Sharded { columns: primary_key, tier: self.tier(None)? },
+            has_default_distribution_key: true,
             engine: Engine::Memtx,
             unlogged: false,
             indexes: Vec::new(),

@@ -337,17 +337,17 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 /// Returns `reloptions`: the parameters of `CREATE TABLE … WITH (…)` that reproduce the table's
-/// distribution, which is how pg_dump preserves it. The default distribution yields NULL, so that
-/// the dump of such a table can also be restored into PostgreSQL.
+/// distribution, which is how pg_dump preserves it. A table that declares none yields NULL, so that
+/// its dump can also be restored into PostgreSQL.
 fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum {
     let mut parameters = Vec::new();
     match &table.distribution {
         _ if table.kind != RelationKind::Table => {}
         Distribution::Global => parameters.push("distributed_globally=true".to_owned()),
         Distribution::Sharded { columns, tier } => {
-            let key = || columns.iter().map(|column| &table.columns[usize::from(*column)]);
-            if *columns != table.primary_key && !key().any(|column| column.hidden) {
-                let names: Vec<_> = key().map(|column| quote_identifier(&column.name)).collect();
+            if !table.has_default_distribution_key {
+                let key = columns.iter().map(|column| &table.columns[usize::from(*column)]);
+                let names: Vec<_> = key.map(|column| quote_identifier(&column.name)).collect();
                 parameters.push(format!("distributed_by={}", names.join(", ")));
             }
             if view.ring.tiers.get(tier).is_some_and(|tier| !tier.is_default) {
