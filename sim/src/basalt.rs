@@ -251,6 +251,10 @@ impl<W> Inspectable for Basalt<W> {
         Some(Ownership { group, applied, buckets })
     }
 
+    fn global_digest(&self) -> Option<u64> {
+        self.instance.global_digest()
+    }
+
     fn check_stores(&self) -> Result<(), String> {
         self.instance.check_stores()
     }

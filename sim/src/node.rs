@@ -229,6 +229,11 @@ pub trait Inspectable {
         None
     }
 
+    /// Returns a hash of the node's copy of the global tables, or `None` if it has none.
+    fn global_digest(&self) -> Option<u64> {
+        None
+    }
+
     /// Checks that the node's rows, indexes and memory accounting are consistent. Scans every row.
     ///
     /// # Errors

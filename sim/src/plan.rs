@@ -36,8 +36,12 @@ pub const TIMEOUT_MS: &str = "timeout_ms";
 pub const KEYLESS: &str = "keyless";
 
 /// The [`Plan::limits`] key that shards the `items` table across all replica sets, instead of
-/// keeping it in one.
+/// making it global.
 pub const SPREADS_ITEMS: &str = "spreads_items";
+
+/// The [`Plan::limits`] key that makes the tables of the transactional workloads global, except for
+/// the child table of the foreign key.
+pub const GLOBAL_TABLES: &str = "global_tables";
 
 /// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
 /// work costs were measured.
@@ -278,6 +282,7 @@ impl Plan {
             (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
             (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
             (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
+            (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),
             (SetupOption::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];

@@ -44,8 +44,8 @@ use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    ClientPlan, FORMAT, Fault, KEYLESS, MOVES_BUCKETS, Plan, SLICE_ROWS, SPREADS_ITEMS,
-    TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
+    ClientPlan, FORMAT, Fault, GLOBAL_TABLES, KEYLESS, MOVES_BUCKETS, Plan, SLICE_ROWS,
+    SPREADS_ITEMS, TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::sql_scenario;
 use crate::workload::{
@@ -571,6 +571,8 @@ fn generate_limits(
         limits.extend(keyless.into_iter().chain(timeout));
         let spreads = topology.has_several_sets() && root.fork("items").below(2) == 0;
         limits.extend(spreads.then(|| (SPREADS_ITEMS.to_owned(), 1)));
+        let is_global = topology.has_several_sets() && root.fork("global").below(4) == 0;
+        limits.extend(is_global.then(|| (GLOBAL_TABLES.to_owned(), 1)));
     }
     if faults.iter().any(|fault| NEED_SMALL_FILES.contains(&fault.kind)) {
         limits.extend(small_files());

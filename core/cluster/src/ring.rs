@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{BucketId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, Wire};
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, Wire};
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{ADMIN, Secret, User};
@@ -44,9 +44,6 @@ pub enum Applied {
 /// The result of [`RingState::apply`]. An error is a deterministic rejection of the entry.
 pub type ApplyOutcome = SqlResult<Applied>;
 
-/// The tier name under which the bucket of the global tables is stored.
-const NO_TIER: &str = "";
-
 /// The cluster's replicated metadata as of log index `applied`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RingState {
@@ -60,9 +57,10 @@ pub struct RingState {
     /// directories cannot rejoin.
     pub instances: BTreeMap<InstanceId, Instance>,
     /// The bucket map, keyed by tier and the first bucket of each range. A tier's ranges have no
-    /// overlaps or gaps. The bucket of the global tables is stored under [`NO_TIER`]. It has no
-    /// entry until it first moves, and until then belongs to the first replica set.
+    /// overlaps or gaps.
     pub buckets: BTreeMap<(String, u16), BucketRange>,
+    /// The replica sets that store a copy of the global tables, in the order in which they got it.
+    pub global_copies: Vec<GroupId>,
     /// For each source replica set, the `order` of its latest
     /// [`RingEntry::SetMigrationDestinations`] and the destinations to which it may be migrating
     /// buckets. A destination may hold the only copy of some rows before `buckets` lists it as
@@ -147,7 +145,7 @@ impl RingState {
     /// Returns whether a replica set may hold rows. This includes migration destinations, because
     /// the bucket map is updated only after buckets have moved.
     pub fn owns_buckets(&self, set: GroupId) -> bool {
-        self.global_owner() == set
+        self.global_copies.contains(&set)
             || self.buckets.values().any(|range| range.owner == set)
             || self
                 .migration_destinations
@@ -172,18 +170,9 @@ impl RingState {
         self.migration_destinations.get(&source).map_or(&[], |(_, destinations)| destinations)
     }
 
-    /// Returns the replica set that stores the rows of global tables.
-    pub fn global_owner(&self) -> GroupId {
-        let listed = self.buckets.get(&(NO_TIER.to_owned(), BucketId::GLOBAL.0));
-        listed.map_or(GroupId::FIRST, |range| range.owner)
-    }
-
-    /// Returns the bucket ranges of all tiers as (tier, first bucket, range), excluding the bucket
-    /// of the global tables.
+    /// Returns the bucket ranges of all tiers as (tier, first bucket, range).
     pub fn sharded_buckets(&self) -> impl Iterator<Item = (&str, u16, BucketRange)> {
-        let runs =
-            self.buckets.iter().map(|((tier, first), range)| (tier.as_str(), *first, *range));
-        runs.filter(|(tier, ..)| *tier != NO_TIER)
+        self.buckets.iter().map(|((tier, first), range)| (tier.as_str(), *first, *range))
     }
 
     /// Returns a parameter's value for `tier`, falling back to the cluster-wide value and then to
@@ -251,6 +240,8 @@ impl RingState {
             RingEntry::SetBucketOwner { first, last, owner } => {
                 self.set_bucket_owner(*first, *last, *owner)
             }
+            RingEntry::AddGlobalCopy { set } => Ok(self.add_global_copy(*set)),
+            RingEntry::RemoveGlobalCopy { set } => self.remove_global_copy(*set),
             RingEntry::SetMigrationDestinations { source, order, destinations } => {
                 self.set_migration_destinations(*source, *order, destinations)
             }
@@ -277,6 +268,7 @@ impl RingState {
         });
         state.tiers = tiers.into_iter().map(|t| (t.name.clone(), t)).collect();
         state.add_replicaset(&bootstrap.replicaset)?;
+        state.global_copies.push(bootstrap.replicaset.id);
         state.add_instance(&bootstrap.instance, bootstrap.at)?;
         if let Some(admin) = state.catalog.users.get(ADMIN).filter(|_| bootstrap.admin.is_some()) {
             let admin = User { verifier: bootstrap.admin.clone(), ..admin.clone() };
@@ -287,15 +279,10 @@ impl RingState {
     }
 
     /// Records in the bucket map that the replica set `owner` owns the default tier's buckets
-    /// `first..=last`, and merges adjacent ranges that have the same owner. The range `0..=0`
-    /// denotes the bucket of the global tables. Fails with 40001 if the range is invalid.
+    /// `first..=last`, and merges adjacent ranges that have the same owner. Fails with 40001 if the
+    /// range is invalid.
     fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
         self.replicaset_mut(owner)?;
-        if (first, last) == (BucketId::GLOBAL.0, BucketId::GLOBAL.0) {
-            let is_new = self.global_owner() != owner;
-            self.buckets.insert((NO_TIER.to_owned(), first), BucketRange { last, owner });
-            return Ok(done_if(is_new));
-        }
         let Some(tier) = self.tiers.values().find(|tier| tier.is_default) else {
             return Err(conflict("the cluster has no default tier"));
         };
@@ -323,6 +310,23 @@ impl RingState {
         self.buckets.retain(|(tier, _), _| *tier != name);
         self.buckets.extend(new.into_iter().map(|(first, range)| ((name.clone(), first), range)));
         Ok(done_if(is_new))
+    }
+
+    /// Lists `set` as storing a copy of the global tables. A delayed duplicate of the entry can list
+    /// a copy that was dropped since, in which case the governor removes it again.
+    fn add_global_copy(&mut self, set: GroupId) -> Applied {
+        let is_new = !self.global_copies.contains(&set) && self.members(set).next().is_some();
+        self.global_copies.extend(is_new.then_some(set));
+        done_if(is_new)
+    }
+
+    fn remove_global_copy(&mut self, set: GroupId) -> ApplyOutcome {
+        if self.global_copies == [set] {
+            return Err(conflict(format!("replica set {set} has the last copy of global tables")));
+        }
+        let was_listed = self.global_copies.contains(&set);
+        self.global_copies.retain(|listed| *listed != set);
+        Ok(done_if(was_listed))
     }
 
     fn set_migration_destinations(
@@ -730,6 +734,7 @@ impl RingState {
         self.replicasets.write(&mut w);
         self.instances.write(&mut w);
         self.buckets.write(&mut w);
+        self.global_copies.write(&mut w);
         self.catalog.write(&mut w);
         self.drafts.write(&mut w);
         self.config.write(&mut w);
@@ -769,6 +774,7 @@ impl RingState {
             replicasets: Wire::read(&mut r)?,
             instances: Wire::read(&mut r)?,
             buckets: Wire::read(&mut r)?,
+            global_copies: Wire::read(&mut r)?,
             migration_destinations: BTreeMap::new(),
             catalog: Wire::read(&mut r)?,
             drafts: Wire::read(&mut r)?,

@@ -111,6 +111,15 @@ pub enum RingEntry {
         last: u16,
         owner: GroupId,
     },
+    /// Records that a replica set has received a copy of the global tables, which every later write
+    /// to them must reach.
+    AddGlobalCopy {
+        set: GroupId,
+    },
+    /// Records that a replica set has dropped its copy of the global tables.
+    RemoveGlobalCopy {
+        set: GroupId,
+    },
     /// Records the destination replica sets to which a source replica set may be migrating buckets.
     /// The destinations may hold the only copy of some rows, so they cannot be expelled. The entry
     /// is ignored unless `order` is higher than in the source's previous such entry.
@@ -141,6 +150,8 @@ mod tag {
     pub const SET_BUCKET_OWNER: u8 = 20;
     pub const SET_MIGRATION_DESTINATIONS: u8 = 21;
     pub const EXPEL_REPLICASET: u8 = 23;
+    pub const ADD_GLOBAL_COPY: u8 = 10;
+    pub const REMOVE_GLOBAL_COPY: u8 = 11;
 }
 
 impl RingEntry {
@@ -217,6 +228,8 @@ impl Wire for RingEntry {
             RingEntry::SetClusterVersion { version } => {
                 put!(w, tag::SET_CLUSTER_VERSION, version);
             }
+            RingEntry::AddGlobalCopy { set } => put!(w, tag::ADD_GLOBAL_COPY, set),
+            RingEntry::RemoveGlobalCopy { set } => put!(w, tag::REMOVE_GLOBAL_COPY, set),
             RingEntry::SetBucketOwner { first, last, owner } => {
                 put!(w, tag::SET_BUCKET_OWNER, first, last, owner);
             }
@@ -269,6 +282,8 @@ impl Wire for RingEntry {
                 value: Wire::read(r)?,
             },
             tag::SET_CLUSTER_VERSION => RingEntry::SetClusterVersion { version: Wire::read(r)? },
+            tag::ADD_GLOBAL_COPY => RingEntry::AddGlobalCopy { set: Wire::read(r)? },
+            tag::REMOVE_GLOBAL_COPY => RingEntry::RemoveGlobalCopy { set: Wire::read(r)? },
             tag::SET_BUCKET_OWNER => RingEntry::SetBucketOwner {
                 first: Wire::read(r)?,
                 last: Wire::read(r)?,

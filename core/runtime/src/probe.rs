@@ -137,6 +137,10 @@ canaries! {
     /// A transaction of any size is appended and applied in one turn.
     CommitInOneTurn => "turns",
 
+    /// A write to a global table skips the last copy.
+    SkipGlobalCopy => "acks linearizability serializability invariants sql replicas",
+    /// The source of a new copy of the global tables accepts writes that do not reach that copy.
+    MissNewGlobalCopy => "acks linearizability serializability invariants sql replicas",
     /// A bucket keeps being served while its rows are migrating away.
     ServeLeavingBucket => "acks linearizability serializability invariants sql",
     /// The destination of a migration serves the bucket before the source has logged the handoff.

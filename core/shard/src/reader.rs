@@ -304,6 +304,7 @@ impl Reader for StoreReader<'_> {
         let shard = self.shard(request.table)?;
         let (store, ledger) = (&shard.store, &shard.ledger);
         let bucket = match request.source {
+            _ if request.table.is_global() => Some(BucketId::GLOBAL),
             ScanSource::Bucket(bucket) => Some(bucket),
             ScanSource::AllBuckets | ScanSource::Index(_) => None,
         };

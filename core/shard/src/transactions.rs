@@ -45,6 +45,7 @@
 //! continues under its new definition, unless its rows were replaced or an index was dropped.
 
 mod draft_view;
+mod global_writes;
 mod locking;
 mod read_committed;
 mod shared_snapshot;
@@ -175,6 +176,9 @@ struct OpenTransaction {
     /// The store's table change counter when the latest attempt began.
     attempt_table_changes: u64,
     draft: DraftView,
+    /// The value of `Ledger::copied_at` when the transaction's writes to global tables were last
+    /// known to reach every copy.
+    copies_checked_at: LogIndex,
     /// The memory reservation for the read set, buffered writes and locks.
     memory: Memory,
     /// The time of the last statement or liveness probe.
@@ -663,6 +667,7 @@ impl Transactions {
                     table_versions: BTreeMap::new(),
                     attempt_table_changes: shard.store.table_changes(),
                     draft: DraftView::default(),
+                    copies_checked_at: LogIndex(0),
                     memory: memory(),
                     last_contact: now,
                     unanswered: 0,
@@ -1033,6 +1038,7 @@ impl Transactions {
         if open.table_versions.iter().any(changed) {
             return Err(conflict("a table that it used was changed"));
         }
+        open.check_copies(shard)?;
         let reads =
             [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
         if shard.conflicting_prepared(Some(progress.id), reads).is_some() {

@@ -55,7 +55,11 @@ pub async fn run(
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().now.wall.since_2000();
-    for group in owners.groups(Placement::of(old)) {
+    let mut groups = owners.groups(Placement::of(old));
+    if old.is_global() {
+        groups.truncate(1);
+    }
+    for group in groups {
         let mut page = LookupResult::default();
         while !page.done {
             owners.transaction.next_attempt();
@@ -126,9 +130,11 @@ async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
         let state = owners.instance.borrow();
         (state.bucket_map.clone(), state.leader_wait_deadline())
     };
-    writes
-        .into_iter()
-        .for_each(|write| by_group.entry(map.owner(write.bucket)).or_default().push(write));
+    for write in writes {
+        for group in map.owners(write.bucket) {
+            by_group.entry(*group).or_default().push(write.clone());
+        }
+    }
     let send = async |(group, writes): (&GroupId, &Vec<RowWrite>)| {
         let transaction = owners.transaction.progress(*group);
         let request = || DraftRequest::Fill { transaction, writes: writes.clone() };

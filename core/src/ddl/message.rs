@@ -77,7 +77,9 @@ pub struct DraftStatus {
     pub users: Vec<TransactionId>,
     /// The number of buckets that the replica set owns, without the bucket of global tables.
     pub buckets: u16,
-    pub has_global_bucket: bool,
+    /// The ring index from which the ring lists all copies that were made from this replica set's
+    /// global tables, or `None` if it does not serve them.
+    pub global_copy: Option<LogIndex>,
     /// The schema version of the replica set.
     pub schema: CatalogVersion,
     /// The values taken from a sequence.
@@ -98,12 +100,4 @@ wire_enum!(SequenceOperation {
     1 = Set { last, is_called },
 });
 wire_struct!(Installation { table, draft, committed });
-wire_struct!(DraftStatus {
-    is_ready,
-    is_queued,
-    users,
-    buckets,
-    has_global_bucket,
-    schema,
-    values
-});
+wire_struct!(DraftStatus { is_ready, is_queued, users, buckets, global_copy, schema, values });

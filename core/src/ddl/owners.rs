@@ -7,9 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{
-    BucketId, CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
-};
+use basalt_base::{CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_cluster::RingState;
 use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::draft::Draft;
@@ -33,7 +31,7 @@ use crate::wait::{self, unless_interrupted};
 /// The replica sets that a table's rows can be on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Placement {
-    /// The owner of the bucket of global tables.
+    /// All replica sets with a copy of the global tables.
     Global,
     /// All owners of buckets.
     Sharded,
@@ -72,7 +70,10 @@ impl Owners<'_> {
     pub fn groups(&self, placement: Placement) -> Vec<GroupId> {
         let map = &self.instance.borrow().bucket_map;
         match placement {
-            Placement::Global => vec![map.owner(BucketId::GLOBAL)],
+            Placement::Global => {
+                let has_copy = |group: &GroupId| map.global_copies().contains(group);
+                map.groups().iter().copied().filter(has_copy).collect()
+            }
             Placement::Sharded => map.groups().iter().copied().collect(),
         }
     }
@@ -176,8 +177,10 @@ impl Owners<'_> {
         let is_covered = {
             let state = self.instance.borrow();
             let map = &state.bucket_map;
-            let has_global =
-                statuses.get(&map.owner(BucketId::GLOBAL)).is_some_and(|s| s.has_global_bucket);
+            let has_global = map.global_copies().iter().all(|group| {
+                let copied_at = statuses.get(group).and_then(|status| status.global_copy);
+                copied_at.is_some_and(|index| index <= map.ring_index())
+            });
             let has_its_share = |(group, count): (&GroupId, &usize)| {
                 statuses.get(group).is_some_and(|status| usize::from(status.buckets) == *count)
             };
@@ -186,7 +189,7 @@ impl Owners<'_> {
         };
         if is_covered {
             let owns = |(_, status): &(&GroupId, &DraftStatus)| {
-                status.buckets > 0 || status.has_global_bucket
+                status.buckets > 0 || status.global_copy.is_some()
             };
             if let Some(draft) = self.transaction.draft.borrow_mut().as_mut() {
                 draft.groups.extend(statuses.iter().filter(owns).map(|(group, _)| *group));

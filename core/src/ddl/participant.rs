@@ -92,7 +92,8 @@ impl State {
             }
         };
         status.buckets = u16::try_from(self.owned_bucket_count().0).unwrap_or(u16::MAX);
-        status.has_global_bucket = self.owns(BucketId::GLOBAL);
+        status.global_copy =
+            self.owns(BucketId::GLOBAL).then_some(self.led_shard()?.ledger.copied_at());
         status.schema = self.led_shard()?.schema;
         Ok(status)
     }

@@ -194,6 +194,13 @@ async fn send_step(instance: &InstanceHandle, step: Step) {
                 },
             )
         }
+        Step::CopyGlobalTables { from, to } => {
+            let request = ShardRequest::MigrateBuckets { buckets: vec![BucketId::GLOBAL], to };
+            (from, RequestKind::Shard { group: from, request })
+        }
+        Step::DropGlobalTables { set } => {
+            (set, RequestKind::Shard { group: set, request: ShardRequest::DropGlobalTables })
+        }
     };
     let outcome =
         async { Some(client::call_leader(instance, request.0, request.1, deadline).await) };

@@ -297,14 +297,31 @@ impl Instance {
         Some(state.shard.as_ref()?.ledger.changes())
     }
 
-    /// Returns this instance's replica set, its applied index, and the buckets that it owns at that
-    /// index.
+    /// Returns this instance's replica set, its applied index, and the buckets of sharded tables
+    /// that it owns at that index.
     pub fn owned_buckets(&self) -> Option<(GroupId, LogIndex, Vec<BucketId>)> {
         let state = self.state.borrow();
         let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
-        let all = (0..=ring.state.default_bucket_count()).map(BucketId);
+        let all = (1..=ring.state.default_bucket_count()).map(BucketId);
         let owned = all.filter(|bucket| shard.ledger.owns(*bucket)).collect();
         Some((shard.group.id(), shard.applied, owned))
+    }
+
+    /// Returns a hash of all rows of global tables, or `None` if this replica serves no copy of them.
+    pub fn global_digest(&self) -> Option<u64> {
+        let state = self.state.borrow();
+        let store = &state.shard.as_ref().filter(|_| state.owns(BucketId::GLOBAL))?.store;
+        let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+        for table in store.tables() {
+            let (all, newest) = (basalt_storage::ALL_KEYS, basalt_base::Timestamp::MAX);
+            for (_, seen) in store.scan(table.id, BucketId::GLOBAL, all, newest) {
+                if let Some(row) = seen.row {
+                    hasher.update(&table.id.0.to_be_bytes());
+                    hasher.update(row);
+                }
+            }
+        }
+        Some(hasher.digest())
     }
 
     /// Verifies that the local indexes and counters are consistent with the rows. This scans all

@@ -112,6 +112,7 @@ impl<'a> StatementAttempt<'a> {
             Some(progress) => Some(state.begin_statement(progress, prepared.access.tables())?),
             None => None,
         };
+        state.check_local_global_writes(&prepared.access, transaction_progress)?;
         let constraint_modes = transaction_progress
             .map_or_else(ConstraintModes::default, |progress| {
                 state.transactions.constraint_modes(progress.id)

@@ -64,6 +64,9 @@ impl State {
             // deferred checks.
             return Route::Several;
         }
+        if self.needs_all_copies(&prepared.access) {
+            return Route::Several;
+        }
         if prepared.access.uses_sequences {
             // A sequence value may determine a row's bucket.
             return Route::Several;
@@ -72,12 +75,32 @@ impl State {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
             return Route::One(self.own_group());
         };
-        let owners: BTreeSet<GroupId> = buckets.iter().map(|b| self.bucket_map.owner(*b)).collect();
+        let owners: BTreeSet<GroupId> =
+            self.readers_of(&buckets, statement).map(|(_, group)| group).collect();
         match (scans_all_buckets, owners.len()) {
             (false, 0) => Route::One(self.own_group()),
             (false, 1) => Route::One(*owners.first().expect("exactly one owner")),
             _ => Route::Several,
         }
+    }
+
+    /// Returns each of `buckets` with the replica set from which `statement` reads it. The global
+    /// tables are read where the other buckets are.
+    pub fn readers_of(
+        &self,
+        buckets: &BTreeSet<BucketId>,
+        statement: &Statement<'_>,
+    ) -> impl Iterator<Item = (BucketId, GroupId)> {
+        let map = &self.bucket_map;
+        let global = move || {
+            let sharded = buckets.range(BucketId(1)..).next().map(|bucket| map.owner(*bucket));
+            let nearest = || self.global_copy_for(statement.context.transaction.as_deref());
+            sharded.filter(|group| map.global_copies().contains(group)).unwrap_or_else(nearest)
+        };
+        buckets.iter().map(move |bucket| match *bucket {
+            BucketId::GLOBAL => (*bucket, global()),
+            _ => (*bucket, map.owner(*bucket)),
+        })
     }
 
     /// Returns the buckets that a dry run of the statement accesses, and whether it needs all
@@ -135,9 +158,8 @@ impl Reader for BucketRecorder<'_> {
         _: usize,
         _: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        let is_global = request.table.distribution_columns().is_empty();
         let bucket = match request.source {
-            _ if is_global => Some(BucketId::GLOBAL),
+            _ if request.table.is_global() => Some(BucketId::GLOBAL),
             ScanSource::Bucket(bucket) => Some(bucket),
             ScanSource::AllBuckets | ScanSource::Index(_) => None,
         };

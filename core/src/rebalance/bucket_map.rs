@@ -13,8 +13,8 @@ pub struct BucketMap {
     /// The owner of each bucket range, keyed by the range's last bucket. The ranges are contiguous
     /// from bucket 1.
     ranges: BTreeMap<u16, GroupId>,
-    /// The replica set that stores global tables.
-    global: GroupId,
+    /// The replica sets that store the global tables, oldest copy first. Never empty.
+    global: Vec<GroupId>,
     groups: BTreeSet<GroupId>,
     /// The ring index that the map reflects.
     ring_index: LogIndex,
@@ -22,8 +22,7 @@ pub struct BucketMap {
 
 impl Default for BucketMap {
     fn default() -> BucketMap {
-        let global = GroupId::FIRST;
-        let groups = BTreeSet::from([global]);
+        let (global, groups) = (vec![GroupId::FIRST], BTreeSet::from([GroupId::FIRST]));
         BucketMap { ranges: BTreeMap::new(), global, groups, ring_index: LogIndex(0) }
     }
 }
@@ -40,16 +39,36 @@ impl BucketMap {
         let ranges = ring.buckets.iter().filter(|((name, _), _)| *name == tier.name);
         let ranges: BTreeMap<u16, GroupId> =
             ranges.map(|(_, range)| (range.last, range.owner)).collect();
-        let global = ring.global_owner();
-        (map.ranges, map.global) = (ranges, global);
-        map.groups = map.ranges.values().copied().chain([map.global]).collect();
+        (map.ranges, map.global) = (ranges, ring.global_copies.clone());
+        map.groups = map.ranges.values().chain(&map.global).copied().collect();
     }
 
+    /// Returns the owner of `bucket`. For the global tables, this is the replica set with the oldest
+    /// copy, from which new copies are made.
     pub fn owner(&self, bucket: BucketId) -> GroupId {
         if bucket == BucketId::GLOBAL {
-            return self.global;
+            return self.global[0];
         }
         self.ranges.range(bucket.0..).next().map_or(GroupId::FIRST, |(_, owner)| *owner)
+    }
+
+    /// Returns the replica sets that a write to `bucket` must reach.
+    pub fn owners(&self, bucket: BucketId) -> &[GroupId] {
+        if bucket == BucketId::GLOBAL {
+            return &self.global;
+        }
+        let range = self.ranges.range(bucket.0..).next();
+        range.map_or(&[GroupId::FIRST], |(_, owner)| std::slice::from_ref(owner))
+    }
+
+    /// Returns the replica sets that store a copy of the global tables.
+    pub fn global_copies(&self) -> &[GroupId] {
+        &self.global
+    }
+
+    /// Returns the ring index that the map reflects.
+    pub fn ring_index(&self) -> LogIndex {
+        self.ring_index
     }
 
     /// Returns the replica sets that own buckets or global tables.
@@ -57,9 +76,9 @@ impl BucketMap {
         &self.groups
     }
 
-    /// Returns whether every bucket has the same owner in both maps.
+    /// Returns whether every bucket of sharded tables has the same owner in both maps.
     pub fn has_same_owners(&self, other: &BucketMap) -> bool {
-        (&self.ranges, self.global) == (&other.ranges, other.global)
+        self.ranges == other.ranges
     }
 
     /// Returns the number of buckets that each replica set owns.
@@ -91,7 +110,7 @@ mod tests {
         let ranges = BTreeMap::from([(10, first), (20, second), (30, first)]);
         let map = BucketMap {
             ranges,
-            global: first,
+            global: vec![first],
             groups: BTreeSet::from([first, second]),
             ring_index,
         };

@@ -35,6 +35,7 @@ use basalt_shard::{ShardReplica, TURN_BYTES};
 use basalt_storage::{ALL_KEYS, Store};
 use basalt_types::RowWrite;
 
+use super::global_copies;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -81,9 +82,8 @@ pub async fn migrate(
     let Ok(term) = instance.borrow().leading_term() else { return ResponseKind::NotLeader(None) };
     let (leaves, until) = {
         let state = &mut *instance.borrow_mut();
-        let own = state.own_group();
         let may_leave = !state.is_migration_starting()
-            && state.are_owned_by(own, &buckets)
+            && state.may_send(&buckets, to)
             && state.may_start_migration(term);
         (may_leave, state.now.mono + MIGRATION_TIMEOUT)
     };
@@ -131,6 +131,22 @@ async fn start_migration(
         return Err(migration_error("a conflicting operation has started"));
     }
     apply_bucket_change(instance, term, BucketChange::Leave { buckets: buckets.to_vec(), to }).await
+}
+
+/// Drops this replica set's copy of the global tables, as requested by the governor, which repeats
+/// the request until the ring no longer lists the copy.
+pub async fn drop_global_tables(instance: &InstanceHandle) -> SqlResult<()> {
+    let term = instance.borrow().leading_term()?;
+    wait_for_locks(instance, &[BucketId::GLOBAL]).await;
+    wait_for_readers(instance).await;
+    let may_drop = {
+        let state = &mut *instance.borrow_mut();
+        !state.is_migration_starting() && state.may_start_migration(term)
+    };
+    if may_drop {
+        apply_bucket_change(instance, term, BucketChange::DropCopy).await?;
+    }
+    global_copies::unlist_if_dropped(instance).await
 }
 
 /// Registers `to` in the ring as a migration destination. It may soon hold the only copy of the
@@ -227,7 +243,15 @@ impl State {
 
     /// Returns whether the bucket map assigns all `buckets` to `owner`.
     fn are_owned_by(&self, owner: GroupId, buckets: &[BucketId]) -> bool {
-        buckets.iter().all(|bucket| self.bucket_map.owner(*bucket) == owner)
+        buckets.iter().all(|bucket| self.bucket_map.owners(*bucket).contains(&owner))
+    }
+
+    /// Returns whether, by the bucket map, this replica set may send `buckets` to `to`. The global
+    /// tables must go first, so that every owner of buckets can read them locally.
+    fn may_send(&self, buckets: &[BucketId], to: GroupId) -> bool {
+        let has_copy = self.bucket_map.global_copies().contains(&to);
+        let is_next = |bucket: &BucketId| (*bucket == BucketId::GLOBAL) != has_copy;
+        buckets.iter().all(|at| is_next(at) && self.bucket_map.owner(*at) == self.own_group())
     }
 
     /// Returns whether a new outbound migration may start in `term`.
@@ -430,7 +454,7 @@ pub async fn pin(
         let mut migrating = holdings.filter(|(bucket, ownership)| match ownership.state {
             OwnershipState::Leaving { .. } => true,
             OwnershipState::Given { .. } => state.bucket_map.owner(*bucket) == own,
-            OwnershipState::Owned | OwnershipState::Arriving { .. } => false,
+            _ => false,
         });
         state.now.mono < deadline && (state.is_migration_starting() || migrating.next().is_some())
     };
@@ -649,7 +673,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
         (own, leaving, given)
     };
     for ((to, attempt), buckets) in given {
-        finish_migration(instance, own, to, attempt, buckets).await?;
+        finish_migration(instance, term, own, to, attempt, buckets).await?;
     }
     for (to, buckets) in leaving {
         let ids: Vec<BucketId> = buckets.iter().map(|(bucket, _)| *bucket).collect();
@@ -657,7 +681,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
             Ok(attempt) => {
                 basalt_runtime::sometimes!("buckets: migrated to another replica set");
                 if basalt_runtime::canary!(OwnBeforeHandoff) {
-                    finish_migration(instance, own, to, attempt, ids.clone()).await?;
+                    finish_migration(instance, term, own, to, attempt, ids.clone()).await?;
                 }
                 apply_bucket_change(
                     instance,
@@ -669,7 +693,7 @@ async fn advance_migrations(instance: &InstanceHandle, term: Term) -> SqlResult<
                     !ids.iter().any(|bucket| instance.borrow().owns(*bucket)),
                     "buckets are handed to replica set {to} while their source still serves them"
                 );
-                finish_migration(instance, own, to, attempt, ids).await?;
+                finish_migration(instance, term, own, to, attempt, ids).await?;
             }
             // The next leader resumes the migration.
             Err(error) if error == transaction_lost() => return Err(error),
@@ -810,6 +834,7 @@ fn rows_after(
 /// migration attempt numbered `attempt`, and then records the new owner in the ring.
 async fn finish_migration(
     instance: &InstanceHandle,
+    term: Term,
     from: GroupId,
     to: GroupId,
     attempt: u64,
@@ -821,6 +846,11 @@ async fn finish_migration(
         RpcOutcome::Response(ResponseKind::Done) => {}
         RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),
         _ => return Err(migration_error("the new owner is not responding")),
+    }
+    if buckets == [BucketId::GLOBAL] {
+        let listed_at =
+            global_copies::announce(instance, RingEntry::AddGlobalCopy { set: to }).await?;
+        return apply_bucket_change(instance, term, BucketChange::Copied { listed_at }).await;
     }
     for (first, last) in contiguous_ranges(&buckets) {
         let entry = RingEntry::SetBucketOwner { first, last, owner: to }.encode();

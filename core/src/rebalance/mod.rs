@@ -5,4 +5,5 @@
 //! buckets that it owns.
 
 pub mod bucket_map;
+pub mod global_copies;
 pub mod migration;

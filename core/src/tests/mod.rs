@@ -18,6 +18,7 @@ mod distributed_locks;
 mod exported_snapshots;
 mod failover;
 mod forwarding;
+mod global_tables;
 mod golden;
 mod idle_turns;
 mod isolation;

@@ -8,6 +8,7 @@ use basalt_shard::txn::ledger::{OwnershipState, PreparedTransaction};
 use basalt_types::{Datum, RowWrite};
 
 use super::distributed::{bucket_of, one_account_per_set, replica_sets, served_buckets};
+use super::global_tables::report_link;
 use super::*;
 use crate::rebalance::migration;
 use crate::rpc::message::ShardRequest;
@@ -143,6 +144,8 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
         world.add(1);
         world.run(Duration::from_secs(1));
     }
+    start_migration(&world, 0, vec![BucketId::GLOBAL], GroupId(3));
+    world.run(Duration::from_secs(1));
     world.nodes[0].drops_outgoing =
         |body| matches!(shard_request(body), Some(ShardRequest::TakeOwnership { .. }));
     start_migration(&world, 0, (1..=100).map(BucketId).collect(), GroupId(3));
@@ -157,6 +160,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
         assert!(world.now < 60_000 * MS, "timed out");
     }
     world.kill(2);
+    report_link(&mut world, 2, |peer| Event::LinkDown { peer });
     world.run(Duration::from_secs(8));
     let refused = world.state(0, |s| {
         let mut ring = s.ring.as_ref().unwrap().state.clone();
@@ -169,6 +173,7 @@ fn migration_destination_counts_as_owner_before_bucket_map_is_updated() {
     assert_eq!(world.response(0, A), None, "the offline replica set also has rows");
     world.nodes[0].drops_outgoing = |_| false;
     world.start(2);
+    report_link(&mut world, 2, |peer| Event::LinkUp { peer });
     world.run(Duration::from_secs(10));
     assert!(world.received(0, A, "TRUNCATE"), "{:?}", world.response(0, A));
     assert!(world.returns(0, A, "select 'n', count(*) from t", "n0"), "{:?}", world.response(0, A));
@@ -216,6 +221,9 @@ fn emptied_replica_set_rejects_stale_routes_immediately() {
 #[test]
 fn aborted_migration_leaves_no_rows_at_destination() {
     let mut world = replica_sets(2);
+    // The source must be the ring leader, because the destination will drop its responses.
+    let key = super::distributed::accounts_in(&world, 1).next().unwrap() as i32;
+    let insert = format!("insert into t select {key}, g, null from generate_series(1, 3000) g");
     world.expect(
         0,
         A,
@@ -225,14 +233,14 @@ fn aborted_migration_leaves_no_rows_at_destination() {
                 "create table t (w int, id int, v text, primary key (w, id)) distributed by (w)",
                 "CREATE TABLE",
             ),
-            ("insert into t select 1, g, null from generate_series(1, 3000) g", "INSERT 0 3000"),
+            (&insert, "INSERT 0 3000"),
         ],
     );
+    let key = Datum::Int4(key);
     let (table, bucket) = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
-        let bucket =
-            basalt_exec::key_encoding::bucket(table, || 3000, |_| &Datum::Int4(1)).unwrap();
+        let bucket = basalt_exec::key_encoding::bucket(table, || 3000, |_| &key).unwrap();
         (table.id, bucket)
     });
     let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;

@@ -136,7 +136,7 @@ async fn check_if(
 
 impl RemoteExecutor<'_> {
     async fn check_deferred_keys(&self, checks: &[DeferredFkCheck]) -> SqlResult<()> {
-        let cache = RemoteRowCache::new(&self.instance.borrow());
+        let cache = RemoteRowCache::new(&self.instance.borrow(), self.transaction);
         let host = FiberHost { instance: self.instance, interrupt: self.interrupt, hooks: None };
         for chunk in checks.chunks(ROWS_PER_TURN) {
             self.interrupt.check()?;

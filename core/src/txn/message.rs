@@ -3,8 +3,8 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, CatalogVersion, GroupId, IndexId, TableId, TransactionId, TransactionProgress, Wire,
-    wire_struct,
+    BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, TransactionId,
+    TransactionProgress, Wire, wire_struct,
 };
 use basalt_exec::{FirstRows, KeyRange, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
@@ -58,6 +58,11 @@ pub enum ShardRequest {
         mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
+    /// Precedes a statement's writes to global tables and its exclusive locks on their rows. Fails
+    /// if the ring at `ring_index` does not list all copies.
+    BeginGlobalWrites { transaction: TransactionProgress, ring_index: LogIndex },
+    /// Drops this replica set's copy of the global tables.
+    DropGlobalTables,
     /// Returns the row lock waits at this leader, for deadlock detection.
     ListWaits,
     /// Aborts a transaction's lock wait as a deadlock victim, if its current wait is still number
@@ -287,6 +292,10 @@ impl Wire for ShardRequest {
             ShardRequest::RunFragment { transaction, waiter, part } => {
                 put!(w, 16, transaction, waiter, part)
             }
+            ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
+                put!(w, 50, transaction, ring_index)
+            }
+            ShardRequest::DropGlobalTables => put!(w, 51),
             ShardRequest::ListWaits => put!(w, 18),
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
             ShardRequest::Freeze { transaction, tables } => put!(w, 12, transaction, tables),
@@ -370,6 +379,11 @@ impl Wire for ShardRequest {
                 waiter: Wire::read(r)?,
                 part: Wire::read(r)?,
             },
+            50 => ShardRequest::BeginGlobalWrites {
+                transaction: Wire::read(r)?,
+                ring_index: Wire::read(r)?,
+            },
+            51 => ShardRequest::DropGlobalTables,
             18 => ShardRequest::ListWaits,
             19 => ShardRequest::AbortWaiter { transaction: Wire::read(r)?, wait: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
@@ -416,6 +430,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
         ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
         ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
+        ShardRequest::BeginGlobalWrites { transaction, ring_index: LogIndex(8) },
+        ShardRequest::DropGlobalTables,
         ShardRequest::ListWaits,
         ShardRequest::AbortWaiter { transaction: id, wait: 3 },
         ShardRequest::Prepare { transaction, primary: other },

@@ -96,6 +96,12 @@ pub async fn handle_request(
                 Err(error) => Err(error),
             }
         }
+        ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
+            instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
+        }
+        ShardRequest::DropGlobalTables => {
+            migration::drop_global_tables(instance).await.map(|()| None)
+        }
         ShardRequest::ListWaits => {
             let state = instance.borrow();
             let mut waits = state.transactions.locks.waits();

@@ -142,8 +142,7 @@ impl ViewDef {
 /// The placement of a table's rows across replica sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Distribution {
-    /// The table is unsharded: all of its rows are in the bucket `BucketId::GLOBAL`, which one
-    /// replica set stores.
+    /// Every replica set stores a copy of all rows, in the bucket `BucketId::GLOBAL`.
     Global,
     /// Each row is assigned to a bucket of `tier` by hashing `columns`, which must be part of the
     /// primary key.
@@ -470,6 +469,11 @@ impl TableDef {
     /// Returns the distribution key if the user has declared it, and otherwise no columns.
     pub fn declared_distribution_key(&self) -> &[ColumnIndex] {
         if self.has_default_distribution_key { &[] } else { self.distribution_columns() }
+    }
+
+    /// Returns whether every replica set stores a copy of the table.
+    pub fn is_global(&self) -> bool {
+        matches!(self.distribution, Distribution::Global)
     }
 
     /// Returns the columns whose hash determines a row's bucket. Empty for a global table.

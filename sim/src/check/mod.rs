@@ -224,6 +224,17 @@ impl Monitor {
         self.record(Check::Invariants, result);
     }
 
+    /// Checks that the `digests` of the global tables, each paired with its host, are all equal.
+    pub fn check_global_copies(&mut self, digests: &[(u16, u64)]) {
+        if let Some(pair) = digests.windows(2).find(|pair| pair[0].1 != pair[1].1)
+            && !self.waivers.covers(Check::Replicas)
+        {
+            let (one, other) = (pair[0].0 + 1, pair[1].0 + 1);
+            let message = format!("n{one} and n{other} have different rows in global tables");
+            self.record(Check::Replicas, Err(message));
+        }
+    }
+
     /// Checks that `host` would recover correctly if it lost power now. `node` is an instance
     /// booted from a copy of its disk (a shadow recovery), and `views` are that instance's Raft
     /// states.

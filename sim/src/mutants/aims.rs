@@ -6,7 +6,9 @@
 
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
-use crate::plan::{ENTRY_ROWS, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS};
+use crate::plan::{
+    ENTRY_ROWS, GLOBAL_TABLES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+};
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step};
 
@@ -36,7 +38,14 @@ impl Aim {
             move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));
         let plans =
             (0..SEEDS_SEARCHED).filter(has_workload).map(move |seed| make(seed, self.scenario));
-        plans.filter(move |plan| (self.accepts)(plan))
+        // Global tables have one bucket that never moves, which hides most other bugs.
+        let is_for_global = move |plan: &Plan| {
+            let mut sharded = plan.clone();
+            sharded.limits.remove(GLOBAL_TABLES);
+            !(self.accepts)(&sharded)
+        };
+        let plans = plans.filter(move |plan| (self.accepts)(plan));
+        plans.filter(move |plan| !is_global(plan) || is_for_global(plan))
     }
 }
 
@@ -241,6 +250,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         }),
         &["SnapshotOmitsTransactions"],
     ),
+    // Global tables.
+    (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_global(plan)), &["SkipGlobalCopy"]),
+    (ordinary("membership", |plan| is_sharded(plan) && is_global(plan)), &["MissNewGlobalCopy"]),
     // Bucket migrations.
     (hot("hot-moves", Inserts, only_migrates), &["ServeLeavingBucket", "MoveDropsRow"]),
     (
@@ -287,6 +299,10 @@ fn is_replicated(plan: &Plan) -> bool {
 /// cluster with distributed transactions.
 fn is_sharded(plan: &Plan) -> bool {
     plan.topology.has_several_sets() && !is_replicated(plan)
+}
+
+fn is_global(plan: &Plan) -> bool {
+    plan.limits.contains_key(GLOBAL_TABLES)
 }
 
 /// Returns whether no option slows statements down or excuses their errors.

@@ -16,8 +16,8 @@ use crate::faults::{
     FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    BUCKETS, ClientPlan, DENSE, ENTRY_ROWS, FORMAT, Fault, IN_DOUBT_MS, KEYLESS, LEADER_WAIT_MS,
-    PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS, ServerTimeouts, Topology,
+    BUCKETS, ClientPlan, DENSE, ENTRY_ROWS, FORMAT, Fault, GLOBAL_TABLES, IN_DOUBT_MS, KEYLESS,
+    LEADER_WAIT_MS, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS, ServerTimeouts, Topology,
 };
 use crate::workload::{Contention, generate_contended, generate_probe};
 
@@ -172,6 +172,9 @@ fn generate_limits(
     }
     if topology.has_several_sets() && rng.below(4) != 0 {
         limits.push((SPREADS_ITEMS, 1));
+    }
+    if topology.has_several_sets() && rng.fork("global").below(5) == 0 {
+        limits.push((GLOBAL_TABLES, 1));
     }
     let mut limits: BTreeMap<String, u64> =
         limits.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();

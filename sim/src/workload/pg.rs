@@ -462,7 +462,19 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         .map(|steps| steps.iter().map(|(extra, step)| (Some(*extra), (*step).to_owned())));
     let races = read_committed::SETUP
         .map(|step| (Some(SetupOption::SequenceAndForeignKey), step.to_owned()));
-    overrides.chain(always).chain(races).chain(some).collect()
+    let steps: Vec<_> = always.chain(races).chain(some).collect();
+    let global = steps.iter().filter_map(|(_, step)| as_global_table(step));
+    let global: Vec<_> = global.map(|step| (Some(SetupOption::GlobalTables), step)).collect();
+    overrides.chain(global).chain(steps).collect()
+}
+
+/// Returns the setup statement `step` with a global distribution, if it creates one of the tables
+/// that [`SetupOption::GlobalTables`] affects.
+fn as_global_table(step: &str) -> Option<String> {
+    let name = step.strip_prefix("CREATE TABLE IF NOT EXISTS ")?.split(' ').next()?;
+    let is_affected =
+        ["lists", "accounts", "pairs", "parents", "counters", "claims"].contains(&name);
+    is_affected.then(|| format!("{step} DISTRIBUTED GLOBALLY"))
 }
 
 /// Returns the SQL text of the single-statement operation `op`, with `$n` placeholders, and its

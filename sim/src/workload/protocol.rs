@@ -14,6 +14,8 @@ pub enum SetupOption {
     Keyless,
     /// Shards the `items` table across all replica sets.
     ShardedItems,
+    /// Makes the tables of the transactional workloads global.
+    GlobalTables,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
     /// Disables leader balancing, so that leaders change only because of faults.

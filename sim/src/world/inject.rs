@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basalt_core::base::{BucketId, GroupId, Term};
+use basalt_core::base::{GroupId, Term};
 use basalt_core::runtime::{Event, PeerAddr, StopReason};
 use bytes::Bytes;
 
@@ -414,9 +414,7 @@ impl<N: Node> World<'_, N> {
             sets.iter().map(|(other, _)| *other).filter(|other| *other != group).collect();
         let Some(to) = others.get(to % others.len().max(1)) else { return };
         let Some(process) = &self.hosts[usize::from(leader)].process else { return };
-        let mut owned = process.node.ownership().map_or(Vec::new(), |owned| owned.buckets);
-        // Only the governor may migrate the bucket of the global tables.
-        owned.retain(|bucket| *bucket != BucketId::GLOBAL);
+        let owned = process.node.ownership().map_or(Vec::new(), |owned| owned.buckets);
         let Some(buckets) = owned.chunks(owned.len().div_ceil(BUCKET_PARTS).max(1)).nth(part)
         else {
             return;

@@ -515,9 +515,18 @@ impl<N: Node> World<'_, N> {
             (None, None) => {
                 self.phase = Phase::Over;
                 (0..self.hosts.len() as u16).for_each(|host| self.check_store_and_recovery(host));
+                self.check_global_copies();
             }
             _ => self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::PhaseCheck),
         }
+    }
+
+    /// Checks that all copies of the global tables are equal, which holds once the cluster is idle.
+    fn check_global_copies(&mut self) {
+        let digest =
+            |host: &Host<N>| Some((host.config.node, host.process.as_ref()?.node.global_digest()?));
+        let digests: Vec<(u16, u64)> = self.core().filter_map(digest).collect();
+        self.monitor.check_global_copies(&digests);
     }
 
     /// Reports a liveness failure with a description of the cluster's state. A beyond-budget run

@@ -24,6 +24,7 @@
 //! A step that is still in flight is planned again, so the caller must skip duplicates.
 
 pub mod cluster_view;
+mod global_copies;
 mod leader_balancing;
 mod membership;
 mod rebalance;
@@ -84,6 +85,15 @@ pub enum Step {
         first: u16,
         last: u16,
     },
+    /// Asks the leader of `from` to copy the global tables to `to`.
+    CopyGlobalTables {
+        from: GroupId,
+        to: GroupId,
+    },
+    /// Asks the leader of a drained replica set to drop its copy of the global tables.
+    DropGlobalTables {
+        set: GroupId,
+    },
 }
 
 /// Returns the next steps to execute, most urgent first and at most [`STEPS_MAX`].
@@ -94,7 +104,14 @@ pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
     }
     state_transitions::plan(view, &mut steps);
     membership::plan(view, &mut steps);
-    rebalance::plan(view, &mut steps);
+    match global_copies::plan(view) {
+        // A replica set must have the global tables before it receives buckets.
+        Some(copy @ Step::CopyGlobalTables { .. }) => steps.push(copy),
+        drop => {
+            steps.extend(drop);
+            rebalance::plan(view, &mut steps);
+        }
+    }
     steps.truncate(STEPS_MAX);
     steps
 }
@@ -129,6 +146,10 @@ impl fmt::Display for Step {
             Step::MoveBuckets { from, to, first, last } => {
                 write!(f, "move buckets {first}..={last} from {from} to {to}")
             }
+            Step::CopyGlobalTables { from, to } => {
+                write!(f, "copy global tables from {from} to {to}")
+            }
+            Step::DropGlobalTables { set } => write!(f, "drop global tables on {set}"),
         }
     }
 }

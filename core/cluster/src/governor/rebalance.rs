@@ -8,14 +8,10 @@
 //!
 //! A replica set whose leader is nearly out of memory keeps its buckets but receives no more, and
 //! the others share the rest.
-//!
-//! The bucket that holds the global tables moves only when its replica set is drained, and it moves
-//! last.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use basalt_base::{BucketId, GroupId};
+use basalt_base::GroupId;
 
 use super::Step;
 use super::cluster_view::GovernorView;
@@ -36,6 +32,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let mut counts = BucketCounts::new();
     for set in ring.replicasets.values().filter(|set| set.tier == tier.name) {
         let is_ready = set.state == ReplicasetState::Ready
+            && (set.is_leaving() || ring.global_copies.contains(&set.id))
             && view.groups.get(&set.id).is_some_and(|status| {
                 status.leader.is_some() && status.schema_version == ring.catalog.schema_version
             });
@@ -74,20 +71,6 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let deficit_of = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
         (target(weight.unwrap_or(0)).saturating_sub(*count), *set)
     };
-    if let Some((Some(0), 0)) = counts.get(&ring.global_owner()) {
-        let candidates = counts.iter().filter(|(set, (weight, _))| {
-            weight.is_some_and(|w| w > 0) && !is_nearly_full(view, **set)
-        });
-        let destination = candidates.max_by_key(|(set, (_, count))| (*count, Reverse(**set)));
-        let (from, global) = (ring.global_owner(), BucketId::GLOBAL.0);
-        let move_step = |(to, _): (&GroupId, _)| Step::MoveBuckets {
-            from,
-            to: *to,
-            first: global,
-            last: global,
-        };
-        return steps.extend(destination.map(move_step));
-    }
     let Some((surplus, from)) = counts.iter().filter_map(surplus_of).max() else { return };
     let Some((deficit, to)) = counts.iter().map(deficit_of).max() else { return };
     let owned = counts.get(&from).map_or(0, |(_, count)| *count);
@@ -116,7 +99,7 @@ fn share(all: u32, weight: u32, weights: u32) -> u32 {
 }
 
 /// Returns whether a replica set's leader is too low on memory to accept more rows.
-fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
+pub(super) fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
     let leader = view.groups.get(&set).and_then(|status| status.leader);
     leader
         .and_then(|id| view.instances.get(&id))

@@ -73,6 +73,8 @@ fn entry_encodings_match_golden_bytes() {
         ),
         (RingEntry::SetClusterVersion { version: 2 }, "011202"),
         (
+            RingEntry::AddGlobalCopy { set: GroupId(2) },
+            RingEntry::RemoveGlobalCopy { set: GroupId(2) },
             RingEntry::SetMigrationDestinations {
                 source: GroupId(1),
                 order: 9,

@@ -130,8 +130,16 @@ impl ModelCluster {
             }
             Step::MoveBuckets { from, to, first, last } => {
                 assert_eq!(self.ring.bucket_owner("default", first), Some(from));
+                assert!(self.ring.global_copies.contains(&to), "{to} has no global tables");
                 let entry = RingEntry::SetBucketOwner { first, last, owner: to };
                 apply(&mut self.ring, entry).unwrap_or_else(|e| panic!("rejected: {e}"));
+            }
+            Step::CopyGlobalTables { from, to } => {
+                assert_eq!(self.ring.global_copies[0], from);
+                apply(&mut self.ring, RingEntry::AddGlobalCopy { set: to }).unwrap();
+            }
+            Step::DropGlobalTables { set } => {
+                apply(&mut self.ring, RingEntry::RemoveGlobalCopy { set }).unwrap();
             }
             Step::TransferLeader { group, to } => {
                 let status = self.groups.get_mut(&group).unwrap();
@@ -407,6 +415,7 @@ fn larger_buckets_move_in_smaller_batches() {
     world.join(parse_failure_domain("DC=b").unwrap());
     world.settle();
     world.move_buckets(true);
+    world.plan().into_iter().for_each(|step| world.execute(step));
     for (stored, expected) in [(0, 250), (3000 << 18, 4), (3000 << 30, 1)] {
         world.stored = stored;
         let [Step::MoveBuckets { first, last, .. }] = world.plan()[..] else { panic!("one step") };
@@ -451,6 +460,19 @@ fn rebalancing_converges_to_weights() {
 }
 
 #[test]
+fn global_tables_are_copied_before_the_first_bucket_and_dropped_after_the_last() {
+    let mut world = three_sets();
+    rebalance(&mut world);
+    assert_eq!(world.ring.global_copies, [1, 2, 3].map(GroupId));
+    for id in [1, 3].map(GroupId) {
+        apply(&mut world.ring, RingEntry::ExpelReplicaset { id }).unwrap();
+    }
+    assert_eq!(rebalance(&mut world), [(2, 3000)]);
+    assert_eq!(world.ring.global_copies, [GroupId(2)]);
+    assert!(apply(&mut world.ring, RingEntry::RemoveGlobalCopy { set: GroupId(2) }).is_err());
+}
+
+#[test]
 fn full_replica_set_does_not_block_rebalancing() {
     let mut world = three_sets();
     world.full.insert(InstanceId(3));
@@ -470,6 +492,7 @@ fn full_replica_set_receives_no_buckets_when_its_share_grows() {
     for (first, last, owner) in [(1, 1000, GroupId(2)), (1001, 1300, GroupId(3))] {
         apply(&mut world.ring, RingEntry::SetBucketOwner { first, last, owner }).unwrap();
     }
+    world.ring.global_copies.extend([GroupId(2), GroupId(3)]);
     world.full.extend([InstanceId(2), InstanceId(3)]);
     assert_eq!(rebalance(&mut world), [(1, 1700), (2, 1000), (3, 300)]);
 }

@@ -30,6 +30,9 @@
 //!   destination           Arrive … Arrive ────────Own
 //! ```
 //!
+//! The bucket of the global tables is the exception: its migration makes a copy. The source keeps
+//! its rows at `Given`, and serves them again at `Copied`.
+//!
 //! Transaction records take effect when the leader appends them, and are rolled back if it loses
 //! leadership. Bucket changes take effect only when they commit. The source keeps serving a bucket
 //! until then, and sends its rows only after all writes made in the meantime are committed.
@@ -88,6 +91,8 @@ pub enum OwnershipState {
     /// The rows are being received from `from` in the given attempt. `next` is the next expected
     /// part, and `is_complete` means that the last part has arrived.
     Arriving { from: GroupId, attempt: u64, next: u32, is_complete: bool },
+    /// The replica set is leaving the cluster and has dropped its copy of the global tables.
+    Dropped,
 }
 
 /// A step in the migration of buckets from a source to a destination replica set.
@@ -104,6 +109,11 @@ pub enum BucketChange {
     Given { buckets: Vec<BucketId>, attempt: u64 },
     /// On the destination: starts serving the buckets.
     Own { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
+    /// On the source of a copy of the global tables: resumes serving them, because the ring has
+    /// listed the copy by the ring index `listed_at`.
+    Copied { listed_at: LogIndex },
+    /// Drops this replica set's copy of the global tables.
+    DropCopy,
 }
 
 /// One part of the rows of migrating buckets. Parts are numbered from 0, and the final one has
@@ -152,6 +162,8 @@ pub struct Ledger {
     changed: VecDeque<BucketId>,
     /// The number of ownership changes in which a bucket was lost.
     departures: u64,
+    /// See [`Ledger::copied_at`].
+    copied_at: LogIndex,
 }
 
 impl Ledger {
@@ -344,6 +356,12 @@ impl Ledger {
         })
     }
 
+    /// Returns the ring index from which the ring lists every copy of the global tables that was
+    /// made from this one, or 0 if none was. A writer with an older list would miss a copy.
+    pub fn copied_at(&self) -> LogIndex {
+        self.copied_at
+    }
+
     /// Returns whether this replica set owns every bucket.
     pub fn owns_all(&self) -> bool {
         self.is_initial_owner() && self.not_owned == 0
@@ -386,7 +404,7 @@ impl Ledger {
     /// buckets whose rows must be dropped, and the buckets for which the change's rows must be
     /// inserted.
     pub fn change_buckets(&mut self, change: &BucketChange) -> (Vec<BucketId>, Vec<BucketId>) {
-        use OwnershipState::{Arriving, Given, Leaving, Owned};
+        use OwnershipState::{Arriving, Dropped, Given, Leaving, Owned};
         let (mut emptied, mut arrived) = (Vec::new(), Vec::new());
         let known = |ledger: &Ledger, bucket: BucketId| {
             ledger.ownership(bucket).unwrap_or(BucketOwnership {
@@ -422,8 +440,28 @@ impl Ledger {
                             *bucket,
                             BucketOwnership { state: Given { to, attempt: *attempt }, ..ownership },
                         );
-                        emptied.push(*bucket);
+                        emptied.extend(Some(*bucket).filter(|bucket| *bucket != BucketId::GLOBAL));
                     }
+                }
+            }
+            BucketChange::Copied { listed_at } => {
+                let ownership = known(self, BucketId::GLOBAL);
+                if matches!(ownership.state, Given { .. }) && ownership.epoch > 0 {
+                    self.copied_at = self.copied_at.max(*listed_at);
+                    self.set_ownership(
+                        BucketId::GLOBAL,
+                        BucketOwnership { state: Owned, ..ownership },
+                    );
+                }
+            }
+            BucketChange::DropCopy => {
+                let ownership = known(self, BucketId::GLOBAL);
+                if ownership.state == Owned {
+                    self.transition(
+                        BucketId::GLOBAL,
+                        BucketOwnership { state: Dropped, ..ownership },
+                    );
+                    emptied.push(BucketId::GLOBAL);
                 }
             }
             BucketChange::Arrive(arrival) => {
@@ -458,12 +496,12 @@ impl Ledger {
     /// Moves `bucket` to the next step of a migration. Panics if the step could give the bucket two
     /// owners or an owner without its rows.
     fn transition(&mut self, bucket: BucketId, new: BucketOwnership) {
-        use OwnershipState::{Arriving, Given, Leaving, Owned};
+        use OwnershipState::{Arriving, Dropped, Given, Leaving, Owned};
         let old = self.ownership(bucket);
         let (state, epoch) = (old.map(|old| old.state), old.map_or(0, |old| old.epoch));
         let is_valid_step = matches!(
             (state, new.state),
-            (Some(Owned), Leaving { .. })
+            (Some(Owned), Leaving { .. } | Dropped)
                 | (Some(Leaving { .. }), Owned | Given { .. })
                 | (None | Some(Given { .. } | Arriving { .. }), Arriving { .. })
                 | (Some(Arriving { is_complete: true, .. }), Owned)
@@ -603,23 +641,27 @@ impl MigrationPart {
             OwnershipState::Arriving { .. } | OwnershipState::Given { .. } => {
                 part == 0 && epoch > ownership.epoch
             }
-            OwnershipState::Owned | OwnershipState::Leaving { .. } => false,
+            OwnershipState::Owned | OwnershipState::Leaving { .. } | OwnershipState::Dropped => {
+                false
+            }
         }
     }
 }
 
-/// Encodes the transaction records, the group id, and the ownership of the migrated buckets.
+/// Encodes the transaction records, the group id, the ownership of the migrated buckets, and
+/// [`Ledger::copied_at`].
 impl Wire for Ledger {
     fn write(&self, w: &mut Writer) {
         self.transactions.write(w);
         self.group.write(w);
         self.buckets.write(w);
+        self.copied_at.write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Ledger> {
         let transactions: BTreeMap<TransactionId, TwoPhaseRecord> = Wire::read(r)?;
         let (group, buckets): (GroupId, BTreeMap<BucketId, BucketOwnership>) = Wire::read(r)?;
-        let mut ledger = Ledger::new(group);
+        let mut ledger = Ledger { copied_at: Wire::read(r)?, ..Ledger::new(group) };
         for (id, record) in transactions {
             ledger.put_record(id, Some(record));
         }
@@ -660,6 +702,7 @@ impl Wire for BucketOwnership {
         self.epoch.write(w);
         match self.state {
             OwnershipState::Owned => w.u8(1),
+            OwnershipState::Dropped => w.u8(20),
             OwnershipState::Leaving { to } => {
                 w.u8(2);
                 to.write(w);
@@ -683,6 +726,7 @@ impl Wire for BucketOwnership {
         let epoch = Wire::read(r)?;
         let state = match r.u8()? {
             1 => OwnershipState::Owned,
+            20 => OwnershipState::Dropped,
             2 => OwnershipState::Leaving { to: Wire::read(r)? },
             3 => OwnershipState::Given { to: Wire::read(r)?, attempt: Wire::read(r)? },
             4 => OwnershipState::Arriving {
@@ -705,6 +749,11 @@ impl Wire for BucketChange {
                 buckets.write(w);
                 to.write(w);
             }
+            BucketChange::Copied { listed_at } => {
+                w.u8(20);
+                listed_at.write(w);
+            }
+            BucketChange::DropCopy => w.u8(21),
             BucketChange::Stay { buckets } => {
                 w.u8(2);
                 buckets.write(w);
@@ -731,6 +780,8 @@ impl Wire for BucketChange {
         Ok(match r.u8()? {
             1 => BucketChange::Leave { buckets: Wire::read(r)?, to: Wire::read(r)? },
             2 => BucketChange::Stay { buckets: Wire::read(r)? },
+            20 => BucketChange::Copied { listed_at: Wire::read(r)? },
+            21 => BucketChange::DropCopy,
             3 => BucketChange::Arrive(Wire::read(r)?),
             4 => BucketChange::Given { buckets: Wire::read(r)?, attempt: Wire::read(r)? },
             5 => BucketChange::Own {

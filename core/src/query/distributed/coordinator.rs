@@ -361,7 +361,7 @@ async fn run_once(
         interrupt,
     };
     let touches = &statement.prepared.access;
-    let mut cache = RemoteRowCache::new(&instance.borrow());
+    let mut cache = RemoteRowCache::new(&instance.borrow(), transaction);
     cache.locks_rows = touches.locks_rows.is_some();
     cache.skips_locked = touches.skips_locked;
     let distributed =

@@ -75,8 +75,13 @@ impl State {
     ) -> SqlResult<BTreeMap<GroupId, BucketAccess>> {
         let (buckets, is_everywhere) = self.predict_buckets(statement)?;
         let mut accessed: BTreeMap<GroupId, BucketAccess> = BTreeMap::new();
-        for bucket in buckets {
-            accessed.entry(self.bucket_map.owner(bucket)).or_default().buckets.insert(bucket);
+        for (bucket, group) in self.readers_of(&buckets, statement) {
+            accessed.entry(group).or_default().buckets.insert(bucket);
+        }
+        if self.needs_all_copies(&statement.prepared.access) {
+            for group in self.bucket_map.global_copies() {
+                accessed.entry(*group).or_default().buckets.insert(BucketId::GLOBAL);
+            }
         }
         if is_everywhere {
             for (group, count) in self.bucket_map.bucket_counts() {

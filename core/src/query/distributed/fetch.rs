@@ -1,10 +1,10 @@
 //! The coordinator's requests to replica sets during a distributed statement: fetching rows,
 //! running fragments, locking rows and buffering writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use basalt_base::{GroupId, SqlError, SqlResult};
+use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::ConstraintLocks;
 use basalt_exec::constraint_locks::{REMOVED_KEYS, UNIQUE_VALUES};
 use basalt_plan::{RowLock, TableAccess};
@@ -15,6 +15,7 @@ use bytes::Bytes;
 
 use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
 use crate::errors;
+use crate::rebalance::global_copies::locks_all_copies;
 use crate::rpc::client;
 use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -196,7 +197,7 @@ impl RemoteExecutor<'_> {
         rows: Vec<RowLocator>,
         mode: RowLock,
     ) -> SqlResult<()> {
-        for (group, found) in group_by_owner(cache, rows) {
+        for (group, found) in self.group_locks(cache, &rows, mode).await? {
             self.lock_on(group, &found, mode).await?;
         }
         Ok(())
@@ -256,65 +257,122 @@ impl RemoteExecutor<'_> {
         rows: Vec<RowLocator>,
     ) -> SqlResult<Vec<(RowLocator, bool)>> {
         let mode = self.lock_mode();
-        let mut tried = Vec::with_capacity(rows.len());
-        for (group, wanted) in group_by_owner(cache, rows) {
+        let mut unavailable = BTreeSet::new();
+        for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
+            // A global row may have been unavailable on an earlier copy.
+            wanted.retain(|row| !unavailable.contains(row));
             for rows in wanted.chunks(LOOKUPS_MAX) {
-                let (transaction, rows) = (self.transaction.progress(group), rows.to_vec());
-                let count = rows.len();
-                let request = ShardRequest::TryLock { transaction, mode, rows: rows.clone() };
+                let transaction = self.transaction.progress(group);
+                let request = ShardRequest::TryLock { transaction, mode, rows: rows.to_vec() };
                 match self.call(group, request).await? {
-                    ResponseKind::RowsLocked(taken) if taken.len() == count => {
+                    ResponseKind::RowsLocked(taken) if taken.len() == rows.len() => {
                         self.transaction.record_response(group);
-                        tried.extend(rows.into_iter().zip(taken));
+                        let missed = rows.iter().zip(taken).filter(|(_, is_taken)| !is_taken);
+                        unavailable.extend(missed.map(|(row, _)| row.clone()));
                     }
                     _ => return Err(SqlError::internal("unexpected response type")),
                 }
             }
         }
-        Ok(tried)
+        let with_result = |row| {
+            let is_locked = !unavailable.contains(&row);
+            (row, is_locked)
+        };
+        Ok(rows.into_iter().map(with_result).collect())
     }
 
-    /// Sends `writes` to the replica sets that own the rows, one replica set at a time, to be
-    /// buffered in the transaction. `cache` supplies the owner of each bucket.
+    /// Returns `rows` by the replica sets on which they must be locked in `mode`.
+    async fn group_locks(
+        &self,
+        cache: &RemoteRowCache,
+        rows: &[RowLocator],
+        mode: RowLock,
+    ) -> SqlResult<BTreeMap<GroupId, Vec<RowLocator>>> {
+        let mut by_group: BTreeMap<GroupId, Vec<RowLocator>> = BTreeMap::new();
+        for row in rows {
+            let (_, (bucket, _)) = *row;
+            let mut add = |group: &GroupId| by_group.entry(*group).or_default().push(row.clone());
+            if bucket == BucketId::GLOBAL && locks_all_copies(mode) {
+                self.begin_global_writes(cache).await?;
+                cache.owners.global_copies().iter().for_each(add);
+            } else {
+                add(&cache.owner(bucket));
+            }
+        }
+        Ok(by_group)
+    }
+
+    /// Has all copies of the global tables confirm, once per statement, that the list of them in
+    /// `cache` is complete. An unavailable copy thus fails the statement before it locks any row.
+    async fn begin_global_writes(&self, cache: &RemoteRowCache) -> SqlResult<()> {
+        if cache.may_write_globally.replace(true) {
+            return Ok(());
+        }
+        let begin = async |group: &GroupId| {
+            let (transaction, ring_index) =
+                (self.transaction.progress(*group), cache.owners.ring_index());
+            self.call(*group, ShardRequest::BeginGlobalWrites { transaction, ring_index }).await?;
+            self.transaction.record_response(*group);
+            Ok(())
+        };
+        wait::join(cache.owners.global_copies().iter().map(begin)).await.into_iter().collect()
+    }
+
+    /// Sends `writes` to the replica sets that own the rows, to be buffered in the transaction.
+    /// `cache` supplies the owners of each bucket.
+    ///
+    /// Buffering a write locks its row, so the replica sets are visited in order, which keeps two
+    /// statements from deadlocking. If all rows are global, the first copy already orders the
+    /// statements, and the other copies are written concurrently.
     pub async fn buffer_writes(
         &self,
         cache: &RemoteRowCache,
         writes: Vec<RowWrite>,
     ) -> SqlResult<()> {
         let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
+        let mut is_all_global = true;
         for (count, write) in writes.into_iter().enumerate() {
             if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 next_turn(self.instance).await;
             }
-            by_group.entry(cache.owner(write.bucket)).or_default().push(write);
-        }
-        for (group, writes) in by_group {
-            self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
-            let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
-            let (mut part, mut rest) = (0, writes.into_iter());
-            while !rest.as_slice().is_empty() {
-                let entry_rows = self.instance.borrow().config.limits.entry_rows;
-                let batch_len = entry_batch_len(rest.as_slice(), entry_rows);
-                let writes = rest.by_ref().take(batch_len).collect();
-                let is_last = rest.as_slice().is_empty();
-                let keep =
-                    ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes };
-                self.call(group, keep).await?;
-                part += 1;
+            if write.bucket != BucketId::GLOBAL {
+                is_all_global = false;
+                by_group.entry(cache.owner(write.bucket)).or_default().push(write);
+                continue;
             }
-            self.transaction.record_execution(group, true);
+            self.begin_global_writes(cache).await?;
+            let copies = cache.owners.global_copies();
+            let skipped = usize::from(copies.len() > 1 && basalt_runtime::canary!(SkipGlobalCopy));
+            for group in &copies[..copies.len() - skipped] {
+                by_group.entry(*group).or_default().push(write.clone());
+            }
         }
+        let mut groups = by_group.into_iter();
+        for (group, writes) in groups.by_ref() {
+            self.buffer_on(group, writes).await?;
+            if is_all_global {
+                break;
+            }
+        }
+        let others = groups.map(|(group, writes)| self.buffer_on(group, writes));
+        wait::join(others).await.into_iter().collect()
+    }
+
+    /// Buffers `writes` on the leader of `group`, in batches of one log entry each.
+    async fn buffer_on(&self, group: GroupId, writes: Vec<RowWrite>) -> SqlResult<()> {
+        self.transaction.count_written(writes.len(), writes.iter().map(size_of_write).sum());
+        let (transaction, waiter) = (self.transaction.progress(group), self.waiter);
+        let (mut part, mut rest) = (0, writes.into_iter());
+        while !rest.as_slice().is_empty() {
+            let entry_rows = self.instance.borrow().config.limits.entry_rows;
+            let batch_len = entry_batch_len(rest.as_slice(), entry_rows);
+            let writes = rest.by_ref().take(batch_len).collect();
+            let is_last = rest.as_slice().is_empty();
+            let request = ShardRequest::BufferWrites { transaction, waiter, part, is_last, writes };
+            self.call(group, request).await?;
+            part += 1;
+        }
+        self.transaction.record_execution(group, true);
         Ok(())
     }
-}
-
-fn group_by_owner(
-    cache: &RemoteRowCache,
-    rows: Vec<RowLocator>,
-) -> BTreeMap<GroupId, Vec<RowLocator>> {
-    let mut by_group: BTreeMap<GroupId, Vec<RowLocator>> = BTreeMap::new();
-    for row in rows {
-        by_group.entry(cache.owner(row.1.0)).or_default().push(row);
-    }
-    by_group
 }

@@ -10,13 +10,14 @@
 //!      └── not in the response ──┘
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
+use basalt_session::Transaction;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -33,7 +34,11 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The remote rows that a distributed statement has fetched or is about to fetch.
 pub struct RemoteRowCache {
     pub groups: Vec<GroupId>,
-    owners: Rc<BucketMap>,
+    pub owners: Rc<BucketMap>,
+    /// The replica set whose copy of the global tables the statement reads.
+    global_copy: GroupId,
+    /// Whether all copies of the global tables have accepted the statement as a writer.
+    pub may_write_globally: Cell<bool>,
     rows: RefCell<BTreeMap<RowKey, Slot<Option<Bytes>>>>,
     /// The pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, PageSlot>>,
@@ -141,10 +146,12 @@ pub struct ReadBatch {
 }
 
 impl RemoteRowCache {
-    pub fn new(state: &State) -> RemoteRowCache {
+    pub fn new(state: &State, transaction: &Transaction) -> RemoteRowCache {
         RemoteRowCache {
             groups: state.bucket_map.groups().iter().copied().collect(),
             owners: state.bucket_map.clone(),
+            global_copy: state.global_copy_for(Some(transaction)),
+            may_write_globally: Cell::new(false),
             rows: RefCell::default(),
             pages: RefCell::default(),
             queues: RefCell::default(),
@@ -162,8 +169,9 @@ impl RemoteRowCache {
         }
     }
 
+    /// Returns the replica set from which the statement reads `bucket`.
     pub fn owner(&self, bucket: BucketId) -> GroupId {
-        self.owners.owner(bucket)
+        if bucket == BucketId::GLOBAL { self.global_copy } else { self.owners.owner(bucket) }
     }
 
     /// Returns whether buckets have changed owners during a full scan. The scan may then have read
@@ -488,7 +496,7 @@ impl PageKey {
         PageKey {
             table: request.table.id,
             source: request.source,
-            is_global: request.table.distribution_columns().is_empty(),
+            is_global: request.table.is_global(),
             range: request.range.clone(),
             filter: request.filter.clone(),
             first_rows: position.first_rows,
