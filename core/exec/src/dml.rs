@@ -133,6 +133,13 @@ impl<'p> DmlExec<'p> {
             let DmlExec { kind, pending, changes, count, .. } = self;
             for row in pending.by_ref() {
                 *count += u64::from(match kind {
+                    DmlKind::Insert(plan) if *count == 0 => insert_row(
+                        plan,
+                        changes.place_nearby(row, context)?,
+                        changes,
+                        context,
+                        sink,
+                    )?,
                     DmlKind::Insert(plan) => insert_row(plan, row, changes, context, sink)?,
                     DmlKind::Update { plan, keeps_keys: true, .. } => {
                         update_in_place(plan, row, changes, context, sink)?

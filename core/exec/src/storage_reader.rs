@@ -112,6 +112,11 @@ pub trait Reader {
         Ok(())
     }
 
+    /// Returns whether `bucket` is a cheap place for a new row that could be stored in any bucket.
+    fn prefers_bucket(&self, _bucket: BucketId) -> bool {
+        true
+    }
+
     /// Returns whether reads cost a round trip, so that [`Reader::prefetch`] is worthwhile.
     fn is_remote(&self) -> bool {
         false

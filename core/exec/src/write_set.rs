@@ -111,6 +111,26 @@ impl<'a> WriteSet<'a> {
         Ok((bucket, primary_key(self.table, row)?))
     }
 
+    /// Returns a statement's first new `row`, with a hidden key whose bucket the reader prefers if
+    /// that key alone distributes the table. A transaction that appends to a log then needs no
+    /// further replica set. Later rows keep their random keys, so bulk loads spread evenly.
+    pub fn place_nearby(&self, mut row: Row, context: &ExecContext<'_>) -> SqlResult<Row> {
+        let &[column] = self.table.distribution_columns() else { return Ok(row) };
+        let column = usize::from(column);
+        let (true, &Datum::Uuid(key)) = (self.table.columns[column].hidden, &row[column]) else {
+            return Ok(row);
+        };
+        let count = context.reader.bucket_count(self.table);
+        for offset in 0..u128::from(count) {
+            let key = Datum::Uuid(u128::from_be_bytes(key).wrapping_add(offset).to_be_bytes());
+            if context.reader.prefers_bucket(bucket(self.table, || count, |_| &key)?) {
+                row[column] = key;
+                break;
+            }
+        }
+        Ok(row)
+    }
+
     pub fn table(&self) -> &'a TableDef {
         self.table
     }

@@ -326,6 +326,8 @@ pub struct Transaction {
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
     /// The number of the first statement that locked rows, if any.
     first_locking_statement: Cell<Option<u64>>,
+    /// The replica set that executed the last completed statement, if there was only one.
+    last_executor: Cell<Option<GroupId>>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
 }
@@ -385,6 +387,7 @@ impl Transaction {
             deferred_checks: RefCell::default(),
             constraint_modes: RefCell::default(),
             first_locking_statement: Cell::default(),
+            last_executor: Cell::default(),
             draft: RefCell::default(),
         }
     }
@@ -538,6 +541,13 @@ impl Transaction {
     pub fn advance(&self, group: GroupId, wrote: bool) {
         self.record_execution(group, wrote);
         self.next_statement();
+        self.last_executor.set(Some(group));
+    }
+
+    /// Returns the replica set that executed the last completed statement, or `None` if the
+    /// statement was distributed.
+    pub fn last_executor(&self) -> Option<GroupId> {
+        self.last_executor.get()
     }
 
     /// Records that the current statement executed on replica set `group`, and possibly modified
@@ -550,6 +560,7 @@ impl Transaction {
 
     /// Records that the current statement succeeded on all its participants.
     pub fn next_statement(&self) {
+        self.last_executor.set(None);
         self.completed_statements.set(self.completed_statements.get() + 1);
     }
 

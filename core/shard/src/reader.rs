@@ -377,6 +377,10 @@ impl Reader for StoreReader<'_> {
         Ok(scanned)
     }
 
+    fn prefers_bucket(&self, bucket: BucketId) -> bool {
+        self.shard.is_none_or(|shard| shard.ledger.owns(bucket))
+    }
+
     fn locks_rows(&self) -> bool {
         self.overlay.and_then(|own| own.locking).is_some_and(|locking| locking.locks_all)
     }

@@ -79,7 +79,8 @@ impl<'a> CallContext<'a> {
         fiber.wait(async {
             match self.mode {
                 CallMode::Distributed(_, transaction) => {
-                    validate_reads(fiber.host.instance, transaction, fiber.host.interrupt).await
+                    validate_reads(fiber.host.instance, transaction, None, fiber.host.interrupt)
+                        .await
                 }
                 // The hooks of the wait check a local attempt's reads.
                 _ => Ok(()),

@@ -19,7 +19,7 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
     Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, LockReleaseScope,
-    LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext, Transaction,
+    LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext, Tag, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
@@ -389,6 +389,16 @@ enum ExecutionResult {
 }
 
 impl ExecutionResult {
+    /// Returns whether this is the result of a write that affected at least one row.
+    fn has_changed_rows(&self) -> bool {
+        let tag: Tag = match self {
+            ExecutionResult::Local((Ok(tag), _)) => (*tag).into(),
+            ExecutionResult::Remote(Outcome { result: Ok(done), .. }) => done.tag,
+            _ => return false,
+        };
+        matches!(tag.command, "INSERT 0" | "UPDATE" | "DELETE" | "MERGE") && tag.rows > Some(0)
+    }
+
     /// Returns whether the result may reveal the contents of stored rows to the client. This is
     /// true of a success and of an error caused by the data, such as a constraint violation.
     fn reveals_rows(&self) -> bool {
@@ -429,7 +439,12 @@ async fn run_and_finish(
     if !ended.reveals_rows() || reads_ring_only(call.prepared) {
         return ended;
     }
-    match crate::txn::coordinator::validate_reads(instance, transaction, call.interrupt).await {
+    // A statement that only reads may have used an old snapshot, but a leader buffers writes only
+    // while all of the transaction's reads on it are current.
+    let current = transaction.last_executor().filter(|_| ended.has_changed_rows());
+    match crate::txn::coordinator::validate_reads(instance, transaction, current, call.interrupt)
+        .await
+    {
         Ok(()) => ended,
         Err(error) => {
             rows.restart();

@@ -57,12 +57,13 @@ impl State {
                 .filter(|_| writes && !has_more_slices)
                 .find_map(|t| shard.ledger.writer_to(t));
         }
-        if has_more_slices {
-            return tables.find_map(|table| shard.ledger.writer_to(table));
-        }
-        let reads = attempt.reads.borrow();
         let within = attempt.transaction.map(|progress| progress.id);
         let earlier = within.into_iter().flat_map(|id| self.transactions.reads_of(id));
+        if has_more_slices {
+            let writer = tables.find_map(|table| shard.ledger.writer_to(table));
+            return writer.or_else(|| shard.conflicting_prepared(within, earlier));
+        }
+        let reads = attempt.reads.borrow();
         shard.conflicting_prepared(within, earlier.chain([(&*reads, attempt.read_ts)]))
     }
 

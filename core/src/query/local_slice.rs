@@ -197,6 +197,10 @@ impl Reader for LocalReader<'_, '_> {
         false
     }
 
+    fn prefers_bucket(&self, bucket: BucketId) -> bool {
+        self.fiber.host.instance.borrow().owns(bucket)
+    }
+
     fn locks_rows(&self) -> bool {
         self.with_store(&[], |reader| reader.locks_rows()).unwrap_or(false)
     }

@@ -24,6 +24,7 @@ use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
 use super::statement::Statement;
 use crate::ddl::ring_view::RingView;
+use crate::rebalance::bucket_map::BucketMap;
 use crate::state::State;
 
 /// The destination of a statement.
@@ -118,8 +119,12 @@ impl State {
 
     fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
         let ring = self.ring_for(statement.context)?;
+        let participants = statement.context.transaction.iter().flat_map(|own| own.participants());
+        let nearest = participants.map(|(group, _)| group).max_by_key(|at| *at == self.own_group());
         let recorder = BucketRecorder {
             ring,
+            map: &self.bucket_map,
+            nearest,
             buckets: RefCell::default(),
             scans_all_buckets: Cell::new(false),
         };
@@ -137,6 +142,9 @@ impl State {
 /// A [`Reader`] over an empty database that records which buckets are accessed.
 struct BucketRecorder<'a> {
     ring: RingView<'a>,
+    map: &'a BucketMap,
+    /// The participant of the statement's transaction that is cheapest to reach, if it has any.
+    nearest: Option<GroupId>,
     buckets: RefCell<BTreeSet<BucketId>>,
     scans_all_buckets: Cell<bool>,
 }
@@ -167,6 +175,10 @@ impl Reader for BucketRecorder<'_> {
         self.scans_all_buckets.set(self.scans_all_buckets.get() || bucket.is_none());
         position.done = true;
         Ok(0)
+    }
+
+    fn prefers_bucket(&self, bucket: BucketId) -> bool {
+        self.nearest.is_none_or(|group| self.map.owner(bucket) == group)
     }
 
     fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

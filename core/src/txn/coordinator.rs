@@ -13,6 +13,11 @@
 //!   ◄── done ───────────◄─────────────────────────┘
 //!               end ──────────────────────────────► End, commit
 //! ```
+//!
+//! The primary votes without waiting for its `Prepare` to commit, because its decision follows in
+//! the same log. If the coordinator leads the primary, it prepares it after the other writers. That
+//! prepare then also validates the primary's reads, and shares one WAL write with the decision.
+//!
 //! # Strict serializability without synchronized clocks
 //!
 //! Consider the instant at which the last writer has prepared. All written rows are then durably
@@ -115,57 +120,70 @@ pub async fn prepare(
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
-    let is_large = instance.borrow().may_be_large(transaction);
-    let phase_deadline =
-        || if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
     let mut readers = transaction.participants();
     readers.retain(|(group, _)| !writers.contains(group));
     let ready = async {
         if let Some(primary) = primary {
-            let prepare = |group: &GroupId| {
-                let transaction = transaction.progress(*group);
-                call_shard(
-                    instance,
-                    *group,
-                    ShardRequest::Prepare { transaction, primary },
-                    phase_deadline(),
-                )
-            };
-            let outcomes = if is_large {
-                // Prepare sequentially in a fixed order, because large transactions lock tables and
-                // could otherwise deadlock.
-                let mut outcomes = Vec::new();
-                for (at, group) in writers.iter().enumerate() {
-                    let keepalives =
-                        send_keepalives(instance, transaction, primary, &writers[..at]);
-                    outcomes.push(wait::with_background(prepare(group), keepalives).await);
-                }
-                outcomes
-            } else {
-                wait::join(writers.iter().map(prepare)).await
-            };
-            for (group, outcome) in writers.iter().zip(outcomes) {
-                match outcome {
-                    RpcOutcome::Response(ResponseKind::Prepared { has_read: true }) => {
-                        readers.push((*group, true));
-                    }
-                    RpcOutcome::Response(ResponseKind::Prepared { has_read: false }) => {}
-                    other => return Err(outcome_to_error(other)),
-                }
-            }
+            let unsettled = prepare_writers(instance, transaction, writers, primary).await?;
+            readers.extend(unsettled.into_iter().map(|group| (group, true)));
         }
         if primary.is_some() && basalt_runtime::canary!(SkipReadValidation) {
             readers.clear();
         }
+        // A large transaction gets the full timeout for each phase.
+        let is_large = instance.borrow().may_be_large(transaction);
+        let deadline = if is_large { instance.borrow().leader_wait_deadline() } else { deadline };
         // Validate only after all prepares, because the reads must still hold while all writes are
         // locked.
-        let valid = validate(instance, transaction, &readers, phase_deadline()).await;
+        let valid = validate(instance, transaction, &readers, deadline).await;
         valid.map_err(|error| if error.is_statement_outdated() { read_conflict() } else { error })
     };
     match unless_interrupted(interrupt, ready).await {
         Some(ready) => ready,
         None => interrupt.check(),
     }
+}
+
+/// Prepares the transaction on `writers`, and returns those whose reads remain to be validated.
+async fn prepare_writers(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    writers: &[GroupId],
+    primary: GroupId,
+) -> SqlResult<Vec<GroupId>> {
+    // Returns the replica set if it has read or locked rows that it did not write.
+    let prepare = async |group: GroupId, deadline: Mono| {
+        let request = ShardRequest::Prepare { transaction: transaction.progress(group), primary };
+        match call_shard(instance, group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Prepared { has_read }) => {
+                Ok(has_read.then_some(group))
+            }
+            other => Err(outcome_to_error(other)),
+        }
+    };
+    let mut readers = Vec::new();
+    if instance.borrow().may_be_large(transaction) {
+        // Prepare sequentially in a fixed order, because large transactions lock tables and could
+        // otherwise deadlock.
+        for (at, group) in writers.iter().enumerate() {
+            let deadline = instance.borrow().leader_wait_deadline();
+            let keepalives = send_keepalives(instance, transaction, primary, &writers[..at]);
+            readers.extend(wait::with_background(prepare(*group, deadline), keepalives).await?);
+        }
+        return Ok(readers);
+    }
+    let deadline = instance.borrow().leader_wait_deadline();
+    let last = Some(primary).filter(|primary| instance.borrow().serves_group(*primary));
+    let first = writers.iter().copied().filter(|group| Some(*group) != last);
+    for prepared in wait::join(first.map(|group| prepare(group, deadline))).await {
+        readers.extend(prepared?);
+    }
+    if let Some(last) = last {
+        // A large prepare validates before it logs its intents, so its reads are checked again.
+        let is_large = instance.borrow().transactions.is_large(transaction.id());
+        readers.extend(prepare(last, deadline).await?.filter(|_| is_large));
+    }
+    Ok(readers)
 }
 
 /// Sends keepalives to the `prepared` participants until it is dropped, so that they do not treat
@@ -195,6 +213,9 @@ async fn send_keepalives(
 /// were current together when the requests were sent. No message is sent if the transaction uses
 /// one replica set, reads a global snapshot, or has read nothing since the last check.
 ///
+/// `current` is the replica set, if any, that has just executed the whole statement and found all
+/// its reads current at that instant. The others' reads predate it, so only they need a request.
+///
 /// Validation also fails if a bucket that the transaction has read or written has moved. Only the
 /// replica sets can tell: the coordinator's bucket map may be stale, and buffered writes stay with
 /// the old owner, so the new owner returns the rows as they were before.
@@ -204,15 +225,18 @@ async fn send_keepalives(
 pub async fn validate_reads(
     instance: &InstanceHandle,
     transaction: &Transaction,
+    current: Option<GroupId>,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    if transaction.participants().len() < 2
+    let mut parts = transaction.participants();
+    if parts.len() < 2
         || transaction.has_consistent_reads()
         || basalt_runtime::canary!(TornSnapshot)
     {
         return Ok(());
     }
-    validate_participants(instance, transaction, interrupt).await
+    parts.retain(|(group, _)| Some(*group) != current);
+    validate_on(instance, transaction, &parts, interrupt).await
 }
 
 /// Returns whether a statement's `result` may be sent only if its reads are valid, because it is a
@@ -230,9 +254,17 @@ pub async fn validate_participants(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let parts = transaction.participants();
+    validate_on(instance, transaction, &transaction.participants(), interrupt).await
+}
+
+async fn validate_on(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    parts: &[(GroupId, bool)],
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
-    match unless_interrupted(interrupt, validate(instance, transaction, &parts, deadline)).await {
+    match unless_interrupted(interrupt, validate(instance, transaction, parts, deadline)).await {
         Some(valid) => valid.map(|()| transaction.mark_reads_consistent()),
         None => interrupt.check(),
     }

@@ -190,7 +190,8 @@ fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<Lo
     keys.map(|key| LockRequest { key, mode }).collect()
 }
 
-/// Prepares a transaction, and responds with a yes vote only once the prepare entry is committed.
+/// Prepares a transaction and responds with a yes vote. Except on the primary participant, the vote
+/// waits until the prepare entry is committed.
 async fn prepare(
     instance: &InstanceHandle,
     progress: TransactionProgress,
@@ -217,7 +218,10 @@ async fn prepare(
         let prepared = instance.borrow_mut().try_prepare(progress, primary);
         let error = match prepared {
             Ok((index, has_read)) => {
-                let index = index.filter(|_| !basalt_runtime::canary!(VoteBeforeDurable));
+                // The primary's decision cannot commit before its prepare entry does.
+                let is_primary = primary == instance.borrow().own_group();
+                let index =
+                    index.filter(|_| !is_primary && !basalt_runtime::canary!(VoteBeforeDurable));
                 return respond_when_committed(
                     instance,
                     index,

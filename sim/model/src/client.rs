@@ -33,6 +33,9 @@ pub enum TxnPhase {
     Reading(usize),
     Writing(usize),
     CommittingOnePhase,
+    /// The other writers are preparing, and the primary follows.
+    PreparingOthers,
+    /// The primary, and any writers that have not prepared yet, are preparing.
     Preparing,
     Validating,
     Deciding,
@@ -63,6 +66,9 @@ pub struct Client {
     pub rows_read: BTreeMap<Key, Vec<TxnId>>,
     /// The round in which the coordinator crashes, or `None` if it does not.
     pub crash_round: Option<u32>,
+    /// Whether the primary prepares after the other writers, as it does when the coordinator runs
+    /// on its leader.
+    pub defers_primary: bool,
 }
 
 impl Client {

@@ -51,6 +51,8 @@ macro_rules! rules {
 rules! {
     ValidateReads "reads from several replica sets are validated at commit";
     ValidateAfterPrepare "reads are validated only after all writes are prepared";
+    PrimaryPreparesLast "the primary skips the final validation only if it prepared last";
+    DurableVotes "a participant other than the primary votes only after its prepare is committed";
     ValidateRanges "whole ranges are validated, not only the rows found";
     ValidateInDoubtSnapshots "a snapshot taken during a prepare is always validated";
     RespondAfterCommit "a response waits until the entries it reflects are committed";

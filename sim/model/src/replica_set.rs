@@ -384,13 +384,17 @@ impl ReplicaSet {
         if self.has_prepared_conflict(txn, keys) { Err(Rejection::Wait) } else { Ok(()) }
     }
 
-    /// Logs the buffered writes of `txn`, opened in leader term `term`, as prepared. `primary` is
+    /// Validates `txn`, opened in leader term `term`, and logs its writes as prepared. `primary` is
     /// the participant that will hold the decision. Returns the log length that must be committed
     /// before responding.
     pub fn prepare(&mut self, txn: TxnId, term: u32, primary: SetId) -> RequestResult<usize> {
         let keys = self.open(txn, Some(term))?.writes.clone();
+        self.validate(txn, term)?;
         self.may_write(txn, &keys)?;
-        Ok(self.append(Entry::Prepare { txn, prepared: PreparedTxn { primary, keys } }))
+        let length = self.append(Entry::Prepare { txn, prepared: PreparedTxn { primary, keys } });
+        // The primary need not wait, because its decision cannot commit before its prepare does.
+        let waits = primary != self.id && self.rules.is_enabled(Rule::DurableVotes);
+        Ok(if waits { length } else { 0 })
     }
 
     /// Logs the commit decision on the primary participant. Returns the log length that must be

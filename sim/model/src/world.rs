@@ -430,6 +430,7 @@ impl World {
             participants: BTreeMap::new(),
             rows_read: BTreeMap::new(),
             crash_round,
+            defers_primary: txn.is_multiple_of(2),
         };
         self.clients.insert(txn, client);
     }
@@ -487,17 +488,23 @@ impl World {
             }
             TxnPhase::Writing(_) if !writers.is_empty() => {
                 let primary = writers[0];
-                let prepare =
-                    writers.iter().map(|set| (*set, Request::Prepare { primary })).collect();
-                if self.rules.is_enabled(Rule::ValidateAfterPrepare) {
-                    (TxnPhase::Preparing, prepare)
-                } else {
+                let prepare = |sets: &[SetId]| {
+                    sets.iter().map(|set| (*set, Request::Prepare { primary })).collect()
+                };
+                if !self.rules.is_enabled(Rule::ValidateAfterPrepare) {
                     // With the rule disabled, validate before preparing.
                     (
                         TxnPhase::Validating,
                         readers.iter().map(|set| (*set, Request::Validate)).collect(),
                     )
+                } else if client.defers_primary {
+                    (TxnPhase::PreparingOthers, prepare(&writers[1..]))
+                } else {
+                    (TxnPhase::Preparing, prepare(&writers))
                 }
+            }
+            TxnPhase::PreparingOthers => {
+                (TxnPhase::Preparing, vec![(writers[0], Request::Prepare { primary: writers[0] })])
             }
             TxnPhase::Writing(_) => {
                 let part = client.participants.values().next();
@@ -513,8 +520,11 @@ impl World {
                 )
             }
             TxnPhase::Preparing if self.rules.is_enabled(Rule::ValidateAfterPrepare) => {
-                let validated =
+                let mut validated =
                     if self.rules.is_enabled(Rule::ValidateReads) { readers } else { Vec::new() };
+                if client.defers_primary || !self.rules.is_enabled(Rule::PrimaryPreparesLast) {
+                    validated.retain(|set| *set != writers[0]);
+                }
                 (
                     TxnPhase::Validating,
                     validated.iter().map(|set| (*set, Request::Validate)).collect(),

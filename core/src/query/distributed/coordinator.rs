@@ -194,7 +194,7 @@ async fn run_in_transaction(
                 .await
         } else {
             match run_until_valid(instance, statement, transaction, interrupt, rows).await {
-                Ok(outcome) => coordinator::validate_reads(instance, transaction, interrupt)
+                Ok(outcome) => coordinator::validate_reads(instance, transaction, None, interrupt)
                     .await
                     .map(|()| outcome),
                 Err(error) => Err(error),

@@ -1,0 +1,75 @@
+//! Tests of the requests that a transaction over several replica sets sends.
+
+use std::cell::RefCell;
+
+use super::distributed::{one_account_per_set, replica_sets};
+use super::*;
+use crate::rpc::message::ShardRequest;
+
+const A: ConnId = ConnId(1);
+
+thread_local! {
+    static SENT: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Records the kind of a request that a statement sends, and returns `false`.
+fn record(body: &Body) -> bool {
+    let Body::Request(Request { kind, .. }) = body else { return false };
+    let name = match kind {
+        RequestKind::Statement { .. } | RequestKind::Write { .. } => "execute",
+        RequestKind::Shard { request, .. } => match request {
+            ShardRequest::Validate { .. } => "validate",
+            ShardRequest::Prepare { .. } => "prepare",
+            ShardRequest::Decide { .. } => "decide",
+            ShardRequest::End { .. } => "end",
+            _ => "other",
+        },
+        _ => return false,
+    };
+    SENT.with_borrow_mut(|sent| sent.push(name));
+    false
+}
+
+/// Runs `sql` on the first instance, and returns the requests that it sent to other instances.
+fn requests(world: &mut World, sql: &str, expected: &str) -> Vec<&'static str> {
+    world.nodes[0].drops_outgoing = record;
+    SENT.take();
+    world.expect(0, A, &[(sql, expected)]);
+    SENT.take()
+}
+
+#[test]
+fn transfer_with_a_log_row_sends_the_minimum_of_requests() {
+    let mut world = replica_sets(3);
+    let ids = one_account_per_set(&world, 3);
+    let update = |set: usize| format!("update account set balance = 1 where id = {}", ids[set]);
+    world.expect(0, A, &[("create table history (amount int)", "CREATE TABLE")]);
+    for _ in 0..5 {
+        world.expect(0, A, &[("begin", "BEGIN"), (&update(0), "UPDATE 1")]);
+        assert_eq!(requests(&mut world, "insert into history values (1)", "INSERT 0 1"), [""; 0]);
+        assert_eq!(requests(&mut world, &update(1), "UPDATE 1"), ["execute"]);
+        assert_eq!(requests(&mut world, "commit", "COMMIT"), ["prepare", "end"]);
+    }
+}
+
+#[test]
+fn rows_without_a_key_spread_over_the_replica_sets() {
+    let mut world = replica_sets(3);
+    world.expect(0, A, &[("create table history (amount int)", "CREATE TABLE")]);
+    let table = world.state(0, |s| {
+        let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
+        tables.iter().find(|table| table.name == "history").unwrap().id
+    });
+    let rows = |world: &World| {
+        [0, 1, 2].map(|at| world.state(at, |s| s.shard.as_ref().unwrap().store.table_keys(table)))
+    };
+    for _ in 0..30 {
+        let sent = requests(&mut world, "insert into history values (1)", "INSERT 0 1");
+        assert!(sent.iter().all(|kind| *kind == "execute"), "{sent:?}");
+    }
+    assert!(rows(&world).iter().all(|count| *count > 0), "{:?}", rows(&world));
+    let load = "begin; select * from account where id = 1; \
+        insert into history select generate_series(1, 600); commit";
+    world.expect(0, A, &[(load, "COMMIT")]);
+    assert!(rows(&world).iter().all(|count| *count > 150), "{:?}", rows(&world));
+}
