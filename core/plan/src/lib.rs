@@ -178,6 +178,8 @@ pub struct TableAccess {
     /// Whether a volatile function reads a table that the statement writes. Rows are then written
     /// one at a time, so that each call sees the earlier ones.
     pub sees_own_writes: bool,
+    /// Whether the statement calls a volatile function, so that two executions can differ.
+    pub is_volatile: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
     pub exports_snapshot: bool,
     /// Whether the statement selects from a sequence as a relation.

@@ -133,6 +133,8 @@ struct Planner<'a> {
     /// Whether planning has found that parameters could give a worse plan than literal constants.
     /// Becomes [`Prepared::converts_params`].
     converts_params: Cell<bool>,
+    /// Whether any expression planned so far is volatile.
+    is_volatile: Cell<bool>,
 }
 
 impl<'a> Planner<'a> {
@@ -159,6 +161,7 @@ impl<'a> Planner<'a> {
             first_outer_param,
             next_param,
             converts_params,
+            is_volatile: Cell::new(false),
         }
     }
 
@@ -193,6 +196,7 @@ impl<'a> Planner<'a> {
         prepared.plan = plan;
         prepared.columns = columns;
         prepared.access.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
+        prepared.access.is_volatile = self.is_volatile.get();
         prepared.converts_params = self.converts_params.get()
             || self.statement_params > 0
                 && prepared.access.reads.iter().any(|id| self.has_constant_index(*id));
@@ -298,6 +302,7 @@ impl<'a> Planner<'a> {
         self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
+            self.is_volatile.update(|found| found || expr.is_volatile());
             expr.walk(&mut |part| self.record_param_cast(part));
         });
         lower(rewrite(plan, self.catalog, &self.next_param))
@@ -339,6 +344,7 @@ impl<'a> Planner<'a> {
 
     fn expr(&self, mut expr: Expr) -> Expr {
         self.renumber(&mut expr);
+        self.is_volatile.update(|found| found || expr.is_volatile());
         expr.fold()
     }
 

@@ -514,6 +514,10 @@ impl Transaction {
             .collect()
     }
 
+    pub fn has_participant(&self, group: GroupId) -> bool {
+        self.participants.borrow().contains_key(&group)
+    }
+
     /// Records that a request is being sent to `group`, which may then hold state for the
     /// transaction even if it never responds.
     pub fn record_request(&self, group: GroupId) {

@@ -153,7 +153,7 @@ impl Engine for InstanceEngine {
             return FastPathResult::MustWait;
         }
         let effects = SideEffects::default();
-        if state.route(&statement_of(call, &effects)) != Route::One(state.own_group()) {
+        if !state.may_be_local(&statement_of(call, &effects)) {
             return FastPathResult::MustWait;
         }
         let local_result = match state.try_point(call, rows) {
@@ -541,7 +541,7 @@ async fn execute_on_leader(
         if let Err(error) = effects.roll_back(instance, call.context).await {
             return failed(error);
         }
-        let request = match forward::build_request(group, call) {
+        let request = match forward::build_request(group, call, effects) {
             Ok(request) => request,
             Err(error) => return failed(error),
         };

@@ -25,17 +25,19 @@ impl CallContext<'_> {
     ) -> T {
         let context = self.statement.context;
         let rng = self.with_state(|state| state.query.resources.rng.clone());
-        let result = advance(EvalContext {
-            params: self.statement.params,
-            param_failures: &[],
-            transaction_time: context.transaction.as_ref().map_or(time, |t| t.began()),
-            statement_time: time,
-            session: &context.values,
-            rng: &rng,
-            catalog: Some(self),
-            budget: slice.work(),
-            regex_cache: &RegexCache::default(),
-            case_operand: None,
+        let result = self.statement.side_effects.random.with_rng(&rng, |rng| {
+            advance(EvalContext {
+                params: self.statement.params,
+                param_failures: &[],
+                transaction_time: context.transaction.as_ref().map_or(time, |t| t.began()),
+                statement_time: time,
+                session: &context.values,
+                rng,
+                catalog: Some(self),
+                budget: slice.work(),
+                regex_cache: &RegexCache::default(),
+                case_operand: None,
+            })
         });
         self.with_state(|state| state.charge_slice(slice));
         result

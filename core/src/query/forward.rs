@@ -32,7 +32,11 @@ use crate::state::InstanceHandle;
 ///
 /// # Errors
 /// `54000` if the statement is too large, or `0A000` if it reads a session-local system view.
-pub fn build_request(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> {
+pub fn build_request(
+    group: GroupId,
+    call: &Call<'_>,
+    effects: &SideEffects,
+) -> SqlResult<RequestKind> {
     if call.prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
         let feature =
             "reading the session's prepared statements or cursors in a forwarded statement";
@@ -77,6 +81,7 @@ pub fn build_request(group: GroupId, call: &Call<'_>) -> SqlResult<RequestKind> 
             .access
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
+        random_seed: effects.random.seed(),
     };
     Ok(RequestKind::Statement { group, statement })
 }
@@ -100,6 +105,7 @@ pub async fn run_forwarded(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let side_effects = SideEffects::default();
+    side_effects.random.start(forwarded.random_seed);
     let response = run_until_committed(instance, forwarded, id, &side_effects, interrupt).await;
     let will_be_retried = match &response {
         ResponseKind::NotLeader(_) => true,

@@ -28,6 +28,7 @@ pub mod local_slice;
 mod login;
 pub mod planning;
 pub mod point_query;
+pub mod random_stream;
 pub mod receipt_source;
 pub mod remote_sequences;
 pub mod route;

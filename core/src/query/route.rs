@@ -38,6 +38,26 @@ pub enum Route {
 impl State {
     /// Predicts whether a statement needs one replica set or several.
     pub fn route(&self, statement: &Statement<'_>) -> Route {
+        self.route_with(statement, || self.predict_route(statement))
+    }
+
+    /// Returns whether to attempt a statement on this replica set.
+    ///
+    /// A dry run costs about as much as an attempt that fails at its first remote bucket, so it is
+    /// skipped unless the attempt would add this replica set to a transaction. A volatile statement
+    /// is routed only once, because a second draw would favor the local values of a random key.
+    pub fn may_be_local(&self, statement: &Statement<'_>) -> bool {
+        let own = self.own_group();
+        let route = self.route_with(statement, || match &statement.context.transaction {
+            _ if statement.prepared.access.is_volatile => Route::Several,
+            Some(transaction) if !transaction.has_participant(own) => self.predict_route(statement),
+            _ => Route::One(own),
+        });
+        route == Route::One(own)
+    }
+
+    /// Returns the route of a statement, or calls `predict` if it depends on the buckets accessed.
+    fn route_with(&self, statement: &Statement<'_>, predict: impl FnOnce() -> Route) -> Route {
         if statement.context.transaction.as_ref().is_some_and(|own| own.has_draft()) {
             // Only this instance has the catalog that the statement was planned against.
             return Route::Several;
@@ -72,6 +92,10 @@ impl State {
             // A sequence value may determine a row's bucket.
             return Route::Several;
         }
+        predict()
+    }
+
+    fn predict_route(&self, statement: &Statement<'_>) -> Route {
         let Ok((buckets, scans_all_buckets)) = self.predict_buckets(statement) else {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
             return Route::One(self.own_group());
@@ -132,6 +156,9 @@ impl State {
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
         let slice = Slice::new(self.config.limits.slice_rows);
         let time = self.now.wall.since_2000();
+        if statement.prepared.access.is_volatile {
+            statement.side_effects.random.start_from(&self.query.resources.rng);
+        }
         CallContext::new(CallMode::DryRun(self), *statement).evaluate(time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });

@@ -22,6 +22,7 @@ use basalt_session::{Interrupt, SessionChanges, SessionContext, SessionSequences
 use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::sequence::SequenceValue;
 
+use super::random_stream::RandomStream;
 use crate::advisory::functions::undo_acquire;
 use crate::advisory::message::LockScope;
 use crate::errors::not_retried;
@@ -38,6 +39,7 @@ pub struct SideEffects {
     pub transaction_number: Cell<Option<i64>>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
+    pub random: RandomStream,
 }
 
 /// The side effects of one attempt, and the state needed to undo them.

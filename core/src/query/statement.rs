@@ -34,6 +34,7 @@ impl Statement<'_> {
         interrupt: &Interrupt,
     ) -> SqlResult<()> {
         self.side_effects.roll_back(instance, self.context).await?;
+        self.side_effects.random.rewind();
         if self.reads_activity() {
             self.side_effects.collect_activity(instance, interrupt).await?;
         }

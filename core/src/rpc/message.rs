@@ -424,6 +424,7 @@ mod tests {
             kind: RequestKind::Statement {
                 group: GroupId(1),
                 statement: ForwardedStatement {
+                    random_seed: Some([7; 32]),
                     user: UserId(10),
                     sql: "select $1".into(),
                     parameters: vec![

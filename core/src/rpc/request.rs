@@ -227,6 +227,8 @@ pub struct ForwardedStatement {
     pub transaction: Option<TransactionProgress>,
     /// The session's `currval` and `lastval` state, if the statement uses sequences.
     pub sequences: Option<SessionSequences>,
+    /// The seed of the random numbers by which the statement was routed, if any.
+    pub random_seed: Option<[u8; 32]>,
 }
 
 impl ForwardedStatement {
@@ -252,6 +254,7 @@ impl Wire for ForwardedStatement {
         w.list(&self.definitions, |w, version| w.varint(version.0));
         w.option(self.transaction.as_ref(), |w, progress| progress.write(w));
         self.sequences.write(w);
+        w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
@@ -265,6 +268,8 @@ impl Wire for ForwardedStatement {
             definitions: r.list(|r| Ok(CatalogVersion(r.varint()?)))?,
             transaction: r.option(Wire::read)?,
             sequences: Wire::read(r)?,
+            random_seed: r
+                .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
         })
     }
 }

@@ -73,3 +73,20 @@ fn rows_without_a_key_spread_over_the_replica_sets() {
     world.expect(0, A, &[(load, "COMMIT")]);
     assert!(rows(&world).iter().all(|count| *count > 150), "{:?}", rows(&world));
 }
+
+#[test]
+fn random_keys_are_routed_exactly_and_without_bias() {
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("create table t (id uuid primary key)", "CREATE TABLE")]);
+    world.nodes[0].drops_outgoing = record;
+    for _ in 0..300 {
+        world.query(0, A, "insert into t values (gen_random_uuid())");
+        world.run(Duration::from_millis(20));
+    }
+    let local = world.state(0, |s| {
+        let store = &s.shard.as_ref().unwrap().store;
+        store.table_keys(store.tables().find(|table| table.name == "t").unwrap().id)
+    });
+    assert!((125..175).contains(&local), "{local} of 300 rows are local");
+    assert!(SENT.take().iter().all(|kind| *kind == "execute"));
+}

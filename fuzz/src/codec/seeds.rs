@@ -95,6 +95,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
     open_transaction.advance(GroupId(1), true);
     let progress = open_transaction.progress(GroupId(1));
     let statement = ForwardedStatement {
+        random_seed: Some([7; 32]),
         user: UserId(1),
         sql: "SELECT $1".into(),
         parameters: vec![(SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1])))],
