@@ -204,6 +204,7 @@ impl Instance {
                 | Body::Status { .. }
                 | Body::Expel { .. }
                 | Body::ExpelReplicaset { .. }
+                | Body::Recover { .. }
                 | Body::UnknownPeer { .. }
         );
         if msg.cluster != own && !is_cluster_agnostic {
@@ -273,6 +274,11 @@ impl Instance {
                     name,
                 ));
             }
+            Body::Recover { request, plan } => {
+                let task =
+                    crate::quorum_loss::command::recover(shared.clone(), from, request, plan);
+                state.spawner.spawn(task);
+            }
             Body::Expelled(id) => {
                 let runs = matches!(state.phase, Phase::Running | Phase::ShuttingDown);
                 if id == state.instance_id()
@@ -285,7 +291,7 @@ impl Instance {
             }
             Body::UnknownPeer { cluster } => state.record_unknown_peer(from, cluster),
             Body::CancelRequest { request } => state.rpc.inflight.cancel(&from, request),
-            Body::StatusReply { .. } | Body::ExpelReply { .. } => {}
+            Body::StatusReply { .. } | Body::CommandReply { .. } => {}
             Body::Hello(hello) => state.on_hello(from, hello),
             Body::Envelope(envelope) => {
                 if let Some((from, msg)) = state.on_envelope(envelope) {

@@ -19,6 +19,7 @@
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
 //! | `rebalance` | the bucket map and bucket migration |
 //! | `membership` | startup, recovery, joining, status reports and shutdown |
+//! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
 //! | `governor` | execution of the governor's steps on the ring leader |
 //! | [`rpc`] | messages, requests and relaying between instances |
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
@@ -55,6 +56,7 @@ mod membership;
 mod memory;
 pub mod monitor;
 mod query;
+mod quorum_loss;
 mod rebalance;
 pub mod replay;
 mod replication;

@@ -38,6 +38,8 @@ pub enum Command {
     Status(StatusArguments),
     /// Permanently remove an instance or a replica set from a cluster
     Expel(ExpelArguments),
+    /// Recover a cluster after a replica set or the ring has permanently lost its quorum
+    Recover(RecoverArguments),
     /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),
     /// Print the default configuration
@@ -131,6 +133,15 @@ pub struct ExpelArguments {
     /// Remove the instance even if it is online
     #[arg(long)]
     pub force: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct RecoverArguments {
+    /// Apply the plan with this ID. Without it, the command only prints a plan
+    #[arg(long, value_name = "ID")]
+    pub apply: Option<String>,
+    #[command(flatten)]
+    pub cluster: ClusterArguments,
 }
 
 fn instance_uuid(text: &str) -> Result<Uuid, &'static str> {

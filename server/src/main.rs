@@ -12,9 +12,9 @@
 mod allocator;
 mod arguments;
 mod demo;
-mod expel;
 mod instance_options;
 mod logging;
+mod membership;
 mod peer_failover;
 mod process;
 mod reload;
@@ -62,7 +62,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Sql(arguments) => shell::run_sql(&arguments),
         Command::Admin(arguments) => shell::run_admin(&arguments),
         Command::Status(arguments) => status::run(&arguments.cluster),
-        Command::Expel(arguments) => expel::run(&arguments),
+        Command::Expel(arguments) => membership::expel(&arguments),
+        Command::Recover(arguments) => membership::recover(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Version => {
             print_stdout(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));

@@ -106,6 +106,10 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         Some(operator_message(Body::ExpelReplicaset { request: 1, name }))
     }
 
+    fn recovery_step(&self) -> Option<Bytes> {
+        Some(operator_message(Body::Recover { request: 1, plan: self.instance.recovery_plan() }))
+    }
+
     fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {
         Some(self.request(id, RequestKind::TransferLeadership { group, to }))
     }

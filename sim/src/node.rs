@@ -93,6 +93,12 @@ pub trait Node: Inspectable + Sized {
         None
     }
 
+    /// Returns the encoded operator message for the next step of a recovery from the loss of a
+    /// quorum, or `None` if the system does not support that.
+    fn recovery_step(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Returns an encoded request for this instance to transfer leadership of `group` to member
     /// `to`, or `None` if the system does not support that. `id` is the request ID.
     fn leadership_transfer(&self, _id: u64, _group: GroupId, _to: InstanceId) -> Option<Bytes> {

@@ -261,6 +261,11 @@ pub const SCENARIOS: &[Scenario] = &[
         hot::Stress::Outage,
         "contention on one invariant while a replica set or a minority is down",
     ),
+    Scenario::hot(
+        "hot-recovery",
+        hot::Stress::Recovery,
+        "contention on one invariant while one of two replicas loses its disk",
+    ),
 ];
 
 impl Scenario {

@@ -483,7 +483,7 @@ impl RingState {
                 "the replica set of instance {name} has lost its quorum and cannot change its membership"
             );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-                "Restart the stopped instances with their data directories. New instances cannot replace them without a quorum.",
+                "Restart the stopped instances with their data directories. If those are lost, run `basalt recover`.",
             ));
         }
         if is_alone {
@@ -510,6 +510,11 @@ impl RingState {
                 "it has never reached its replication factor",
                 "Expel its instances one by one.".into(),
             );
+        }
+        if self.owns_buckets(id) && self.has_lost_quorum(id) {
+            let hint =
+                "Restart its stopped instances, or run `basalt recover` if their data is lost.";
+            return reject("it has lost its quorum", hint.into());
         }
         if self.owns_buckets(id) && !self.has_drain_destination(id) {
             let hint = "Add instances until another replica set is ready.";

@@ -95,7 +95,8 @@ fn reason_not_to_replace(state: &State, ring: &RingState, old: &Instance) -> Opt
     }
     basalt_runtime::sometimes!("join: replacement would cost a replica set its quorum");
     Some(format!(
-        "replica set {} would have no majority without instance {}; start it with its data directory",
+        "replica set {} would have no majority without instance {}; start it with its data directory, \
+         or run `basalt recover` if that is lost",
         set.name, old.name
     ))
 }

@@ -94,7 +94,7 @@ pub async fn expel(
     force: bool,
 ) {
     let outcome = expel_instance(&instance, uuid, force).await;
-    let body = Body::ExpelReply { request, outcome };
+    let body = Body::CommandReply { request, outcome };
     instance.borrow_mut().send(from, Lane::Fast, body);
 }
 
@@ -107,7 +107,7 @@ pub async fn expel_replicaset(
     name: String,
 ) {
     let outcome = drain(&instance, &name).await;
-    instance.borrow_mut().send(from, Lane::Fast, Body::ExpelReply { request, outcome });
+    instance.borrow_mut().send(from, Lane::Fast, Body::CommandReply { request, outcome });
 }
 
 async fn drain(instance: &InstanceHandle, name: &str) -> SqlResult<String> {
@@ -151,7 +151,7 @@ async fn expel_instance(
 }
 
 /// Proposes `entry` to the ring and waits until this instance has applied it.
-async fn apply_in_ring(instance: &InstanceHandle, entry: RingEntry) -> SqlResult<()> {
+pub async fn apply_in_ring(instance: &InstanceHandle, entry: RingEntry) -> SqlResult<()> {
     let (entry, deadline) = (entry.encode(), instance.borrow().leader_wait_deadline());
     match client::call_leader(instance, GroupId::RING, RequestKind::Ring { entry }, deadline).await
     {

@@ -24,6 +24,10 @@ pub struct MembershipState {
     pub catalog_lag: CatalogLag,
     /// The highest schema version that a coordinator has asked this instance to reach.
     pub requested_schema: basalt_base::CatalogVersion,
+    /// Whether this instance is coordinating a recovery from the loss of a quorum.
+    pub is_recovering: bool,
+    /// The ID of the recovery plan that this instance last showed to an operator, until it is used.
+    pub recovery_plan: Option<String>,
     pub discovery: Discovery,
     pub peer_file: PeerFile,
     pub reports: ReportState,

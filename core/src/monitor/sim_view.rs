@@ -175,6 +175,11 @@ impl Instance {
         (all - asleep) as u64
     }
 
+    /// Returns the ID of the recovery plan that awaits an operator's confirmation, if any.
+    pub fn recovery_plan(&self) -> Option<String> {
+        self.state.borrow().membership.recovery_plan.clone()
+    }
+
     /// Returns whether the instance has finished startup and is not shutting down.
     pub fn is_running(&self) -> bool {
         self.state.borrow().phase == Phase::Running

@@ -97,6 +97,15 @@ pub async fn dispatch(
             .await
         }
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
+        RequestKind::RecoveryFacts => {
+            let state = instance.borrow();
+            let respond = |facts| ResponseKind::RecoveryFacts(state.instance_id(), Box::new(facts));
+            state.recovery_facts().map_or_else(ResponseKind::Failed, respond)
+        }
+        RequestKind::ForceGroup(request) => {
+            let forced = instance.borrow_mut().force_group(&request);
+            forced.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
+        }
         RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
         RequestKind::Shard { group, .. } if !instance.borrow().serves_group(group) => {
             not_leader(instance, group)

@@ -68,8 +68,14 @@ pub enum Body {
         request: u64,
         name: String,
     },
-    /// The reply to an expel request: a status message or an error.
-    ExpelReply {
+    /// An operator's request to plan a recovery from the loss of a quorum, or to apply the plan with
+    /// the given ID.
+    Recover {
+        request: u64,
+        plan: Option<String>,
+    },
+    /// The reply to an expel or recover request: a status message or an error.
+    CommandReply {
         request: u64,
         outcome: Result<String, SqlError>,
     },
@@ -205,7 +211,7 @@ impl Msg {
                 w.varint(*request);
                 name.write(w);
             }
-            Body::ExpelReply { request, outcome } => {
+            Body::CommandReply { request, outcome } => {
                 w.u8(14);
                 w.varint(*request);
                 w.bool(outcome.is_ok());
@@ -213,6 +219,11 @@ impl Msg {
                     Ok(name) => w.str(name),
                     Err(error) => error.write(w),
                 }
+            }
+            Body::Recover { request, plan } => {
+                w.u8(90);
+                w.varint(*request);
+                plan.write(w);
             }
             Body::Expelled(id) => {
                 w.u8(15);
@@ -276,8 +287,9 @@ impl Msg {
                 let request = r.varint()?;
                 let outcome =
                     if r.bool()? { Ok(r.string()?) } else { Err(SqlError::read(&mut r)?) };
-                Body::ExpelReply { request, outcome }
+                Body::CommandReply { request, outcome }
             }
+            90 => Body::Recover { request: r.varint()?, plan: Wire::read(&mut r)? },
             15 => Body::Expelled(InstanceId(r.varint()?)),
             16 => Body::CancelRequest { request: r.varint()? },
             17 => Body::UnknownPeer { cluster: r.option(Reader::string)? },
@@ -543,14 +555,15 @@ mod tests {
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Status { request: 8 });
         round_trip(Body::Expel { request: 9, uuid: Uuid::from_u128(5), force: true });
-        round_trip(Body::ExpelReply { request: 9, outcome: Ok("i2".into()) });
+        round_trip(Body::CommandReply { request: 9, outcome: Ok("i2".into()) });
         round_trip(Body::ExpelReplicaset { request: 9, name: "default_2".into() });
+        round_trip(Body::Recover { request: 9, plan: Some("0a1b2c3d".into()) });
         round_trip(Body::Expelled(InstanceId(4)));
         round_trip(Body::CancelRequest { request: 9 });
         round_trip(Body::Response(Response { id: 9, kind: ResponseKind::WrongBootId(BootId(3)) }));
         round_trip(Body::Response(Response { id: 9, kind: ResponseKind::StillRunning }));
         let outcome = Err(SqlError::new(SqlState::UndefinedObject, "no such instance"));
-        round_trip(Body::ExpelReply { request: 9, outcome });
+        round_trip(Body::CommandReply { request: 9, outcome });
         round_trip(Body::Hello(Hello {
             from: InstanceId(2),
             rows: vec![HelloRow {

@@ -1,6 +1,7 @@
 //! RPC requests and responses. Most requests are addressed to the leader of a Raft group.
 
 use crate::ddl::message::DraftStatus;
+use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term, TransactionId,
@@ -41,34 +42,64 @@ pub struct BootId(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
     /// Executes a forwarded statement on the leader of `group`.
-    Statement { group: GroupId, statement: ForwardedStatement },
+    Statement {
+        group: GroupId,
+        statement: ForwardedStatement,
+    },
     /// Proposes an encoded ring entry, and responds once it is applied.
-    Ring { entry: Bytes },
+    Ring {
+        entry: Bytes,
+    },
     /// To the ring leader: commits a transaction that has changed the catalog.
     CommitDraft(Box<CommitRequest>),
     /// Changes the Raft membership of the group. With no changes, leaves the joint configuration.
-    Membership { group: GroupId, changes: Vec<raft::MemberChange> },
+    Membership {
+        group: GroupId,
+        changes: Vec<raft::MemberChange>,
+    },
     /// Transfers leadership of the group to instance `to`.
-    TransferLeadership { group: GroupId, to: InstanceId },
+    TransferLeadership {
+        group: GroupId,
+        to: InstanceId,
+    },
     /// Returns the ring's commit index, from a leader that holds a valid lease and has applied it.
     RingIndex,
     /// Returns the commit index of `group`, from a leader that holds a valid lease.
-    CommitIndex { group: GroupId },
+    CommitIndex {
+        group: GroupId,
+    },
     /// Responds once the recipient, which need not be the leader, has applied the ring log up to
     /// `index`.
-    WaitRingApplied { index: LogIndex },
+    WaitRingApplied {
+        index: LogIndex,
+    },
     /// Returns the ring leader's description of the cluster. Requires cluster format 2.
     Describe(DescribeFormat),
     /// Commits or rolls back a transaction whose state is held by the leader of `group`.
-    EndTransaction { group: GroupId, transaction: TransactionProgress, commit: bool },
+    EndTransaction {
+        group: GroupId,
+        transaction: TransactionProgress,
+        commit: bool,
+    },
     /// Returns whether a transaction of one of the recipient's sessions is still open.
-    IsOpen { transaction: TransactionId },
+    IsOpen {
+        transaction: TransactionId,
+    },
     /// Returns the sessions and locks of the recipient, which need not be a leader.
     Activity,
+    /// Describes the recipient's replicas, for a recovery from the loss of a quorum.
+    RecoveryFacts,
+    ForceGroup(ForceRequest),
     /// Cancels the statement of, or terminates, one of the recipient's sessions.
-    Signal { pid: u32, signal: Signal },
+    Signal {
+        pid: u32,
+        signal: Signal,
+    },
     /// A distributed transaction or bucket migration request for the leader of `group`.
-    Shard { group: GroupId, request: ShardRequest },
+    Shard {
+        group: GroupId,
+        request: ShardRequest,
+    },
     /// An advisory lock request.
     Advisory(AdvisoryRequest),
     /// Delivers `NOTIFY` notifications to the recipient's listening sessions.
@@ -77,9 +108,16 @@ pub enum RequestKind {
     NotificationsLost,
     /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id`
     /// with those writes.
-    Write { group: GroupId, id: WriteId, request: Box<RequestKind> },
+    Write {
+        group: GroupId,
+        id: WriteId,
+        request: Box<RequestKind>,
+    },
     /// Returns the response to the `Write` with this id, and ensures that it is not executed later.
-    WriteOutcome { group: GroupId, id: WriteId },
+    WriteOutcome {
+        group: GroupId,
+        id: WriteId,
+    },
 }
 
 impl RequestKind {
@@ -128,6 +166,11 @@ impl RequestKind {
                 transaction.write(w);
             }
             RequestKind::Activity => w.u8(11),
+            RequestKind::RecoveryFacts => w.u8(90),
+            RequestKind::ForceGroup(request) => {
+                w.u8(91);
+                request.write(w);
+            }
             RequestKind::Signal { pid, signal } => {
                 w.u8(12);
                 w.u32(*pid);
@@ -188,6 +231,8 @@ impl RequestKind {
             },
             10 => RequestKind::IsOpen { transaction: Wire::read(r)? },
             11 => RequestKind::Activity,
+            90 => RequestKind::RecoveryFacts,
+            91 => RequestKind::ForceGroup(Wire::read(r)?),
             12 => RequestKind::Signal { pid: r.u32()?, signal: Wire::read(r)? },
             13 => RequestKind::Shard { group: Wire::read(r)?, request: Wire::read(r)? },
             14 => RequestKind::Advisory(Wire::read(r)?),
@@ -326,6 +371,8 @@ pub enum ResponseKind {
     /// A cluster description. Requires cluster format 2.
     Text(String),
     Activity(Box<Activity>),
+    /// The responder's ID and the state of its replicas.
+    RecoveryFacts(InstanceId, Box<InstanceFacts>),
     /// The outcome of a [`RequestKind::Signal`].
     SignalOutcome(SignalOutcome),
     /// One result per lookup, in request order.
@@ -409,6 +456,11 @@ impl ResponseKind {
                 w.u8(7);
                 w.str(text);
             }
+            ResponseKind::RecoveryFacts(from, facts) => {
+                w.u8(90);
+                from.write(w);
+                facts.write(w);
+            }
             ResponseKind::Activity(activity) => {
                 w.u8(8);
                 activity.write(w);
@@ -482,6 +534,7 @@ impl ResponseKind {
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),
+            90 => ResponseKind::RecoveryFacts(Wire::read(r)?, Wire::read(r)?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()? },

@@ -34,6 +34,7 @@ mod missed_notifications;
 mod notifications;
 mod privilege_scripts;
 mod privileges;
+mod quorum_loss;
 mod rebalance;
 mod rejected_ddl;
 mod rejoin;

@@ -166,8 +166,8 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("stranger", Body::UnknownPeer { cluster: Some("other".into()) }),
         ("envelope", Body::Envelope(envelope)),
         ("expel", Body::Expel { request: 1, uuid: Default::default(), force: true }),
-        ("expelled", Body::ExpelReply { request: 1, outcome: Ok("i2".into()) }),
-        ("not-expelled", Body::ExpelReply { request: 1, outcome: Err(expel_error) }),
+        ("expelled", Body::CommandReply { request: 1, outcome: Ok("i2".into()) }),
+        ("not-expelled", Body::CommandReply { request: 1, outcome: Err(expel_error) }),
         ("join-later", Body::JoinReply(JoinReply::RetryLater("not yet".into()))),
     ]
 }

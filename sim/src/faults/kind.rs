@@ -126,6 +126,7 @@ kinds! {
     67 Expel "topology.expel" Members None "an instance is expelled from the cluster";
     68 LateJoin "topology.late-join" Members None "an instance joins the cluster while faults are active";
     69 ProcessMoved "process.new-address" Process None "an instance is killed and restarts at a new address";
+    90 QuorumLoss "topology.quorum-loss" Members OneCopy "one of two replicas loses its disk, and an operator recovers the group";
     70 HandOver "group.hand-over" Members None "leadership of a replica set is transferred";
     71 MoveBuckets "buckets.move" Members None "a third of a replica set's buckets migrate to another";
     72 PauseAtStep "process.pause-at-step" Process None "an instance pauses soon after a step of a distributed commit or a bucket move";
@@ -155,6 +156,7 @@ impl FaultKind {
                     | ProcessPause
                     | ProcessSlow
                     | ProcessWiped
+                    | QuorumLoss
                     | PermanentLoss
             )
     }

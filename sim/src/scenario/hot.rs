@@ -38,6 +38,8 @@ pub(super) enum Stress {
     Moves,
     /// A replica set or a minority that is unavailable for most of the run.
     Outage,
+    /// The loss of a disk at replication factor 2, from which an operator recovers.
+    Recovery,
 }
 
 const TICK_MS: u64 = 10;
@@ -65,6 +67,7 @@ impl Stress {
             Stress::Disk => &[(3, 3), (3, 3), (1, 1), (2, 1)],
             Stress::Commit => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
             Stress::Delays | Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
+            Stress::Recovery => &[(2, 2), (4, 2)],
             Stress::Outage => &[(3, 3), (2, 1), (3, 1), (6, 3)],
         }
     }
@@ -117,6 +120,7 @@ pub(super) fn plan(
         Stress::Delays => delay_faults(&plan, rng),
         Stress::Moves => migration_faults(&plan, rng),
         Stress::Outage => vec![outage(&mut plan, rng)],
+        Stress::Recovery => recovery_faults(&plan, rng),
     };
     plan
 }
@@ -258,6 +262,22 @@ fn migration_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     if rng.below(3) != 0 {
         faults.extend(step_faults(plan, ProtocolStep::OF_MIGRATIONS, rng));
     }
+    faults
+}
+
+/// Generates the loss of one instance's disk, in half of the plans during bucket migrations. The
+/// fault's peer is the instance that the operator contacts.
+fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    let count = plan.topology.nodes.len() as u64;
+    let victim = rng.below(count);
+    let peers = vec![((victim + rng.range(1, count - 1)) % count) as u16];
+    let (at_ms, nodes) = (rng.range(100, 1_000), vec![victim as u16]);
+    let mut faults = Vec::new();
+    if plan.topology.has_several_sets() && rng.below(2) == 0 {
+        faults = cross_shard::migrations(MIGRATION_GAP_MS, at_ms, rng);
+    }
+    let kind = FaultKind::QuorumLoss;
+    faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1 });
     faults
 }
 

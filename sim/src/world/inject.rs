@@ -244,7 +244,7 @@ impl<N: Node> World<'_, N> {
                 self.arm_power_trigger(node, index, fault);
             }
             FaultKind::ProcessOldImage => machine.saved_image = Some(machine.disk.image()),
-            FaultKind::ProcessWiped => {
+            FaultKind::ProcessWiped | FaultKind::QuorumLoss => {
                 machine.held_down += 1;
                 self.kill(node, None);
                 let machine = &mut self.hosts[usize::from(node)];
@@ -298,6 +298,7 @@ impl<N: Node> World<'_, N> {
                 self.boot(node);
             }
             FaultKind::ProcessWiped
+            | FaultKind::QuorumLoss
             | FaultKind::ProcessKill
             | FaultKind::ProcessMoved
             | FaultKind::ProcessStop => {
@@ -438,6 +439,25 @@ impl<N: Node> World<'_, N> {
                 self.expel(victim);
             }
         }
+    }
+
+    /// Plans and applies a recovery through some instance, as an operator would, for as long as an
+    /// instance that lost its disk cannot rejoin.
+    pub(super) fn retry_recovery(&mut self) {
+        let mut losses =
+            self.plan.faults.iter().filter(|fault| fault.kind == FaultKind::QuorumLoss);
+        let is_outside = |node: &u16| {
+            let host = &self.hosts[usize::from(*node)];
+            host.is_damaged && host.is_running() && host.views.is_empty()
+        };
+        let Some(fault) = losses.find(|fault| fault.nodes.iter().any(is_outside)) else {
+            return;
+        };
+        let through = fault.peers[0];
+        let process = self.hosts[usize::from(through)].process.as_ref();
+        let Some(bytes) = process.and_then(|process| process.node.recovery_step()) else { return };
+        let msg = N::decode(bytes).expect("a freshly encoded message decodes");
+        self.deliver(through, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
     /// Returns whether the instance has stopped because it was expelled.

@@ -365,6 +365,7 @@ impl<'a, N: Node> World<'a, N> {
         self.take_failure();
         self.shadow_when_due();
         self.retry_expulsions();
+        self.retry_recovery();
         self.sample_disturbances();
         self.check_response_times();
         self.check_spared_response_times();

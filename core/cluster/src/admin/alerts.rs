@@ -75,8 +75,10 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
     let (name, buckets) = (&set.name, view.bucket_count(set.id));
     let facts = view.groups.get(&set.id);
     if buckets > 0 && facts.is_some_and(|facts| facts.leader.is_none()) {
-        let text =
-            format!("replica set {name} has no leader: its {buckets} buckets are unavailable");
+        let text = format!(
+            "replica set {name} has no leader: its {buckets} buckets are unavailable; \
+             see `basalt recover` if its data is lost"
+        );
         alerts.push(Alert::new(AlertSeverity::Outage, text));
     }
     let factor = view.ring.tiers.get(&set.tier).map_or(0, |tier| tier.replication_factor);

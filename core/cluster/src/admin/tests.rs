@@ -111,7 +111,11 @@ fn alerts_are_sorted_by_severity_and_empty_when_healthy() {
         reported,
         [
             ("outage", "instance default_1_1 uses 89 % of its memory limit and rejects new rows"),
-            ("outage", "replica set default_1 has no leader: its 3000 buckets are unavailable"),
+            (
+                "outage",
+                "replica set default_1 has no leader: its 3000 buckets are unavailable; \
+                 see `basalt recover` if its data is lost"
+            ),
             ("risk", "instance default_1_1 has been unreachable for 1 s"),
         ]
     );

@@ -511,6 +511,11 @@ impl Group {
         self.node.leave_joint()
     }
 
+    /// Recovers the group from the loss of its quorum. See [`Node::force_sole_voter`].
+    pub fn force_sole_voter(&mut self, learners: &[InstanceId]) {
+        self.node.force_sole_voter(learners);
+    }
+
     fn check_not_transferring(&self) -> Result<(), ProposeError> {
         self.lead_transferee.is_none().then_some(()).ok_or(ProposeError::NotLeader)
     }

@@ -20,6 +20,7 @@
 // Protobuf messages have private fields, so they cannot be built with struct literals.
 #![allow(clippy::field_reassign_with_default)]
 
+mod forced_membership;
 mod log;
 pub mod message;
 mod node;

@@ -7,6 +7,7 @@ use raft::eraftpb::{self, ConfChangeSingle, ConfChangeTransition, ConfChangeType
 use raft::{Config, RawNode, StateRole};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::forced_membership;
 use super::log::{Log, RecoveredLog};
 use super::message::Message;
 use super::types::{Entry, EntryKind, HardState, MemberChange, Membership, SnapshotMeta};
@@ -406,7 +407,8 @@ impl Node {
     /// example), malformed appends, and messages that reveal lost entries, on which raft-rs would
     /// panic or wrongly assume that the logs match.
     pub fn step(&mut self, message: Message) {
-        if has_decreasing_terms(&message.0)
+        if forced_membership::is_fenced(message.0.term, self.raw.raft.term)
+            || has_decreasing_terms(&message.0)
             || self.reveals_lost_entries(&message.0)
             || self.conflicts_with_committed(&message.0)
             || self.acks_past_end_of_log(&message.0)
@@ -544,6 +546,19 @@ impl Node {
         Ok(self.last_index())
     }
 
+    /// Commits this member's whole log without a quorum, and makes it the only voter. The members in
+    /// `learners` stay as learners, and all others are removed and ignored from now on.
+    ///
+    /// This loses the committed entries that this member lacks, and splits the group if a quorum of
+    /// the former voters is still running.
+    pub fn force_sole_voter(&mut self, learners: &[InstanceId]) {
+        let changes: Vec<MemberChange> = std::iter::once(MemberChange::AddVoter(self.config.id))
+            .chain(learners.iter().copied().map(MemberChange::AddLearner))
+            .collect();
+        forced_membership::commit(&mut self.raw, changes.iter().map(to_conf_change).collect());
+        self.set_seeded_timeout();
+    }
+
     /// Applies a committed membership change and returns the new membership.
     ///
     /// # Errors
@@ -558,7 +573,11 @@ impl Node {
         );
         let mut change = ConfChangeV2::default();
         change.merge_from_bytes(&entry.data).map_err(|e| e.to_string())?;
-        let state = self.raw.apply_conf_change(&change).map_err(|e| e.to_string())?;
+        let state = match forced_membership::is_forced(&change) {
+            true => forced_membership::apply(&mut self.raw, &change),
+            false => self.raw.apply_conf_change(&change),
+        };
+        let state = state.map_err(|e| e.to_string())?;
         self.membership = Membership::from_raft(&state);
         if self.is_leader() && !self.membership.is_voter(self.config.id) {
             // raft-rs would remain the leader and then panic on the next response, when it looks up

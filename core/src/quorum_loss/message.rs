@@ -1,0 +1,62 @@
+//! The messages between the instance that coordinates a recovery and the survivors.
+
+use basalt_base::{BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, wire_struct};
+
+/// The end of a Raft log. A greater position is more up to date.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    pub term: u64,
+    pub index: LogIndex,
+}
+
+/// The Raft state of one replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaFacts {
+    pub group: GroupId,
+    pub end: LogEnd,
+    /// Whether the replica has heard from a leader within the last few election timeouts.
+    pub has_leader: bool,
+    /// The voters, followed by the outgoing voters if the configuration is joint.
+    pub voter_sets: Vec<Vec<InstanceId>>,
+    /// Whether the log has a membership change that is not applied yet.
+    pub is_changing: bool,
+}
+
+/// The state that an instance would have if both of its logs were committed to their ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct InstanceFacts {
+    pub ring: ReplicaFacts,
+    pub shard: ReplicaFacts,
+    /// The schema version of the catalog.
+    pub catalog_schema: CatalogVersion,
+    /// The owner of each bucket from bucket 1 on, according to the ring.
+    pub bucket_owners: Vec<GroupId>,
+    /// The schema version of the stored tables.
+    pub shard_schema: CatalogVersion,
+    /// The buckets that the replica set owns according to its own log, in ascending order.
+    pub buckets: Vec<BucketId>,
+    /// The name of a stored table that lacks a change that the catalog has, if there is one.
+    pub outdated_table: Option<String>,
+}
+
+/// A request to make the recipient the only voter of `group`, provided that its log ends at `end`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForceRequest {
+    pub group: GroupId,
+    pub end: LogEnd,
+    /// The other survivors, which stay as learners.
+    pub learners: Vec<InstanceId>,
+}
+
+wire_struct!(LogEnd { term, index });
+wire_struct!(ReplicaFacts { group, end, has_leader, voter_sets, is_changing });
+wire_struct!(InstanceFacts {
+    ring,
+    shard,
+    catalog_schema,
+    bucket_owners,
+    shard_schema,
+    buckets,
+    outdated_table
+});
+wire_struct!(ForceRequest { group, end, learners });

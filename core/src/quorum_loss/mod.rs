@@ -1,0 +1,18 @@
+//! Recovery of Raft groups that have permanently lost their quorum, on an operator's request.
+//!
+//! ```text
+//!   basalt recover                survey every instance ─► plan, with an ID
+//!   basalt recover --apply ID     survey again ─► same plan? ─► force the ring, if necessary
+//!                                 ─► expel the lost instances ─► force each replica set
+//! ```
+//!
+//! Forcing a group makes its most up-to-date survivor the only voter, and commits that replica's
+//! whole log. The governor then restores the replication factor as usual. No step keeps state of
+//! its own, so an interrupted recovery is finished by planning again.
+//!
+//! [`survey`] collects the facts, [`plan`] decides without side effects, and [`command`] acts.
+
+pub mod command;
+pub mod message;
+pub mod plan;
+pub mod survey;

@@ -1,0 +1,188 @@
+//! The plan of a recovery, as a pure function of the ring and the survivors' facts.
+//!
+//! A committed entry is on a majority of the voters. If fewer than a majority are lost, which is
+//! possible only with an even number of voters, some survivor has every committed entry and the
+//! recovery is *lossless*. Otherwise the last entries may be gone. Missing row changes are then
+//! accepted, but the plan is refused if the survivors disagree on bucket ownership or on the
+//! schema, because statements would then return wrong results.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+
+use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
+use basalt_cluster::RingState;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::message::{ForceRequest, InstanceFacts, ReplicaFacts};
+
+/// The facts of each instance that responded.
+pub type Survey = BTreeMap<InstanceId, InstanceFacts>;
+
+/// The recovery of one group.
+#[derive(Debug)]
+pub struct GroupRecovery {
+    pub survivor: InstanceId,
+    pub request: ForceRequest,
+    is_lossless: bool,
+}
+
+/// The groups to recover, the ring first, and the instances to expel.
+#[derive(Debug, Default)]
+pub struct RecoveryPlan {
+    pub groups: Vec<GroupRecovery>,
+    pub lost: BTreeSet<InstanceId>,
+}
+
+impl RecoveryPlan {
+    /// Plans the recovery of every group whose quorum is missing from `survey`.
+    ///
+    /// # Errors
+    /// `55000` if there is no such group, or the survivors do not suffice.
+    pub fn new(ring: &RingState, survey: &Survey) -> SqlResult<RecoveryPlan> {
+        let mut plan = RecoveryPlan::default();
+        let sets =
+            ring.replicasets.keys().copied().filter(|set| !ring.is_replicaset_expelled(*set));
+        for group in std::iter::once(GroupId::RING).chain(sets) {
+            plan.add_group(ring, survey, group);
+        }
+        plan.check_survivors(ring, survey)?;
+        if plan.groups.iter().any(|group| !group.is_lossless) {
+            check_agreement(ring, survey)?;
+        }
+        Ok(plan)
+    }
+
+    /// Adds the recovery of `group` if it has survivors but no quorum.
+    fn add_group(&mut self, ring: &RingState, survey: &Survey, group: GroupId) {
+        let Some((survivor, facts)) = best_replica(survey, group) else { return };
+        let missing = |voters: &Vec<InstanceId>| {
+            voters.iter().filter(|voter| !survey.contains_key(voter)).count()
+        };
+        let has_quorum = facts.voter_sets.iter().all(|voters| 2 * missing(voters) < voters.len());
+        if has_quorum || replicas(survey, group).any(|(_, facts)| facts.has_leader) {
+            return;
+        }
+        let members = ring.members(group).map(|member| member.id);
+        let known = facts.voter_sets.iter().flatten().copied().chain(members);
+        self.lost.extend(known.filter(|id| !survey.contains_key(id)));
+        let is_lossless = !facts.is_changing
+            && facts.voter_sets.iter().any(|voters| 2 * missing(voters) <= voters.len());
+        let learners = replicas(survey, group).map(|(id, _)| id).filter(|id| *id != survivor);
+        let request = ForceRequest { group, end: facts.end, learners: learners.collect() };
+        self.groups.push(GroupRecovery { survivor, request, is_lossless });
+    }
+
+    /// Checks that there is a group to recover, and that no replica set would be left without rows.
+    fn check_survivors(&self, ring: &RingState, survey: &Survey) -> SqlResult<()> {
+        let has_rows =
+            |id: &InstanceId| ring.instances.get(id).is_some_and(|i| i.has_been_online());
+        let has_survivor = |set: GroupId| replicas(survey, set).any(|(id, _)| has_rows(&id));
+        let is_affected = |set: GroupId| {
+            self.groups.is_empty() || ring.members(set).any(|member| self.lost.contains(&member.id))
+        };
+        let mut sets = ring.replicasets.keys().copied().filter(|set| ring.owns_buckets(*set));
+        if let Some(set) = sets.find(|set| !has_survivor(*set) && is_affected(*set)) {
+            return Err(refusal(format!("{} has no surviving replica", group_name(ring, set)))
+                .with_hint(
+                    "Start one of its instances with its data directory, or restore a backup.",
+                ));
+        }
+        if self.groups.is_empty() {
+            return Err(refusal("every Raft group has a leader or a responding quorum".into()));
+        }
+        Ok(())
+    }
+
+    /// Returns an identifier that changes if the plan does.
+    pub fn id(&self) -> String {
+        format!("{:08x}", xxh3_64(format!("{self:?}").as_bytes()) >> 32)
+    }
+
+    /// Describes the plan to the operator.
+    pub fn describe(&self, ring: &RingState) -> String {
+        let mut text = String::from("These instances do not respond, and will be expelled:\n");
+        for id in &self.lost {
+            let address = ring.instances.get(id).map_or("", |i| &i.endpoints.peer);
+            let _ = writeln!(text, "  {} at {address}", instance_name(ring, *id));
+        }
+        text.push_str("\nThese Raft groups have no quorum, and will continue from one replica:\n");
+        for GroupRecovery { survivor, request, is_lossless } in &self.groups {
+            let consequence = match (is_lossless, request.group) {
+                (true, _) => "Nothing that was committed is lost.",
+                (false, GroupId::RING) => "Recent changes to roles and settings MAY BE LOST.",
+                (false, _) => "Recent commits MAY BE LOST, and sequences may repeat values.",
+            };
+            let (group, survivor) =
+                (group_name(ring, request.group), instance_name(ring, *survivor));
+            let index = request.end.index;
+            let _ =
+                writeln!(text, "  {group}, from {survivor} at log index {index}. {consequence}");
+        }
+        let may_lose_rows =
+            |one: &GroupRecovery| !one.is_lossless && one.request.group != GroupId::RING;
+        if ring.global_copies.len() > 1 && self.groups.iter().any(may_lose_rows) {
+            text.push_str(
+                "\nA transaction over several replica sets may be left partly applied. Dump the \
+                 database\nafterward and restore it into a new cluster, which checks all constraints.\n",
+            );
+        }
+        text
+    }
+}
+
+/// Checks that the most up-to-date replicas of all groups agree on the schema and on the owner of
+/// every bucket.
+fn check_agreement(ring: &RingState, survey: &Survey) -> SqlResult<()> {
+    let best = |group| best_replica(survey, group).map(|(id, _)| &survey[&id]);
+    let Some(metadata) = best(GroupId::RING) else { return Ok(()) };
+    let mut sets: BTreeSet<GroupId> = survey.values().map(|facts| facts.shard.group).collect();
+    sets.extend(&metadata.bucket_owners);
+    for set in sets {
+        let name = group_name(ring, set);
+        let Some(facts) = best(set) else {
+            return Err(refusal(format!("{name} does not respond")));
+        };
+        let owners = (1..=u16::MAX).map(BucketId).zip(&metadata.bucket_owners);
+        let expected = owners.filter(|(_, owner)| **owner == set).map(|(bucket, _)| bucket);
+        let problem = if !expected.eq(facts.buckets.iter().copied()) {
+            format!("{name} and the ring disagree on a bucket move")
+        } else if facts.shard_schema > metadata.catalog_schema {
+            format!("the ring has missed a schema change that {name} has")
+        } else if let Some(table) = &facts.outdated_table {
+            format!("{name} has missed a change of table \"{table}\"")
+        } else if facts.catalog_schema < metadata.catalog_schema {
+            format!("{name} has missed a schema change")
+        } else {
+            continue;
+        };
+        let hint = "Start a lost instance with its data directory, or restore a backup.";
+        return Err(refusal(problem).with_hint(hint));
+    }
+    Ok(())
+}
+
+fn replicas(survey: &Survey, group: GroupId) -> impl Iterator<Item = (InstanceId, &ReplicaFacts)> {
+    let all = survey.iter().flat_map(|(id, facts)| [(*id, &facts.ring), (*id, &facts.shard)]);
+    all.filter(move |(_, replica)| replica.group == group)
+}
+
+/// Returns the surviving replica of `group` with the most up-to-date log.
+fn best_replica(survey: &Survey, group: GroupId) -> Option<(InstanceId, &ReplicaFacts)> {
+    replicas(survey, group).max_by_key(|(_, replica)| replica.end)
+}
+
+fn refusal(reason: String) -> SqlError {
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, format!("cannot recover: {reason}"))
+}
+
+fn group_name(ring: &RingState, group: GroupId) -> String {
+    match ring.replicasets.get(&group) {
+        Some(set) => format!("replica set {}", set.name),
+        None if group == GroupId::RING => "the ring".into(),
+        None => format!("replica set {group}"),
+    }
+}
+
+fn instance_name(ring: &RingState, id: InstanceId) -> String {
+    ring.instances.get(&id).map_or_else(|| format!("instance {id}"), |found| found.name.clone())
+}

@@ -1,0 +1,114 @@
+//! A survivor's part in a recovery: describing its replicas, and forcing one of them.
+
+use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
+use basalt_cluster::{RingEntry, RingState};
+use basalt_consensus::group::Group;
+use basalt_consensus::raft::{Entry, EntryKind};
+use basalt_shard::txn::ShardEntry;
+
+use super::message::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
+use crate::errors::starting;
+use crate::replication::ring_replica::RingReplica;
+use crate::state::State;
+
+/// The maximum number of unapplied entries that a survey examines, because it takes one turn.
+const UNAPPLIED_MAX: u64 = 20_000;
+
+impl State {
+    /// Describes this instance's replicas as they would be after a recovery.
+    ///
+    /// # Errors
+    /// `57P03` while the instance is starting or replaying its log.
+    pub fn recovery_facts(&self) -> SqlResult<InstanceFacts> {
+        let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else { return Err(starting()) };
+        let metadata = ring_at_log_end(ring)?;
+        let (mut ledger, mut shard_schema) = (shard.ledger.clone(), shard.schema);
+        for entry in unapplied(&shard.group, shard.applied)?.filter(is_command) {
+            match ShardEntry::decode(entry.data) {
+                Ok(ShardEntry::Buckets(change)) => drop(ledger.change_buckets(&change)),
+                Ok(ShardEntry::Schema { version, .. }) => shard_schema = shard_schema.max(version),
+                _ => {}
+            }
+        }
+        let catalog = &metadata.catalog;
+        let outdated = shard.store.tables().filter(|_| shard_schema < catalog.schema_version);
+        let mut outdated = outdated.filter_map(|stored| {
+            catalog.by_id(stored.id).filter(|table| table.version > shard_schema)
+        });
+        let owners = metadata.sharded_buckets();
+        let owners =
+            owners.flat_map(|(_, first, range)| (first..=range.last).map(move |_| range.owner));
+        let all = (1..=metadata.default_bucket_count()).map(BucketId);
+        Ok(InstanceFacts {
+            ring: replica_facts(&ring.group, ring.applied)?,
+            shard: replica_facts(&shard.group, shard.applied)?,
+            catalog_schema: catalog.schema_version,
+            bucket_owners: owners.collect(),
+            shard_schema,
+            buckets: all.filter(|bucket| ledger.owns(*bucket)).collect(),
+            outdated_table: outdated.next().map(|table| table.name.clone()),
+        })
+    }
+
+    /// Makes this instance the only voter of a group.
+    ///
+    /// # Errors
+    /// `55000` if the group has a leader, or its log has changed since the survey.
+    pub fn force_group(&mut self, request: &ForceRequest) -> SqlResult<()> {
+        let group = self.group_mut(request.group).ok_or_else(starting)?;
+        if group.leader().is_some() || log_end(group) != request.end {
+            let message = format!("group {} has changed since the plan was made", request.group);
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        basalt_runtime::sometimes!("recovery: a survivor becomes the only voter");
+        tracing::warn!(
+            group = %request.group,
+            last_index = %request.end.index,
+            "recovering from the loss of a quorum: becoming the only voter"
+        );
+        group.force_sole_voter(&request.learners);
+        Ok(())
+    }
+}
+
+/// Returns the ring's state after its unapplied entries.
+fn ring_at_log_end(ring: &RingReplica) -> SqlResult<RingState> {
+    let mut state = ring.state.clone();
+    for entry in unapplied(&ring.group, ring.applied)?.filter(is_command) {
+        if let Ok(decoded) = RingEntry::decode(entry.data) {
+            // A rejected entry changes nothing.
+            let _ = state.apply(entry.index, &decoded);
+        }
+    }
+    Ok(state)
+}
+
+fn is_command(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal && !entry.data.is_empty()
+}
+
+/// Returns the entries of `group` after the index `applied`.
+fn unapplied(group: &Group, applied: LogIndex) -> SqlResult<impl Iterator<Item = Entry>> {
+    let last = group.last_index().0;
+    if last.saturating_sub(applied.0) > UNAPPLIED_MAX && group.committed() > applied {
+        return Err(starting());
+    }
+    Ok((applied.0 + 1..=last).filter_map(|index| group.node().entry(LogIndex(index))))
+}
+
+fn log_end(group: &Group) -> LogEnd {
+    let index = group.last_index();
+    LogEnd { term: group.node().entry_term(index).map_or(0, |term| term.0), index }
+}
+
+fn replica_facts(group: &Group, applied: LogIndex) -> SqlResult<ReplicaFacts> {
+    let membership = group.membership();
+    let sets = [&membership.voters, &membership.voters_outgoing];
+    Ok(ReplicaFacts {
+        group: group.id(),
+        end: log_end(group),
+        has_leader: group.leader().is_some(),
+        voter_sets: sets.into_iter().filter(|voters| !voters.is_empty()).cloned().collect(),
+        is_changing: unapplied(group, applied)?.any(|entry| entry.kind == EntryKind::Config),
+    })
+}

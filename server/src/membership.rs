@@ -1,0 +1,51 @@
+//! The commands that change a cluster's membership: `basalt expel` and `basalt recover`.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use basalt_core::rpc::message::{Body, Msg};
+use basalt_net::peer_client::PeerClient;
+
+use crate::arguments::{ClusterArguments, ExpelArguments, RecoverArguments};
+use crate::{peer_failover, print_stdout, secret};
+
+/// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
+/// ring leader.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs `basalt expel`, which removes an instance or a replica set.
+pub fn expel(arguments: &ExpelArguments) -> Result<ExitCode> {
+    let body = match (arguments.replicaset.clone(), arguments.uuid.or(arguments.instance_uuid)) {
+        (Some(name), _) => Body::ExpelReplicaset { request: 1, name },
+        (None, Some(uuid)) => Body::Expel { request: 1, uuid, force: arguments.force },
+        (None, None) => bail!("an instance UUID or --replicaset is required"),
+    };
+    send_command(&arguments.cluster, body)
+}
+
+/// Runs `basalt recover`, which prints or applies a plan for the groups that have lost their quorum.
+pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
+    send_command(&arguments.cluster, Body::Recover { request: 1, plan: arguments.apply.clone() })
+}
+
+/// Sends `body` to the first peer that accepts a connection, prints the response and returns the
+/// process's exit status. Once sent, the request is not retried on another peer.
+fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
+    let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
+    let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
+        Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets)?, peer.to_owned()))
+    })?;
+    client.send(&Msg { cluster: 0, body })?;
+    match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
+        Body::CommandReply { outcome: Ok(text), .. } => {
+            print_stdout(&format!("{text}\n"));
+            Ok(ExitCode::SUCCESS)
+        }
+        Body::CommandReply { outcome: Err(error), .. } => match &error.fields.hint {
+            Some(hint) => bail!("{}. {}", error.message, hint.trim_end_matches('.')),
+            None => bail!("{}", error.message),
+        },
+        other => bail!("unexpected response from {peer}: {other:?}"),
+    }
+}
