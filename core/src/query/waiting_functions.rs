@@ -12,7 +12,6 @@ use crate::advisory::functions::{self, lock_call_result, parse_lock_call};
 use crate::advisory::message::LockCall;
 use crate::monitor::signals;
 use crate::rpc::message::{Signal, WaitingSession};
-use crate::wait::INTERRUPT_POLL_INTERVAL;
 
 /// The longest sleep, in seconds (about 30 years).
 const SLEEP_SECONDS_MAX: f64 = 1e9;
@@ -108,12 +107,7 @@ impl CallContext<'_> {
         };
         let slept = self.fiber()?.wait(async {
             while instance.borrow().now.mono < end {
-                let timer = {
-                    let state = &mut *instance.borrow_mut();
-                    // Poll if the statement was forwarded, because an interrupt does not wake it.
-                    let next_poll = state.now.mono + INTERRUPT_POLL_INTERVAL;
-                    state.deadline(if context.is_remote { next_poll.min(end) } else { end })
-                };
+                let timer = instance.borrow_mut().deadline(end);
                 timer.await;
             }
             Ok(Datum::text(""))

@@ -21,18 +21,23 @@ use crate::query::forward;
 use crate::replication::ring_replica::ProposalOutcome;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, forwarded_write, participant};
-use crate::wait::with_timeout;
+use crate::wait::{with_background, with_timeout};
 
 /// Executes a request from the peer `from` and sends the response.
 pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, kind: RequestKind) {
-    let interrupt = {
+    let (interrupt, interrupted) = {
         let state = &mut *instance.borrow_mut();
-        state.rpc.inflight.begin(&from, id, state.now.mono)
+        let (interrupted, waker) = state.spawner.completion();
+        (state.rpc.inflight.begin(&from, id, state.now.mono, waker), interrupted)
     };
-    let kind = inflight_requests::retryable_if_disconnected(
-        dispatch(&instance, kind, &interrupt).await,
-        &interrupt,
-    );
+    // A waiting request notices its interrupt only when its task is polled. Until then it would
+    // stay in a lock queue, and could acquire the lock for a statement that has already failed.
+    let wake_on_interrupt = async {
+        interrupted.await;
+        std::future::pending().await
+    };
+    let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
+    let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     instance.borrow_mut().rpc.inflight.end(&from, id);
     let body = Body::Response(Response { id, kind });
     instance.borrow_mut().send(from, Lane::Fast, body);

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::SqlState;
-use basalt_runtime::{Mono, PeerAddr};
+use basalt_runtime::{Mono, PeerAddr, Resolver};
 use basalt_session::{Interrupt, InterruptReason};
 
 use super::message::ResponseKind;
@@ -23,6 +23,17 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 struct InflightRequest {
     since: Mono,
     interrupt: Rc<Interrupt>,
+    /// Wakes the task that executes the request. `None` once it has been interrupted.
+    waker: Option<Resolver<()>>,
+}
+
+impl InflightRequest {
+    fn raise(&mut self, reason: InterruptReason) {
+        self.interrupt.raise(reason);
+        if let Some(waker) = self.waker.take() {
+            waker.resolve(());
+        }
+    }
 }
 
 /// The incoming requests being executed, by caller address and request ID.
@@ -34,13 +45,20 @@ pub struct InflightRequests {
 
 impl InflightRequests {
     /// Registers that the request `id` from the peer `from` starts executing at `now`. Returns the
-    /// interrupt that is raised to cancel the request.
-    pub fn begin(&mut self, from: &PeerAddr, id: u64, now: Mono) -> Rc<Interrupt> {
+    /// interrupt that is raised to cancel the request, at which point `waker` is resolved.
+    pub fn begin(
+        &mut self,
+        from: &PeerAddr,
+        id: u64,
+        now: Mono,
+        waker: Resolver<()>,
+    ) -> Rc<Interrupt> {
         let interrupt = Rc::new(Interrupt::default());
         if self.running.is_empty() {
             self.next_keepalive = now + KEEPALIVE_INTERVAL;
         }
-        let running = InflightRequest { since: now, interrupt: interrupt.clone() };
+        let running =
+            InflightRequest { since: now, interrupt: interrupt.clone(), waker: Some(waker) };
         self.running.insert((from.clone(), id), running);
         interrupt
     }
@@ -61,15 +79,15 @@ impl InflightRequests {
 
     /// Interrupts a request that its caller has canceled.
     pub fn cancel(&mut self, from: &PeerAddr, id: u64) {
-        if let Some(running) = self.running.get(&(from.clone(), id)) {
-            running.interrupt.raise(InterruptReason::Cancelled);
+        if let Some(running) = self.running.get_mut(&(from.clone(), id)) {
+            running.raise(InterruptReason::Cancelled);
         }
     }
 
     /// Interrupts all requests from `peer`, because the link to it has failed.
     pub fn link_down(&mut self, peer: &PeerAddr) {
-        let of_peer = self.running.range((peer.clone(), 0)..=(peer.clone(), u64::MAX));
-        of_peer.for_each(|(_, running)| running.interrupt.raise(InterruptReason::Disconnected));
+        let of_peer = self.running.range_mut((peer.clone(), 0)..=(peer.clone(), u64::MAX));
+        of_peer.for_each(|(_, running)| running.raise(InterruptReason::Disconnected));
     }
 
     /// Returns the caller address and request ID of each long-running request for which a keepalive
@@ -115,8 +133,9 @@ mod tests {
         let (a, b) = (PeerAddr::new("a:1"), PeerAddr::new("b:1"));
         let mut inflight = InflightRequests::default();
         assert_eq!(inflight.next_wake(), Mono::NEVER);
-        let long = inflight.begin(&a, 1, at(0));
-        let short = inflight.begin(&b, 7, at(900));
+        let waker = || basalt_runtime::Spawner::default().completion().1;
+        let long = inflight.begin(&a, 1, at(0), waker());
+        let short = inflight.begin(&b, 7, at(900), waker());
         assert_eq!(inflight.next_wake(), at(1000));
         assert_eq!(inflight.due_keepalives(at(999)), []);
         assert_eq!(inflight.due_keepalives(at(1000)), [(a.clone(), 1)]);

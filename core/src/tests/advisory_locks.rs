@@ -27,6 +27,32 @@ fn session_lock_is_held_until_released_as_often_as_acquired() {
     );
 }
 
+/// The statement of client `b` reads a row, so it runs on the leader that stores that row.
+const CANCELED_WAIT: &str = "
+    a: select pg_advisory_lock(1) => SELECT 1
+    b: set statement_timeout = 50 => SET
+    b: select pg_advisory_lock(1) from t where id = $id => statement timeout
+    c: select 'claims=' || count(*) from pg_locks where locktype = 'advisory' => claims=1
+    a: select pg_advisory_unlock(1) => t
+    c: select 'claims=' || count(*) from pg_locks where locktype = 'advisory' => claims=0";
+
+#[test]
+fn canceled_statement_leaves_the_queue() {
+    run_local_and_forwarded(&CANCELED_WAIT.replace("$id", "1"));
+}
+
+#[test]
+fn canceled_statement_leaves_the_queue_on_any_replica_set() {
+    let (mut world, at) = (super::distributed::replica_sets(3), [0, 1, 2]);
+    for node in at {
+        world.connect(node, ConnId(node as u64 + 1));
+    }
+    run_script(&mut world, at, "a: alter table account rename to t => ALTER TABLE");
+    for id in 1..=4 {
+        run_script(&mut world, at, &CANCELED_WAIT.replace("$id", &id.to_string()));
+    }
+}
+
 #[test]
 fn shared_locks_exclude_exclusive_ones() {
     run_local_and_forwarded(
