@@ -321,7 +321,10 @@ impl Reader for StoreReader<'_> {
         let resume = after.as_ref().map(|(_, key)| key.as_slice());
         let backwards = position.backwards;
         let rest = |resume| remaining_range(&request.range, resume, backwards);
-        let mut batch = ScanBatch { reader: self, limit, scanned: 0, rows, position };
+        // Sequences are not transactional: every reader sees the latest value, and none conflicts.
+        let is_sequence = request.table.sequence().is_some();
+        let snapshot = if is_sequence { Timestamp::MAX } else { self.snapshot_ts };
+        let mut batch = ScanBatch { reader: self, snapshot, limit, scanned: 0, rows, position };
         let is_full = match request.source {
             ScanSource::Bucket(bucket) => batch.add_bucket(store, table, bucket, rest(resume)),
             ScanSource::AllBuckets => {
@@ -371,7 +374,7 @@ impl Reader for StoreReader<'_> {
         if !is_full {
             position.done = true;
         }
-        if !request.skips_validation {
+        if !request.skips_validation && !is_sequence {
             self.record_range(request, resume, position);
         }
         Ok(scanned)
@@ -517,6 +520,7 @@ fn in_direction<I: DoubleEndedIterator>(all: I, backwards: bool) -> Either<I, Re
 /// The state of one `scan` call, which examines at most `limit` entries.
 struct ScanBatch<'s, 'r> {
     reader: &'s StoreReader<'s>,
+    snapshot: Timestamp,
     limit: usize,
     scanned: usize,
     rows: &'r mut dyn ScanSink<'s>,
@@ -535,7 +539,7 @@ impl<'s> ScanBatch<'s, '_> {
         range: StoredRange<'_>,
     ) -> bool {
         let backwards = self.position.backwards;
-        let rows = store.scan(table, bucket, range, self.reader.snapshot_ts);
+        let rows = store.scan(table, bucket, range, self.snapshot);
         let own =
             self.reader.overlay.map(|own| own.writes.scan(table, bucket, range, Timestamp::MAX));
         let own = own.filter(|own| own.clone().next().is_some());

@@ -292,8 +292,9 @@ impl Sequences {
                     continue;
                 }
                 let sequence = SequenceRef { shard, table, def, buckets };
+                let (stored, _) = logged_value(shard, table.id, table, def, buckets)?;
                 let open = self.open(sequence)?;
-                if open.left > 0 || open.logged == LogIndex(0) {
+                if open.value != stored || open.left > 0 || open.logged == LogIndex(0) {
                     open.left = 0;
                     self.unlogged.insert(table.id, PendingRecord::Value);
                 }

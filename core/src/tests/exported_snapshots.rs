@@ -55,6 +55,20 @@ fn snapshot_is_shared_across_replica_sets() {
 }
 
 #[test]
+fn sequences_show_their_latest_value_under_a_snapshot() {
+    for sets in [1, 3] {
+        let mut world = replica_sets(sets);
+        world.expect(0, WRITER, &[("create sequence unused; create sequence used", "CREATE")]);
+        world.connect(0, EXPORTER);
+        export(&mut world);
+        world.expect(0, WRITER, &[("select nextval('used'), nextval('used')", "SELECT 1")]);
+        let read = |name| format!("select concat('<', last_value, is_called, '>') from {name}");
+        let (unused, used) = (read("unused"), read("used"));
+        world.expect(0, EXPORTER, &[(&unused, "<1f>"), (&used, "<2t>"), ("commit", "COMMIT")]);
+    }
+}
+
+#[test]
 fn importer_is_subject_to_the_usual_rules() {
     for sets in [1, 3] {
         let mut world = replica_sets(sets);
