@@ -52,14 +52,7 @@ def three_replica_sets():
     with Cluster(3, 1) as cluster:
         node = cluster.nodes[0]
         node.admin(f"ALTER USER admin WITH PASSWORD '{ADMIN_PASSWORD}';\n")
-        balanced_sets = """
-            SELECT count(*) FROM (
-                SELECT 1 FROM _pico_bucket GROUP BY current_replicaset_name
-                HAVING sum(bucket_id_end - bucket_id_start + 1) = 1000) s"""
-        deadline = time.monotonic() + 60
-        while node.value(balanced_sets) != "3":
-            assert time.monotonic() < deadline, "buckets were not rebalanced"
-            time.sleep(0.2)
+        cluster.wait_balanced()
         yield cluster
 
 

@@ -205,6 +205,18 @@ class Cluster:
             time.sleep(0.1)
         raise RuntimeError(f"{online} of {count} instances are online")
 
+    def wait_balanced(self, seconds=60):
+        """Waits until all replica sets own equally many buckets. Their number must divide 3,000."""
+        is_balanced = """
+            SELECT count(*) = (SELECT count(*) FROM _pico_replicaset) AND min(owned) = max(owned)
+            FROM (SELECT sum(bucket_id_end - bucket_id_start + 1) AS owned FROM _pico_bucket
+                  GROUP BY current_replicaset_name) s"""
+        end = time.monotonic() + seconds
+        while self.live().value(f"SELECT ({is_balanced})::text") != "true":
+            if time.monotonic() > end:
+                raise RuntimeError("buckets were not rebalanced")
+            time.sleep(0.2)
+
     def leader(self):
         """Returns the leader of a cluster that has one replica set."""
         name = self.live().value("SELECT current_master_name FROM _pico_replicaset")

@@ -149,7 +149,10 @@ fn key(table: &TableDef, columns: &[ColumnIndex], row: &[Datum]) -> String {
     let names: Vec<String> = columns
         .iter()
         .map(|column| match table.is_expression(*column) {
-            true => index_deparse::deparse_key(table, *column, DeparseStyle::Pretty),
+            true => {
+                let key = index_deparse::deparse_key(table, *column, DeparseStyle::Pretty);
+                basalt_types::stored_name::display(&key, |_| None)
+            }
             false => table.columns[usize::from(*column)].name.clone(),
         })
         .collect();

@@ -121,7 +121,7 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     if from == to || from == SqlType::Unknown {
         return Some(Implicit);
     }
-    if from == SqlType::Void || to == SqlType::Void || to == SqlType::Unknown {
+    if from == SqlType::Void && !is_string(to) || to == SqlType::Void || to == SqlType::Unknown {
         return None;
     }
     if from.is_row() && to.is_row() {

@@ -8,12 +8,22 @@
 //!   ((price > (0)::numeric) AND (state <> 'sold'::text))
 //!   price > 0::numeric AND state <> 'sold'::text
 //! ```
+//!
+//! Except in plans, a user-defined type appears as a [reference by OID](stored_name).
 
-use basalt_types::{Datum, SqlType, quote_identifier, text_format, typmod};
+use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, typmod};
 
-use super::functions::record::FIELD_OF;
+use super::functions::record::{FIELD_OF, RECORD_OF};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
+use super::typecheck::SLICE;
+
+/// The functions that SQL calls with a keyword and no parentheses.
+#[rustfmt::skip]
+const VALUE_FUNCTIONS: [&str; 10] = [
+    "current_catalog", "current_date", "current_role", "current_time", "current_timestamp",
+    "current_user", "localtime", "localtimestamp", "session_user", "user",
+];
 
 /// A converter from expressions to SQL text.
 #[derive(Clone, Copy)]
@@ -43,6 +53,10 @@ impl Deparser<'_> {
     /// Returns the SQL text of `expr` as an operand of `parent`, parenthesized if necessary.
     fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
         let text = self.bare(expr);
+        if self.style != DeparseStyle::Plan && parent.is_some_and(|of| needs_bigint_cast(expr, of))
+        {
+            return self.cast(&text, "bigint");
+        }
         let has_operator = precedence_class(expr).is_some();
         let in_parentheses = match parent {
             _ if !has_operator => false,
@@ -74,14 +88,14 @@ impl Deparser<'_> {
             Expr::Call { function, args } => match (operator::name_of(function), args.as_slice()) {
                 (Some(op), [left, right]) => infix(left, op, right),
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
-                (_, args) => {
+                (_, args) => self.special_call(function.name, args, expr).unwrap_or_else(|| {
                     let args: Vec<String> = args.iter().map(text).collect();
                     format!("{}({})", function.name, args.join(", "))
-                }
+                }),
             },
             Expr::Compare { op, left, right } => infix(left, op.name(), right),
             Expr::Cast { input, ty, typmod, .. } => {
-                self.cast(&sub(input), &typmod::format_type(*ty, *typmod))
+                self.cast(&sub(input), &self.type_name(*ty, *typmod))
             }
             Expr::And(operands) => self.operands(operands, expr).join(" AND "),
             Expr::Or(operands) => self.operands(operands, expr).join(" OR "),
@@ -130,8 +144,55 @@ impl Deparser<'_> {
                     }
                     one => sub(one),
                 };
-                format!("{}[{subscript}]", sub(array))
+                format!("{}[{subscript}]", self.subscripted(array))
             }
+        }
+    }
+
+    /// Returns the SQL text of `call`, a call of the function `name` with `args`, if SQL has a
+    /// syntax of its own for it. Plans show the function instead.
+    fn special_call(&self, name: &str, args: &[Expr], call: &Expr) -> Option<String> {
+        let arg = |part: &Expr| self.operand(part, Some(call));
+        Some(match (name, args) {
+            _ if self.style == DeparseStyle::Plan => return None,
+            (_, []) if VALUE_FUNCTIONS.contains(&name) => name.to_ascii_uppercase(),
+            ("extract", [Expr::Constant { value: Datum::Text(field), .. }, source])
+                if field.chars().all(|c| c.is_ascii_lowercase() || c == '_') =>
+            {
+                format!("EXTRACT({field} FROM {})", arg(source))
+            }
+            ("position", [string, part]) => {
+                format!("POSITION(({}) IN ({}))", arg(part), arg(string))
+            }
+            (RECORD_OF, [Expr::Array { elements, .. }]) if elements.is_empty() => {
+                "ROW()".to_owned()
+            }
+            // The value to repeat is stored as an array of one element.
+            ("array_fill", [Expr::Array { elements, .. }, bounds @ ..]) => {
+                format!("array_fill({}, {})", self.list(elements, call), self.list(bounds, call))
+            }
+            (
+                SLICE,
+                [array, Expr::Array { elements: from, .. }, Expr::Array { elements: to, .. }],
+            ) => {
+                let bounds = from.iter().zip(to).map(|(a, b)| format!("[{}:{}]", arg(a), arg(b)));
+                self.subscripted(array) + &bounds.collect::<String>()
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the SQL text of `array` as it appears before a subscript.
+    fn subscripted(&self, array: &Expr) -> String {
+        let text = self.bare(array);
+        let is_name = matches!(array, Expr::Column { .. } | Expr::Param { .. });
+        if is_name { text } else { format!("({text})") }
+    }
+
+    fn type_name(&self, ty: SqlType, typmod: i32) -> String {
+        match self.style {
+            DeparseStyle::Plan => typmod::format_type(ty, typmod),
+            DeparseStyle::Definition | DeparseStyle::Pretty => stored_name::type_name(ty, typmod),
         }
     }
 
@@ -221,7 +282,7 @@ impl Deparser<'_> {
 
     /// Returns a literal that PostgreSQL would parse as exactly the type `ty`.
     fn constant(&self, value: &Datum, ty: SqlType) -> String {
-        let name = typmod::format_type(ty, -1);
+        let name = self.type_name(ty, -1);
         let text = match value {
             Datum::Null => return format!("NULL::{name}"),
             value => text_format::to_string(ty, value),
@@ -305,6 +366,18 @@ fn binds_tighter(expr: &Expr, parent: &Expr) -> bool {
         | (Some(PrecedenceClass::Multiplicative), PrecedenceClass::Multiplicative) => is_first(),
         _ => false,
     }
+}
+
+/// Returns whether `expr` is a `bigint` constant that would be read as an `integer`, and so change
+/// the meaning of `parent`. That is harmless in an operator whose other operand is a `bigint`.
+fn needs_bigint_cast(expr: &Expr, parent: &Expr) -> bool {
+    let is_small = |expr: &Expr| {
+        let small = 0..=i64::from(i32::MAX);
+        matches!(expr, Expr::Constant { value: Datum::Int8(n), .. } if small.contains(n))
+    };
+    let is_bigint = |operand: &&Expr| operand.ty() == SqlType::Int8 && !is_small(operand);
+    is_small(expr)
+        && !(precedence_class(parent).is_some() && parent.children().iter().any(is_bigint))
 }
 
 /// Returns whether `expr` is the placeholder for the operand of a simple CASE, possibly under

@@ -29,6 +29,25 @@ pub fn escape_character(escape: &str) -> SqlResult<Option<char>> {
     }
 }
 
+/// Implements `like_escape`: converts a `pattern` with the escape character `escape` to one that
+/// uses a backslash. Stored definitions show `LIKE … ESCAPE` as a call of this function.
+///
+/// Errors: 22025 if `escape` has more than one character.
+pub fn with_default_escape(pattern: &str, escape: &str) -> SqlResult<String> {
+    let escape = escape_character(escape)?;
+    let (mut converted, mut is_escaped) = (String::with_capacity(pattern.len()), false);
+    for character in pattern.chars() {
+        let starts_escape = !is_escaped && Some(character) == escape;
+        match character {
+            _ if starts_escape => converted.push('\\'),
+            '\\' if !is_escaped => converted.push_str("\\\\"),
+            other => converted.push(other),
+        }
+        is_escaped = starts_escape;
+    }
+    Ok(converted)
+}
+
 /// Returns whether `text` matches `pattern`.
 ///
 /// Errors: 22025 if the pattern ends with the escape character and unmatched text remains; 54000 if

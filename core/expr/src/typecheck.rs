@@ -10,6 +10,7 @@ mod arrays;
 mod composites;
 mod enums;
 mod json;
+mod tracked_literals;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
 pub(crate) use json::untyped_argument_error;
@@ -84,6 +85,8 @@ pub struct ExprBuilder {
     /// The number of expression nodes duplicated so far. For example, expanding a row value copies
     /// the row's expression once per field.
     copied_nodes: usize,
+    /// The string literals of a text that is about to be stored in the catalog.
+    tracked: Vec<tracked_literals::TrackedLiteral>,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -96,7 +99,7 @@ fn take(slot: &mut Expr) -> Expr {
 
 impl ExprBuilder {
     pub fn new(params: ParamTypes, style: FormatSettings) -> ExprBuilder {
-        ExprBuilder { params, style, copied_nodes: 0 }
+        ExprBuilder { params, style, copied_nodes: 0, tracked: Vec::new() }
     }
 
     /// Sets the format settings for subsequent literals and returns the previous settings.
@@ -375,7 +378,9 @@ impl ExprBuilder {
                 return self.object(expr, ty);
             }
             Expr::Constant { value: Datum::Text(text), ty: SqlType::Unknown } => {
-                self.literal(&text, ty, typmod)?
+                let typed = self.literal(&text, ty, typmod)?;
+                self.record_literal_value(&text, &typed);
+                typed
             }
             Expr::Constant { value: Datum::Null, ty: SqlType::Unknown } => Expr::null(ty),
             Expr::Param { index, ty: SqlType::Unknown } => {

@@ -25,6 +25,7 @@
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
 //! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
+//! | `natural_join` | the extent of a natural join in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
 //!
@@ -50,6 +51,7 @@ mod grammar;
 pub mod identifiers;
 pub mod insert_overriding;
 mod lexer;
+mod natural_join;
 mod parameterize;
 mod select_into;
 pub mod span;
@@ -65,6 +67,7 @@ pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};
 pub use error::offset_error_position;
 pub use identifiers::{fold, object_name};
+pub use natural_join::{NaturalJoinText, locate_natural_join};
 pub use parameterize::{Parameterized, parameterize};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
@@ -174,7 +177,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
 /// Parses `text` as a single expression, such as a stored column default.
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
-    let tokens = lexer::tokens(&source)?;
+    let tokens = token_rewrite::rewrite_tokens(lexer::tokens(&source)?);
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }

@@ -69,6 +69,12 @@ impl<'a> Source<'a> {
         self.text.get(self.bytes(span)).unwrap_or("")
     }
 
+    /// Returns the text in a byte range. A range that the parser recorded for the last clause of a
+    /// statement may include trailing comments that this text lacks, so it is clamped.
+    pub fn part(&self, range: Range<usize>) -> &'a str {
+        self.text.get(range.start..range.end.min(self.text.len())).unwrap_or("")
+    }
+
     /// Returns the 1-based character position just past the end of the text.
     pub fn end_position(&self) -> u32 {
         u32::try_from(self.text.chars().count()).map_or(u32::MAX, |count| count.saturating_add(1))

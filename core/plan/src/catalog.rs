@@ -82,6 +82,16 @@ pub trait Catalog {
         let _ = (schema, name);
         Vec::new()
     }
+    /// Returns the user-defined type with this OID.
+    fn user_type_by_oid(&self, oid: u32) -> Option<Arc<TypeDef>> {
+        let _ = oid;
+        None
+    }
+    /// Returns the user-defined function with this OID.
+    fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
+        let _ = oid;
+        None
+    }
     fn table(&self, id: TableId) -> Option<TableRef>;
     /// Returns the views whose definitions reference `relation`, in OID order.
     fn dependent_views(&self, relation: TableId) -> Vec<TableRef> {

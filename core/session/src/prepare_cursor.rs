@@ -172,5 +172,6 @@ impl<E: Engine> Session<E> {
 
 /// Returns the given byte range of a statement's text.
 fn text_range<'p>(prepared: &'p Prepared, range: &Range<usize>) -> &'p str {
-    prepared.text.get(range.clone()).unwrap_or_default()
+    // The range may include trailing comments that the statement's text lacks.
+    prepared.text.get(range.start..range.end.min(prepared.text.len())).unwrap_or_default()
 }

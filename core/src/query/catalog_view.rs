@@ -38,6 +38,14 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.types.get(schema, name).cloned()
     }
 
+    fn user_type_by_oid(&self, oid: u32) -> Option<Arc<TypeDef>> {
+        self.ring.catalog.types.by_oid(oid).cloned()
+    }
+
+    fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
+        self.ring.catalog.functions.by_oid(oid).cloned()
+    }
+
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         self.ring.catalog.functions.named(schema, name).cloned().collect()
     }

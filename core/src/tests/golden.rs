@@ -212,6 +212,12 @@ fn distribution_script() {
 }
 
 #[test]
+fn stored_definitions_script() {
+    let script = include_str!("scripts/stored_definitions.txt");
+    check_on_one_and_three_sets("stored_definitions.txt", script);
+}
+
+#[test]
 fn query_sources_script() {
     check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
 }

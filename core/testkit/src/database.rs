@@ -436,6 +436,7 @@ impl TestDb {
                     self.rows.retain(|(table, _, _), _| *table != id);
                 }
             }
+            Some(DdlRequest::AlterTable(alter)) if alter.alterations.is_empty() => {}
             Some(other) => return format!("{other:?}"),
             None => {}
         }

@@ -3,6 +3,7 @@
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
 
+use super::stored_name::type_name;
 use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
 use crate::sql_type::SqlType;
@@ -45,7 +46,7 @@ pub struct FunctionReturn {
     pub ty: Option<SqlType>,
     /// The column names and types, if the function returns rows.
     pub columns: Vec<(String, SqlType)>,
-    /// The SQL name of the relation whose row type the function returns, if any.
+    /// The stored reference to the relation whose row type the function returns, if any.
     pub relation: Option<String>,
 }
 
@@ -89,19 +90,29 @@ impl FunctionDef {
         self.parameters.iter().map(|parameter| parameter.ty).collect()
     }
 
+    /// Returns the types of the parameters and of the result.
+    pub fn signature_types(&self) -> impl Iterator<Item = SqlType> {
+        let columns = self.returns.columns.iter().map(|(_, ty)| *ty);
+        self.parameters.iter().map(|parameter| parameter.ty).chain(self.returns.ty).chain(columns)
+    }
+
     /// Returns the signature for use in messages, such as `f(integer,text)`.
     pub fn signature(&self) -> String {
         format!("{}({})", self.name, self.arguments(ArgumentStyle::TypesOnly).replace(", ", ","))
     }
 
-    /// Formats the parameter list as SQL.
+    /// Formats the parameter list as SQL. Unless only types are shown, user-defined objects appear
+    /// as [stored references](crate::stored_name), as they do in the other SQL texts below.
     pub fn arguments(&self, style: ArgumentStyle) -> String {
         let shown = self.parameters.iter().map(|Parameter { name, ty, default }| {
             let mut text = String::new();
             if style != ArgumentStyle::TypesOnly && !name.is_empty() {
                 text = format!("{} ", quote_identifier(name));
             }
-            text += &format_type(*ty, -1);
+            text += &match style {
+                ArgumentStyle::TypesOnly => format_type(*ty, -1),
+                ArgumentStyle::Identity | ArgumentStyle::Full => type_name(*ty, -1),
+            };
             match default {
                 Some(default) if style == ArgumentStyle::Full => {
                     format!("{text} DEFAULT {default}")
@@ -117,11 +128,11 @@ impl FunctionDef {
         let FunctionReturn { is_set, ty, columns, relation } = &self.returns;
         let set = if *is_set { "SETOF " } else { "" };
         match (ty, relation) {
-            (Some(ty), _) => format!("{set}{}", format_type(*ty, -1)),
+            (Some(ty), _) => format!("{set}{}", type_name(*ty, -1)),
             (None, Some(relation)) => format!("{set}{relation}"),
             (None, None) => {
                 let column = |(name, ty): &(String, SqlType)| {
-                    format!("{} {}", quote_identifier(name), format_type(*ty, -1))
+                    format!("{} {}", quote_identifier(name), type_name(*ty, -1))
                 };
                 format!("TABLE({})", columns.iter().map(column).collect::<Vec<_>>().join(", "))
             }
@@ -167,7 +178,11 @@ impl FunctionDef {
                 let expression = self.query.strip_prefix("SELECT ").unwrap_or(&self.query);
                 Some(format!("RETURN {expression}"))
             }
-            FunctionBody::Atomic => Some(format!("BEGIN ATOMIC\n {};\nEND", self.query)),
+            FunctionBody::Atomic => {
+                // A trailing `--` comment would otherwise swallow the semicolon.
+                let end = if self.query.contains("--") { "\n" } else { "" };
+                Some(format!("BEGIN ATOMIC\n {}{end};\nEND", self.query))
+            }
         }
     }
 }

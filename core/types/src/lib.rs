@@ -15,6 +15,7 @@
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
+//! | [`stored_name`] | references to objects in stored SQL text |
 //! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |
 //!
 //! # Invariants
@@ -57,6 +58,7 @@ pub mod schema;
 mod schema_codec;
 pub mod sequence;
 pub mod sql_type;
+pub mod stored_name;
 pub mod text_format;
 pub mod typmod;
 pub mod user_type;

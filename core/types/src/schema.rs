@@ -25,7 +25,8 @@ pub struct ColumnDef {
     pub typmod: i32,
     pub nullable: bool,
     /// The SQL text of the default expression. Sequences are referenced by OID, as in
-    /// `nextval('16384'::regclass)`, so that they can be renamed.
+    /// `nextval('16384'::regclass)`, and so are [functions and types](crate::stored_name), so that
+    /// they can be renamed.
     pub default: Option<String>,
     /// Set for an identity column, whose default comes from a sequence that the column owns.
     pub identity: Option<Identity>,
@@ -112,8 +113,8 @@ pub struct ViewDef {
     /// The SQL text of the query. Relation names are schema-qualified and `*` is expanded, so that
     /// its meaning does not depend on the search path or on columns added later.
     pub query: String,
-    /// The OIDs of the relations and user-defined functions on which the view depends. They cannot
-    /// be dropped without also dropping the view.
+    /// The OIDs of the relations, functions and types on which the view depends. They cannot be
+    /// dropped without also dropping the view.
     pub sources: Vec<TableId>,
     /// The `TimeZone` of the session that created the view. It is used with `date_order` to parse
     /// the query's date and time literals.

@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
-use basalt_expr::function;
-use basalt_types::SqlType;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef,
 };
 use basalt_types::user_type::TypeDef;
+use basalt_types::{SqlType, stored_name};
 
 use super::constraints::disable_unused_expression_columns;
 use super::namespaces::{self, Namespace};
@@ -140,8 +139,9 @@ impl<'a> Resolver<'a> {
             .with_hint("Drop the columns first."));
         }
         dependent_types.extend(dependent_columns);
-        // A view's `sources` also contains the OIDs of the functions that it calls.
+        // A view's `sources` also contains the OIDs of the functions and types that it uses.
         gone.extend(functions.iter().map(|def| TableId(def.oid)));
+        gone.extend(types.iter().map(|def| TableId(def.oid())));
         let mut dependent_views = Vec::new();
         self.add_views(&mut gone, &mut dependent_views);
         let mut changed = Vec::new();
@@ -163,7 +163,7 @@ impl<'a> Resolver<'a> {
             return Err(SqlError::unsupported(description).with_hint("Drop the column first."));
         }
         self.notices.extend(cascade_notice(&dependents));
-        let is_relation = |id: &TableId| functions.iter().all(|def| def.oid != id.0);
+        let is_relation = |id: &TableId| self.catalog.tables.get(*id).is_some();
         let relations = gone.into_iter().filter(is_relation).map(SchemaOp::DropTable);
         let types = types.iter().map(|def| SchemaOp::DropType(def.oid()));
         let functions = functions.iter().map(|def| SchemaOp::DropFunction(def.oid));
@@ -182,10 +182,7 @@ impl<'a> Resolver<'a> {
                 let Some(domain) = def.domain() else { continue };
                 let mut calls = domain.checks.iter().flat_map(|check| &check.calls);
                 let calls_function = calls.any(|oid| *oid == called.oid)
-                    || domain
-                        .default
-                        .as_ref()
-                        .is_some_and(|default| self.may_call(default, called));
+                    || domain.default.as_ref().is_some_and(|default| text_calls(default, called));
                 if calls_function && !dropped.types.contains(&def) {
                     let description = format!("type {}", def.name());
                     dependent_types.push(Dependent { object: description, depends_on: on.clone() });
@@ -195,7 +192,7 @@ impl<'a> Resolver<'a> {
             for def in catalog.functions.iter() {
                 // A function body given as a string is resolved at run time and creates no
                 // dependency.
-                let is_bound = def.body != FunctionBody::Text && self.may_call(&def.query, called);
+                let is_bound = def.body != FunctionBody::Text && text_calls(&def.query, called);
                 if is_bound && !dropped.functions.contains(&def) {
                     let description = format!("function {}", def.signature());
                     dependent_functions
@@ -234,8 +231,7 @@ impl<'a> Resolver<'a> {
                 if calls(&column.calls) && !column.hidden {
                     columns.push(description.clone());
                     depends(description);
-                } else if column.default.as_ref().is_some_and(|default| self.may_call(default, def))
-                {
+                } else if column.default.as_ref().is_some_and(|default| text_calls(default, def)) {
                     depends(format!("default value for {description}"));
                     new.default = None;
                 }
@@ -275,10 +271,12 @@ impl<'a> Resolver<'a> {
                     continue;
                 }
                 let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
-                let depends_on = match self.catalog.tables.get(id) {
-                    Some(table) => describe_relation(table),
-                    None => format!("function {}", function().unwrap_or_default()),
-                };
+                let depends_on =
+                    match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
+                        (Some(table), _) => describe_relation(table),
+                        (None, Some(def)) => format!("type {}", def.name()),
+                        (None, None) => format!("function {}", function().unwrap_or_default()),
+                    };
                 dependents.push(Dependent { object: describe_relation(view), depends_on });
                 dropped.insert(view.id);
                 pending.push(view.id);
@@ -541,27 +539,6 @@ impl<'a> Resolver<'a> {
         dependents
     }
 
-    /// Returns whether SQL text appears to call a function. The function's name must be followed by
-    /// a parenthesis, and must be schema-qualified unless no other function has the same name.
-    fn may_call(&self, text: &str, def: &FunctionDef) -> bool {
-        let others = self.catalog.functions.iter().filter(|other| other.name == def.name);
-        let is_only = others.count() == 1 && function::named(&def.name).next().is_none();
-        let (text, name) = (text.to_lowercase(), def.name.to_lowercase());
-        let schema = def.schema.to_lowercase();
-        let refers_to_function = |before: &str| match before.trim_end_matches('"').strip_suffix('.')
-        {
-            Some(before) => before.trim_end_matches('"').ends_with(&schema),
-            None => is_only,
-        };
-        text.match_indices(&name).any(|(at, _)| {
-            let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-            let rest = text[at + name.len()..].trim_start_matches('"').trim_start();
-            !text[..at].ends_with(is_word)
-                && rest.starts_with('(')
-                && refers_to_function(&text[..at])
-        })
-    }
-
     /// Reports that `object`, a target of a `DROP`, does not exist: as a notice if the request has
     /// `IF EXISTS`, and as an error otherwise.
     fn handle_missing_object(
@@ -660,4 +637,9 @@ pub(crate) fn format_dependents(mut lines: Vec<String>) -> String {
         lines.push(format!("and {more} other objects"));
     }
     lines.join("\n")
+}
+
+/// Returns whether the stored SQL `text` calls the function `def`.
+fn text_calls(text: &str, def: &FunctionDef) -> bool {
+    stored_name::referenced_oids(text).any(|oid| oid == def.oid)
 }

@@ -68,8 +68,7 @@ impl Resolver<'_> {
         let namespace = catalog.namespaces.require(&def.schema)?;
         catalog.check(self.requester, Access::CreateIn(namespace))?;
         check_name(&def.name)?;
-        let columns = def.returns.columns.iter().map(|(_, ty)| *ty);
-        for ty in def.types().into_iter().chain(def.returns.ty).chain(columns) {
+        for ty in def.signature_types() {
             self.check_type_usage(ty)?;
         }
         let mut existing = catalog.functions.named(&def.schema, &def.name);

@@ -13,7 +13,7 @@ use basalt_types::composite::{CompositeDef, CompositeField};
 use basalt_types::enum_type::{EnumDef, EnumLabel, EnumType, LABELS_MAX};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, SqlType, stored_name};
 
 use super::constraints::generation_expr;
 use super::resolve::{check_column, check_column_count};
@@ -241,7 +241,10 @@ impl Resolver<'_> {
                 }
             }
             TypeAlteration::Domain(alteration) => return self.alter_domain(def, alteration),
-            TypeAlteration::RenameValue { from, to } => rename_value(&mut def, from, to)?,
+            TypeAlteration::RenameValue { from, to } => {
+                rename_value(&mut def, from, to)?;
+                self.check_label_is_unused(&def, from)?;
+            }
             TypeAlteration::RenameTo(to) => {
                 self.check_new_type(&def.schema, to)?;
                 def.rename(to);
@@ -267,6 +270,8 @@ impl Resolver<'_> {
             );
         }
         if let SqlType::Enum(ty) = def.ty()
+            && !matches!(alteration, TypeAlteration::OwnerTo(_) | TypeAlteration::SetSchema(_))
+            && def.domain().is_none()
             && let Some(domain) = self.domain_over(ty)
         {
             let feature =
@@ -275,6 +280,30 @@ impl Resolver<'_> {
         }
         ops.insert(0, SchemaOp::PutType(def.into()));
         Ok(SchemaOp::batch(ops))
+    }
+
+    /// Fails with 0A000 if a view or default may spell out `label`, which the enum `def` no longer
+    /// has. Stored text is not typed, so only a default's constants can be updated reliably.
+    fn check_label_is_unused(&self, def: &TypeDef, label: &str) -> SqlResult<()> {
+        let tables = &self.catalog.tables;
+        let has_type = |table: &TableDef| table.columns.iter().any(|column| uses_type(column, def));
+        for table in tables.iter().filter(|table| table.query().is_some() || has_type(table)) {
+            let table = with_altered_type(table, def).unwrap_or_else(|| TableDef::clone(table));
+            let is_related = |source: &TableId| {
+                source.0 == def.oid() || tables.get(*source).is_some_and(|source| has_type(source))
+            };
+            let view = table.query().filter(|view| view.sources.iter().any(is_related));
+            let columns = table.columns.iter().filter(|column| uses_type(column, def));
+            let defaults = columns.filter_map(|column| column.default.as_ref());
+            if defaults.chain(view.map(|view| &view.query)).any(|text| has_label(text, label)) {
+                let name = &table.name;
+                let feature =
+                    format!("renaming an enum label that the definition of \"{name}\" uses");
+                return Err(SqlError::unsupported(feature)
+                    .with_hint("Drop the view or default first, and recreate it afterward."));
+            }
+        }
+        Ok(())
     }
 
     fn domain_over(&self, ty: EnumType) -> Option<&Arc<TypeDef>> {
@@ -342,6 +371,17 @@ fn rename_value(def: &mut TypeDef, from: &str, to: &str) -> SqlResult<()> {
     Ok(())
 }
 
+/// Returns whether the SQL `text` has `label` as a string literal or as an element of an array
+/// literal.
+fn has_label(text: &str, label: &str) -> bool {
+    let label = label.replace('\'', "''");
+    let is_array = |literal: &&str| literal.starts_with('{');
+    let mut elements =
+        text.split('\'').filter(is_array).flat_map(|array| array.split(['{', ',', '}']));
+    text.contains(&format!("'{label}'"))
+        || elements.any(|element| !label.is_empty() && element.trim().trim_matches('"') == label)
+}
+
 fn not_an_enum(def: &TypeDef) -> SqlError {
     SqlError::new(SqlState::WrongObjectType, format!("{} is not an enum", def.name()))
 }
@@ -385,12 +425,17 @@ pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<Table
         let ty = def.ty();
         let now = if column.ty == ty { Some(ty) } else { ty.array() };
         let before = std::mem::replace(&mut column.ty, now.unwrap_or(ty));
-        column.default = column.default.take().map(|text| renamed_default(text, before, ty));
+        column.default = column.default.take().map(|text| with_renamed_labels(text, before, ty));
     }
     if let SqlType::Enum(ty) = def.ty() {
         for column in &mut table.columns {
             if let Ok(Some(value)) = generation_expr(column) {
                 column.generated = Some(with_altered_enum(value, ty).to_bytes());
+            }
+        }
+        for check in &mut table.constraints.checks {
+            if let Ok(condition) = Expr::from_bytes(check.condition.clone()) {
+                check.condition = with_altered_enum(condition, ty).to_bytes();
             }
         }
     }
@@ -424,20 +469,17 @@ fn with_altered_enum(mut expr: Expr, now: EnumType) -> Expr {
 }
 
 /// Returns the SQL `text` of a column default, updated for a change of the column's type from
-/// `before` to `now`. A constant such as `'label'::type` gets the new label and type name. Any
-/// other default is returned unchanged.
-fn renamed_default(text: String, before: SqlType, now: SqlType) -> String {
-    if let (SqlType::Composite(before), SqlType::Composite(now)) = (before, now) {
-        let literal = text.strip_suffix(before.info().sql_name).filter(|text| text.ends_with("::"));
-        return literal.map_or_else(|| text.clone(), |text| text.to_owned() + now.info().sql_name);
-    }
-    let (SqlType::Enum(before), SqlType::Enum(now)) = (before, now) else { return text };
-    let literal = |label: &str, name: &str| format!("'{}'::{name}", label.replace('\'', "''"));
-    for label in &before.def().labels {
-        if text == literal(&label.name, before.info().sql_name) {
-            let renamed = now.def().labels.iter().find(|new| new.position == label.position);
-            let name = renamed.map_or(&label.name, |renamed| &renamed.name);
-            return literal(name, now.info().sql_name);
+/// `before` to `now`: a constant such as `'label'::type` gets the new name of its enum label.
+fn with_renamed_labels(mut text: String, before: SqlType, now: SqlType) -> String {
+    let (SqlType::Enum(before) | SqlType::EnumArray(before), SqlType::Enum(now)) = (before, now)
+    else {
+        return text;
+    };
+    let qualifier = stored_name::qualifier(now.def().oid);
+    let literal = |label: &EnumLabel| format!("'{}'::{qualifier}", label.name.replace('\'', "''"));
+    for old in &before.def().labels {
+        if let Some(new) = now.def().labels.iter().find(|new| new.position == old.position) {
+            text = text.replace(&literal(old), &literal(new));
         }
     }
     text

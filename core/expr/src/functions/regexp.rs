@@ -13,6 +13,7 @@ use basalt_types::{Datum, SqlType};
 use super::{check_length, count, integer, invalid_parameter, text};
 use crate::context::EvalContext;
 use crate::function::{Function, row};
+use crate::like;
 use crate::regex::{Flags, Matches, Regex, Span, similar_to_regex};
 
 const TEXT: SqlType = SqlType::Text;
@@ -77,6 +78,7 @@ pub(super) static ROWS: &[Function] = &[
     row(SIMILAR_SUBSTRING, "substring", &[TEXT, TEXT, TEXT], TEXT, |a, c| {
         substring(text(a, 0)?, &similar_to_regex(text(a, 1)?, text(a, 2)?)?, c)
     }),
+    row(1637, "like_escape", &[TEXT, TEXT], TEXT, |a, _| like::with_default_escape(text(a, 0)?, text(a, 1)?).map(Datum::text)),
     row(1987, "similar_to_escape", &[TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, "\\").map(Datum::text)),
     row(SIMILAR_TO_ESCAPE, "similar_to_escape", &[TEXT, TEXT], TEXT, |a, _| similar_to_regex(text(a, 0)?, text(a, 1)?).map(Datum::text)),
 ];

@@ -20,8 +20,7 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
-use basalt_types::typmod::format_type;
-use basalt_types::{SqlType, quote_identifier};
+use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{
     self, AlterColumnOperation, AlterIndexOperation, AlterTableOperation, DropBehavior,
     GeneratedAs, Owner, RenameTableNameKind, TableConstraint,
@@ -69,8 +68,8 @@ impl Binder<'_> {
         if uses_indexes {
             request.expected_version = Some(table.version);
         }
-        let request = (!request.alterations.is_empty()).then_some(DdlRequest::AlterTable(request));
-        Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
+        // Even a request without alterations is resolved, which checks the user's rights.
+        Ok(Ddl { request: Some(DdlRequest::AlterTable(request)), ..Ddl::no_op(tag, notices) })
     }
 
     /// Resolves the relation to alter and records it as altered by the statement.
@@ -416,7 +415,7 @@ impl Binder<'_> {
         let as_is = self.default_text(&parse_expression(text)?, &new);
         // If the text is not valid for the new type on its own, add an explicit cast to the old
         // type.
-        let with_type = format!("({text})::{}", format_type(old.ty, old.typmod));
+        let with_type = format!("({text})::{}", stored_name::type_name(old.ty, old.typmod));
         as_is.or_else(|_| self.default_text(&parse_expression(&with_type)?, &new))
     }
 

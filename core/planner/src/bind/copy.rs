@@ -27,7 +27,7 @@ impl Binder<'_> {
             CopySubject::Query(text) => Ok(Copy::Out(CopyOut {
                 table: None,
                 pages: None,
-                query: self.source.text().get(text.clone()).unwrap_or_default().to_owned(),
+                query: self.source.part(text.clone()).to_owned(),
                 force_quote: options.force_quote.clone(),
                 format: options.format(),
             })),
@@ -64,16 +64,18 @@ impl Binder<'_> {
             check_forced("FORCE_QUOTE", forced, &name, &available, &columns)?;
         }
         let listed: Vec<String> = columns.iter().map(|column| quote_identifier(column)).collect();
-        let listed = listed.join(", ");
         let (schema, name) = (quote_identifier(&schema), quote_identifier(&name));
         let pages = |key: Vec<String>| CopyPages {
-            select: format!("SELECT {listed}, {} FROM {schema}.{name} AS t", key.join(", ")),
+            select: format!(
+                "SELECT {} FROM {schema}.{name} AS t",
+                [&listed[..], &key].concat().join(", ")
+            ),
             key,
         };
         Ok(CopyOut {
             table,
             pages: (!key.is_empty()).then(|| pages(key)),
-            query: format!("SELECT {listed} FROM {schema}.{name}"),
+            query: format!("SELECT {} FROM {schema}.{name}", listed.join(", ")),
             force_quote: options.force_quote.clone(),
             format: options.format(),
         })
@@ -161,7 +163,7 @@ impl Binder<'_> {
                 "a COPY WHERE condition on a column that is not copied",
             ));
         }
-        Ok(self.source.text().get(text.clone()).map(str::to_owned))
+        Ok(Some(self.source.part(text.clone()).to_owned()))
     }
 
     fn copy_options(&mut self, stmt: &CopyStmt) -> SqlResult<CopyOptionSet> {
@@ -257,11 +259,7 @@ fn copied_columns(
             return Err(SqlError::new(SqlState::DuplicateColumn, message));
         }
     }
-    let columns = if listed.is_empty() { available } else { listed };
-    if columns.is_empty() {
-        return Err(SqlError::unsupported("COPY of a table without columns"));
-    }
-    Ok(columns.to_vec())
+    Ok(if listed.is_empty() { available } else { listed }.to_vec())
 }
 
 fn check_forced(

@@ -199,7 +199,8 @@ impl Binder<'_> {
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
         let subqueries = self.subqueries.len();
-        let bound = self.expr(expr, &mut at).map_err(|error| {
+        let bound = self.in_definition(|binder| binder.expr(expr, &mut at));
+        let bound = bound.map_err(|error| {
             let references_column = error.state == SqlState::UndefinedColumn;
             if !references_column {
                 return error;
@@ -218,7 +219,7 @@ impl Binder<'_> {
             Ok(value) => {
                 return match default_deparse::literal(expr, &value) {
                     Some(literal) => Ok(literal),
-                    None => self.stored_default(expr),
+                    None => self.stored_default(&expr.to_string(), column.ty),
                 };
             }
             Err(error) if error.state != SqlState::CannotCoerce => return Err(error),
@@ -281,15 +282,6 @@ impl Binder<'_> {
             Some(name) => Some(object_name(name)?.name),
             None => None,
         };
-        // Leave the name check for a unique index to the ring, because an existing index of that
-        // name may be about to be removed after failing validation.
-        if let Some(name) = name.as_ref().filter(|_| !create.unique) {
-            let taken = self.context.catalog.index(&schema, name).is_some()
-                || self.context.catalog.relation(&schema, name).is_some();
-            if taken {
-                return already_exists(name, create.if_not_exists, "CREATE INDEX");
-            }
-        }
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
         let mut methods = Vec::new();

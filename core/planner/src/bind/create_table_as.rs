@@ -17,7 +17,8 @@ use basalt_types::schema::RelationKind;
 
 use super::Binder;
 use super::create_table::{already_exists, check_column_count};
-use super::view::{TextEdit, named_query, query_column_defs};
+use super::stored_text::TextEdit;
+use super::view::{named_query, query_column_defs};
 
 const TAG: &str = "CREATE TABLE AS";
 
@@ -26,7 +27,7 @@ impl Binder<'_> {
         let into =
             stmt.into.iter().map(|range| TextEdit { range: range.clone(), text: String::new() });
         self.edits = Some(into.collect());
-        let bound = self.query(&stmt.query)?;
+        let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
         }

@@ -2,7 +2,7 @@
 //! `'red'::text`.
 
 use basalt_expr::Expr;
-use basalt_types::{Datum, SqlType, text_format, typmod};
+use basalt_types::{Datum, SqlType, stored_name, text_format};
 use sqlparser::ast::{self, UnaryOperator, Value};
 
 use super::type_names;
@@ -23,7 +23,7 @@ pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
         // A cast string literal, as `pg_dump` writes it. `regclass` is excluded because relation
         // names are stored as OIDs.
         ast::Expr::Cast { expr, data_type, .. }
-            if matches!(&**expr, ast::Expr::Value(written) if matches!(written.value, Value::SingleQuotedString(_)))
+            if matches!(&**expr, ast::Expr::Value(written) if is_string(&written.value))
                 && value.ty() != SqlType::Regclass
                 && type_names::resolve(data_type)
                     .is_ok_and(|cast| cast == (value.ty(), type_names::NO_TYPMOD)) =>
@@ -43,6 +43,10 @@ pub(super) fn literal(expr: &ast::Expr, value: &Expr) -> Option<String> {
         },
         _ => None,
     }
+}
+
+fn is_string(value: &Value) -> bool {
+    matches!(value, Value::SingleQuotedString(_) | Value::EscapedStringLiteral(_))
 }
 
 fn negative(digits: &str) -> String {
@@ -73,5 +77,5 @@ fn constant(expr: &Expr) -> Option<String> {
         return Some(text);
     }
     // Backslashes need no escaping with `standard_conforming_strings`.
-    Some(format!("'{}'::{}", text.replace('\'', "''"), typmod::format_type(ty, -1)))
+    Some(format!("'{}'::{}", text.replace('\'', "''"), stored_name::type_name(ty, -1)))
 }

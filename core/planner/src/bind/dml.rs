@@ -184,19 +184,14 @@ impl Binder<'_> {
             None if column.hidden && !column.nullable => HIDDEN_KEY_DEFAULT,
             None => return Ok(Expr::null(column.ty)),
         };
-        let parsed = match parse_expression(text)? {
-            // Drop the cast of an enum literal, because the type name may not be on the current
-            // search path. The literal is coerced to the column's type below.
-            ast::Expr::Cast { expr, .. }
-                if column.ty.is_enum() && matches!(*expr, ast::Expr::Value(_)) =>
-            {
-                *expr
-            }
-            other => other,
-        };
+        let parsed = parse_expression(text)?;
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT");
-        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, &mut at))?;
+        // Positions in the default do not refer to the statement's text.
+        let edits = self.edits.take();
+        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, &mut at));
+        self.edits = edits;
+        let bound = bound?;
         at.reject_marks()?;
         self.assign(bound, column)
     }

@@ -57,7 +57,13 @@ impl Binder<'_> {
                         true => Expr::literal("{}"),
                         false => self.expr(expr, at)?,
                     };
-                self.cast(input, data_type).map_err(|error| self.with_position(error, expr.span()))
+                let is_literal = input.ty() == SqlType::Unknown;
+                let value = self.cast(input, data_type);
+                let value = value.map_err(|error| self.with_position(error, expr.span()))?;
+                if is_literal && value.ty() == SqlType::Regclass {
+                    self.record_relation_literal(expr);
+                }
+                Ok(value)
             }
             E::TypedString(typed) => {
                 let text = self.value(&typed.value.value, typed.value.span)?;
@@ -276,12 +282,14 @@ impl Binder<'_> {
         }
     }
 
-    fn text(&self, text: &str, span: Span) -> SqlResult<Expr> {
+    fn text(&mut self, text: &str, span: Span) -> SqlResult<Expr> {
         if text.contains('\0') {
             let message = "invalid byte sequence for encoding \"UTF8\": 0x00";
             return Err(self.error_at(SqlState::CharacterNotInRepertoire, message, span));
         }
-        Ok(Expr::literal(text))
+        let literal = Expr::literal(text);
+        self.record_string_literal(&literal, span);
+        Ok(literal)
     }
 
     /// Binds the numeric literal `digits` as the first of `int4`, `int8` and `numeric` that can

@@ -562,7 +562,11 @@ impl Binder<'_> {
                 }
                 idents
             }
-            JoinConstraint::Natural => shared_names(&scope, &right_scope),
+            JoinConstraint::Natural => {
+                let names = shared_names(&scope, &right_scope);
+                self.record_natural_join(join, &names);
+                names
+            }
             _ => Vec::new(),
         };
         let pairs = using_pairs(&scope, &right_scope, &names)?;

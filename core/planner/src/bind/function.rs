@@ -17,7 +17,7 @@ use super::arguments::Arguments;
 use super::expr::row_fields;
 use super::subquery::PendingMark;
 use super::{
-    AGGREGATE_COLUMN, Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN,
+    AGGREGATE_COLUMN, Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, sequence,
     set_returning, type_names,
 };
 
@@ -106,6 +106,11 @@ impl Binder<'_> {
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
+        if let (true, Some(arg)) =
+            (sequence::FUNCTIONS.contains(&&*name.name), arguments.exprs.first())
+        {
+            self.record_relation_literal(arg);
+        }
         for arg in &arguments.exprs {
             let marks = at.marks.len();
             args.push(match name.name == "coalesce" && !args.is_empty() {

@@ -56,6 +56,7 @@ mod sql_function;
 mod statement;
 mod storage_parameters;
 mod stored_expression;
+mod stored_text;
 mod subquery;
 mod temporary_tables;
 mod truncate;
@@ -195,9 +196,11 @@ pub struct Binder<'a> {
     inlined_nodes: usize,
     /// An upper bound on the number of relations in the statement once its CTEs are inlined.
     expanded_relations: usize,
-    /// The edits to apply to the query text before it is stored as a view definition. `None` unless
-    /// such a query is being bound.
-    edits: Option<Vec<view::TextEdit>>,
+    /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
+    /// is being bound.
+    edits: Option<Vec<stored_text::TextEdit>>,
+    /// Whether the query or expression being bound is only stored, so that its plan is not run.
+    only_defines: bool,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
     renaming: Option<view_rename::RelationRename>,
 }
@@ -329,6 +332,7 @@ impl<'a> Binder<'a> {
             inlined_nodes: 0,
             expanded_relations: 0,
             edits: None,
+            only_defines: false,
             renaming: None,
         }
     }

@@ -23,6 +23,7 @@ use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
 use sqlparser::ast::LockClause;
+use sqlparser::tokenizer::Span;
 
 use super::copy::without_position;
 use super::scope::Scope;
@@ -307,11 +308,17 @@ impl Binder<'_> {
     /// Notes a denial if `name` is qualified with a schema that the user may not use. Lookups also
     /// serve as tests for existence, so [`Binder::check_schema_usage`] reports the error later.
     pub(super) fn require_schema_usage(&self, name: &QualifiedName) {
+        if let Some(schema) = &name.schema {
+            self.require_usage_of(schema, name.span);
+        }
+    }
+
+    /// Notes a denial, positioned at `span`, if the user may not use `schema`.
+    pub(super) fn require_usage_of(&self, schema: &str, span: Span) {
         let is_checked = self.view_owner.is_none() && !self.privileges.is_stored_text;
-        let Some(schema) = name.schema.as_deref().filter(|_| is_checked) else { return };
-        if !may_use_schema(&self.context, schema) {
+        if is_checked && !may_use_schema(&self.context, schema) {
             let message = format!("permission denied for schema {schema}");
-            let error = self.error_at(SqlState::InsufficientPrivilege, message, name.span);
+            let error = self.error_at(SqlState::InsufficientPrivilege, message, span);
             self.privileges.schema_denial.borrow_mut().get_or_insert(error);
         }
     }

@@ -14,14 +14,12 @@ use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, RelationKind, TableRef};
 use basalt_types::sequence::SequenceOptions;
 use basalt_types::{Datum, SqlType};
-use sqlparser::ast::{
-    self, DataType, Expr as E, FunctionArg, FunctionArgExpr, FunctionArguments, Value,
-};
+use sqlparser::ast::{self, DataType, Expr as E};
 
 use super::{Binder, type_names};
 
 /// The functions whose first argument is a sequence.
-const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
+pub(super) const FUNCTIONS: [&str; 4] = ["nextval", "nextval_internal", "setval", "currval"];
 
 impl Binder<'_> {
     pub(super) fn create_sequence(
@@ -164,6 +162,10 @@ impl Binder<'_> {
                 self.access.definitions.extend(known.as_ref().map(|table| table.version));
                 known
             }
+            // PostgreSQL dumps a name that it resolves at run time without its schema.
+            Err(_) if self.is_restoring() && self.find_relation(&parse_name(&text)?).is_none() => {
+                return Ok(());
+            }
             Err(_) => match self.relation(&parse_name(&text)?)? {
                 Relation::Table(table) => Some(table),
                 Relation::Virtual(_) => None,
@@ -175,57 +177,6 @@ impl Binder<'_> {
         };
         *first = Expr::constant(Datum::Oid(relation.id.0), SqlType::Oid);
         Ok(())
-    }
-
-    /// Returns the text of a default expression to store in the catalog. Sequence names are
-    /// replaced by OIDs, so that the default survives a rename.
-    pub(super) fn stored_default(&mut self, expr: &E) -> SqlResult<String> {
-        let mut stored = expr.clone();
-        self.name_sequences_by_oid(&mut stored)?;
-        Ok(stored.to_string())
-    }
-
-    fn name_sequences_by_oid(&mut self, expr: &mut E) -> SqlResult<()> {
-        match expr {
-            E::Nested(inner) | E::UnaryOp { expr: inner, .. } => self.name_sequences_by_oid(inner),
-            E::BinaryOp { left, right, .. } => {
-                self.name_sequences_by_oid(left)?;
-                self.name_sequences_by_oid(right)
-            }
-            E::Cast { expr: inner, data_type, .. } => {
-                if !type_names::resolve(data_type).is_ok_and(|(ty, _)| ty == SqlType::Regclass) {
-                    return self.name_sequences_by_oid(inner);
-                }
-                let Some(name) = string(inner) else { return Ok(()) };
-                if name.parse::<u32>().is_ok() {
-                    // The literal is already an OID.
-                    return Ok(());
-                }
-                let oid = match self.relation(&parse_name(&name)?)? {
-                    Relation::Table(table) => table.id,
-                    Relation::Virtual(table) => table.id,
-                };
-                **inner = E::Value(Value::SingleQuotedString(oid.to_string()).into());
-                *data_type = regclass_type();
-                Ok(())
-            }
-            E::Function(call) => {
-                let takes_sequence = call.name.0.last().is_some_and(|name| {
-                    FUNCTIONS.iter().any(|known| name.to_string().eq_ignore_ascii_case(known))
-                });
-                let FunctionArguments::List(list) = &mut call.args else { return Ok(()) };
-                for (k, arg) in list.args.iter_mut().enumerate() {
-                    let FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) = arg else { continue };
-                    if k == 0 && takes_sequence && string(arg).is_some() {
-                        let inner = std::mem::replace(arg, E::Value(Value::Null.into()));
-                        *arg = regclass(inner);
-                    }
-                    self.name_sequences_by_oid(arg)?;
-                }
-                Ok(())
-            }
-            _ => Ok(()),
-        }
     }
 }
 
@@ -318,30 +269,5 @@ fn literal(arg: &Expr) -> Option<String> {
             args.first().and_then(literal)
         }
         _ => None,
-    }
-}
-
-fn string(expr: &E) -> Option<String> {
-    match expr {
-        E::Value(value) => match &value.value {
-            Value::SingleQuotedString(text) => Some(text.clone()),
-            _ => None,
-        },
-        _ => None,
-    }
-}
-
-/// Returns the type name `regclass` in lowercase, as PostgreSQL prints it. sqlparser's own variant
-/// prints in uppercase.
-fn regclass_type() -> DataType {
-    DataType::Custom(ast::ObjectName::from(vec![ast::Ident::new("regclass")]), Vec::new())
-}
-
-fn regclass(expr: E) -> E {
-    E::Cast {
-        kind: ast::CastKind::DoubleColon,
-        expr: Box::new(expr),
-        data_type: regclass_type(),
-        format: None,
     }
 }

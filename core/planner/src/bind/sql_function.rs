@@ -29,13 +29,12 @@ use basalt_parser::{
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
-use basalt_plan::{Ddl, Logical};
+use basalt_plan::{Ddl, Logical, ResultColumn};
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter,
 };
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType, stored_name};
 use sqlparser::ast::{self, Statement, TableAlias};
-use sqlparser::tokenizer::Span;
 
 use super::function::is_built_in;
 use super::query::{BoundQuery, as_dml};
@@ -74,6 +73,10 @@ impl Binder<'_> {
     /// Returns the user-defined functions called `name`, in search path order.
     pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
+        if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.function_by_oid(oid)) {
+            self.require_usage_of(&def.schema, name.span);
+            return vec![def];
+        }
         self.require_schema_usage(name);
         match &name.schema {
             Some(schema) => catalog.functions(schema, &name.name),
@@ -128,7 +131,7 @@ impl Binder<'_> {
             };
             all.push(self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?);
         }
-        self.qualify_function_name(name, &def);
+        self.record_reference(name, def.oid);
         self.access.definitions.push(def.version);
         self.access.calls.push(def.oid);
         self.require(Requirement::Execute(def.oid));
@@ -374,6 +377,11 @@ impl Binder<'_> {
         (self.ctes, self.siblings, self.first_sibling) = (ctes, siblings, first_sibling);
         (self.outermost, self.edits, self.view_owner) = (outermost, edits, view_owner);
         self.function_stack.pop();
+        // A definition that calls the function needs only its result type.
+        let is_late_bound = self.is_restoring() && def.body == FunctionBody::Text;
+        if is_late_bound && bound.as_ref().is_err_and(is_undefined_name) {
+            return Ok((placeholder_result(def), Vec::new()));
+        }
         let bound = self.coerce_to_return_type(bound?, def)?;
         Ok((bound, own.map(|own| own.arguments).unwrap_or_default()))
     }
@@ -442,16 +450,6 @@ impl Binder<'_> {
         Ok(BoundQuery { plan, columns })
     }
 
-    /// Records a text edit that adds the schema of `def` to the unqualified function `name`, so
-    /// that a stored view does not depend on the search path. Does nothing unless a view definition
-    /// is being bound.
-    fn qualify_function_name(&mut self, name: &QualifiedName, def: &FunctionDef) {
-        if self.edits.is_some() && name.schema.is_none() && name.span != Span::empty() {
-            let schema = quote_identifier(&def.schema);
-            self.record_edit(name.span, format!("{schema}.{}", quote_identifier(&def.name)));
-        }
-    }
-
     /// Returns the call if a `FROM` item calls a user-defined function, and `None` otherwise.
     /// Built-in functions take precedence for unqualified names.
     pub(super) fn sql_function_in_from<'q>(
@@ -497,16 +495,15 @@ impl Binder<'_> {
     }
 
     fn create_function(&mut self, stmt: &CreateFunctionStmt) -> SqlResult<Ddl> {
-        let text = self.source.text();
         let mut parameters: Vec<Parameter> = Vec::with_capacity(stmt.parameters.len());
         for parameter in &stmt.parameters {
             let ty = self.signature_type(&parameter.ty)?;
             let default = match &parameter.default {
                 Some(range) => {
-                    let default = text.get(range.clone()).unwrap_or("").trim().to_owned();
-                    let value = self.parameter_default(&default)?;
+                    let default = self.source.part(range.clone()).trim();
+                    let value = self.in_definition(|binder| binder.parameter_default(default))?;
                     self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
-                    Some(default)
+                    Some(self.stored_default(default, ty)?)
                 }
                 None if parameters.last().is_some_and(|before| before.default.is_some()) => {
                     let message =
@@ -526,7 +523,7 @@ impl Binder<'_> {
         let (body, query) = match &stmt.text {
             Some(FunctionText::String(query)) => (FunctionBody::Text, query.clone()),
             Some(FunctionText::Query { text: range, body }) => {
-                let query = text.get(range.clone()).unwrap_or("").trim();
+                let query = self.source.part(range.clone()).trim();
                 let select = if *body == FunctionBody::Return { "SELECT " } else { "" };
                 (*body, format!("{select}{query}"))
             }
@@ -535,7 +532,7 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
             }
         };
-        let def = FunctionDef {
+        let mut def = FunctionDef {
             oid: 0,
             schema: self.creation_schema(&stmt.name)?,
             name: stmt.name.name.clone(),
@@ -550,7 +547,10 @@ impl Binder<'_> {
         };
         // As in PostgreSQL, the setting applies only to a body that is given as a string.
         if self.context.checks_function_bodies || body != FunctionBody::Text {
-            self.check_function(&def)?;
+            self.in_definition(|binder| binder.check_function(&def))?;
+        }
+        if body != FunctionBody::Text {
+            def.query = self.stored_body(&def)?;
         }
         let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
         Ok(Ddl::new("CREATE FUNCTION", request))
@@ -574,6 +574,21 @@ impl Binder<'_> {
             }
             error
         })
+    }
+
+    /// Returns the text to store for the SQL-standard body of `def`, which has been validated.
+    /// Unlike those in a string, its names are resolved when the function is created.
+    fn stored_body(&self, def: &FunctionDef) -> SqlResult<String> {
+        let parsed = parse_cached(&def.query)?;
+        let Some(parsed) = parsed.as_deref() else { return Ok(def.query.clone()) };
+        let Stmt::Sql(statement) = &parsed.stmt else { return Ok(def.query.clone()) };
+        let Statement::Query(query) = &**statement else { return Ok(def.query.clone()) };
+        let source = parsed.source(&def.query);
+        let mut binder = self.for_stored_text(&source);
+        binder.function_stack.push(def.oid);
+        binder.outer.push(OuterScope::new(&parameter_scope(def)?));
+        binder.query(query)?;
+        Ok(binder.apply_edits(0..source.text().len()))
     }
 
     fn return_type(&mut self, stmt: Option<&ReturnsStmt>) -> SqlResult<FunctionReturn> {
@@ -620,7 +635,7 @@ impl Binder<'_> {
         };
         let columns = table.columns.iter().filter(|column| !column.hidden);
         let columns = columns.map(|column| (column.name.clone(), column.ty)).collect();
-        Ok(Some(RowType { name: quote_identifier(&table.name), columns }))
+        Ok(Some(RowType { name: stored_name::reference(table.id.0, &table.name), columns }))
     }
 
     fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
@@ -696,6 +711,21 @@ fn argument_positions(def: &FunctionDef, count: usize, names: &[String]) -> Opti
     let is_given = |at: usize| positions.contains(&at) || def.parameters[at].default.is_some();
     let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
     fits.then_some(positions)
+}
+
+fn is_undefined_name(error: &SqlError) -> bool {
+    use SqlState::{InvalidSchemaName, UndefinedFunction, UndefinedObject, UndefinedTable};
+    matches!(error.state, InvalidSchemaName | UndefinedFunction | UndefinedObject | UndefinedTable)
+}
+
+/// Returns a query with the result columns of `def` that stands in for its body.
+fn placeholder_result(def: &FunctionDef) -> BoundQuery {
+    let scalar = def.returns.ty.map(|ty| (def.name.clone(), ty));
+    let declared = scalar.into_iter().chain(def.returns.columns.iter().cloned());
+    let columns: Vec<ResultColumn> =
+        declared.map(|(name, ty)| ResultColumn { name, ty, typmod: -1, origin: None }).collect();
+    let exprs = columns.iter().map(|column| Expr::null(column.ty)).collect();
+    BoundQuery { plan: Logical::Project { input: Box::new(Logical::one_row()), exprs }, columns }
 }
 
 /// Returns whether any of `args` refers to a row of an enclosing query.

@@ -114,7 +114,8 @@ impl Binder<'_> {
             let shadows =
                 |inner: &Scope| name.is_some_and(|name| inner.table(None, name).is_some());
             let inner = self.outer[level + 1..].iter().map(|inner| &*inner.scope);
-            if !inner.chain([at.scope]).any(shadows) {
+            let is_function_parameter = level == 0 && !self.function_stack.is_empty();
+            if !is_function_parameter && !inner.chain([at.scope]).any(shadows) {
                 self.qualify_column_name(parts, &scope, index);
             }
             self.require_reads(&scope, [index]);

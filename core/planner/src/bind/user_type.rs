@@ -15,9 +15,8 @@ use basalt_types::composite::CompositeField;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::ColumnDef;
 use basalt_types::user_type::{DomainDef, TypeDef};
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{ArrayElemTypeDef, ColumnOption, ColumnOptionDef, DataType};
-use sqlparser::tokenizer::Span;
 
 use super::sql_function::check_depth;
 use super::{Binder, type_names};
@@ -57,10 +56,7 @@ impl Binder<'_> {
             return Err(self.with_position(error, name.span));
         };
         self.access.definitions.push(def.version);
-        if name.schema.is_none() && name.span != Span::empty() {
-            let (schema, own) = (quote_identifier(&def.schema), quote_identifier(def.name()));
-            self.record_edit(name.span, format!("{schema}.{own}"));
-        }
+        self.record_reference(&name, def.oid());
         let ty = def.ty();
         Ok(match def.domain() {
             Some(_) if is_array => return Err(SqlError::unsupported("an array of a domain")),
@@ -105,6 +101,11 @@ impl Binder<'_> {
 
     pub(super) fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {
         let catalog = self.context.catalog;
+        if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.user_type_by_oid(oid))
+        {
+            self.require_usage_of(&def.schema, name.span);
+            return Some(def);
+        }
         self.require_schema_usage(name);
         match &name.schema {
             Some(schema) => catalog.user_type(schema, &name.name),

@@ -1,8 +1,7 @@
 //! View DDL and view expansion.
 //!
 //! A view is stored as SQL text, whose meaning must not change with the search path or with later
-//! DDL. Relation names are therefore schema-qualified, and each `*` is expanded, when the view is
-//! created:
+//! DDL. The text is therefore [normalized](super::stored_text) when the view is created:
 //!
 //! ```text
 //!   CREATE VIEW v AS SELECT *, 1 AS one FROM t      stored: SELECT t.a, t.b, 1 AS one FROM public.t
@@ -11,31 +10,21 @@
 //! A reference to a view is bound as a subquery. The view's query cannot see the names of the
 //! enclosing statement, and reads its relations with the privileges of the view's owner.
 
-use std::ops::Range;
+use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{CreateViewRequest, DdlRequest, TableAlteration};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CreateViewStmt, ParsedStatement, Stmt, ViewChange, parse_cached};
-use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, ResultColumn};
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::schema::{ColumnDef, TableRef, ViewDef};
-use basalt_types::{FormatSettings, quote_identifier};
+use basalt_types::{FormatSettings, stored_name};
 use sqlparser::ast::{self, Query, Statement};
-use sqlparser::tokenizer::Span;
 
 use super::query::{BoundQuery, as_dml};
-use super::scope::Scope;
 use super::{Binder, DEFAULT_SCHEMA, is_temporary};
-
-/// A replacement for a byte range of the statement text, applied before the text is stored as a
-/// view definition.
-#[derive(Debug)]
-pub struct TextEdit {
-    pub range: Range<usize>,
-    pub text: String,
-}
 
 /// The view that an `ALTER [MATERIALIZED] VIEW` statement names.
 #[derive(Clone, Copy)]
@@ -108,7 +97,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         self.edits = Some(Vec::new());
-        let bound = self.query(&stmt.query)?;
+        let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
         if !self.param_types()?.is_empty() {
             return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
         }
@@ -138,7 +127,7 @@ impl Binder<'_> {
     pub(super) fn view_def(&self, query: String) -> ViewDef {
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
-        ViewDef { query, sources: self.view_dependencies(), zone, date_order, base: None }
+        ViewDef { sources: self.view_dependencies(&query), query, zone, date_order, base: None }
     }
 
     pub(super) fn alter_view(
@@ -170,73 +159,14 @@ impl Binder<'_> {
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }
 
-    /// Returns the dependencies of the view being defined: the ids of the user relations that it
-    /// reads directly and the OIDs of the user-defined functions that it calls.
-    pub(super) fn view_dependencies(&self) -> Vec<TableId> {
-        let is_user_relation = |id: &&TableId| **id >= TableId::FIRST_USER;
-        let functions = self.access.calls.iter().map(|oid| TableId(*oid));
-        self.access.direct_reads.iter().filter(is_user_relation).copied().chain(functions).collect()
-    }
-
-    /// Records a text edit that adds the schema of `relation` to its unqualified `name`, so that a
-    /// stored view does not depend on the search path. Does nothing unless a view definition is
-    /// being bound.
-    pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
-        if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
-            return;
-        }
-        let schema = match relation {
-            Relation::Table(table) => &table.schema,
-            Relation::Virtual(table) => &table.schema,
-        };
-        let text = format!("{}.{}", quote_identifier(schema), quote_identifier(relation.name()));
-        self.record_edit(name.span, text);
-    }
-
-    /// Records a text edit that replaces the `*` at `star` with the names of `columns`, which are
-    /// indexes into `scope`. Does nothing unless a view definition is being bound.
-    pub(super) fn record_star_expansion(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
-        if self.edits.is_none() {
-            return;
-        }
-        let name = |at: &usize| {
-            let column = quote_identifier(&scope.columns[*at].name);
-            let owner_table =
-                scope.tables.iter().find(|t| (t.first..t.first + t.count).contains(at));
-            owner_table.map_or_else(
-                || column.clone(),
-                |t| format!("{}.{column}", quote_identifier(&t.name)),
-            )
-        };
-        let names: Vec<String> = columns.iter().map(name).collect();
-        self.record_edit(star, names.join(", "));
-    }
-
-    pub(super) fn record_edit(&mut self, span: Span, text: String) {
-        if let Some(edits) = &mut self.edits {
-            edits.push(TextEdit { range: self.source.bytes(span), text });
-        }
-    }
-
-    /// Returns the text to store as a view definition: the byte range `part` of the statement, with
-    /// the replacements recorded during binding, such as qualified names and expanded `*`. Stops
-    /// recording replacements.
-    pub(super) fn apply_edits(&mut self, part: Range<usize>) -> String {
-        let mut edits = self.edits.take().unwrap_or_default();
-        edits.sort_by_key(|edit| edit.range.start);
-        edits.dedup_by_key(|edit| edit.range.start);
-        let text = self.source.text();
-        let (mut result, mut from) = (String::new(), part.start);
-        for TextEdit { range, text: replacement } in edits {
-            if range.start < from || range.end > part.end {
-                continue;
-            }
-            result.push_str(text.get(from..range.start).unwrap_or(""));
-            result.push_str(&replacement);
-            from = range.end;
-        }
-        result.push_str(text.get(from..part.end).unwrap_or(""));
-        result.trim().to_owned()
+    /// Returns the dependencies of the view being defined, whose stored text is `query`: the user
+    /// relations that it reads directly or names, and the user-defined functions and types it uses.
+    fn view_dependencies(&self, query: &str) -> Vec<TableId> {
+        let read = self.access.direct_reads.iter().copied().chain(referenced_sequences(query));
+        let objects = self.access.calls.iter().copied().chain(stored_name::referenced_oids(query));
+        let all = read.filter(|id| *id >= TableId::FIRST_USER).chain(objects.map(TableId));
+        let mut seen = BTreeSet::new();
+        all.filter(|id| seen.insert(*id)).collect()
     }
 }
 

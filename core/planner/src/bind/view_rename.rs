@@ -80,6 +80,12 @@ impl Catalog for CatalogOverlay<'_> {
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         self.catalog.functions(schema, name)
     }
+    fn user_type_by_oid(&self, oid: u32) -> Option<Arc<TypeDef>> {
+        self.catalog.user_type_by_oid(oid)
+    }
+    fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
+        self.catalog.function_by_oid(oid)
+    }
     fn table(&self, id: TableId) -> Option<TableRef> {
         self.replacement(id).cloned().or_else(|| self.catalog.table(id))
     }

@@ -198,7 +198,8 @@ impl Line<'_> {
     ) -> SqlResult<()> {
         let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;
         fields.split(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
-        if fields.len() > copy.columns.len() {
+        // An empty line has one empty field, unless the table has no columns.
+        if fields.len() > copy.columns.len() && !decoded.is_empty() {
             return Err(self.corrupt(copy, "extra data after last expected column".into()));
         }
         if let Some(missing) = copy.columns.get(fields.len()) {

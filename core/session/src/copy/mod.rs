@@ -335,6 +335,11 @@ impl CopyLoader<'_> {
 
     fn statement(&self, rows: usize) -> String {
         let CopyIn { target, columns, condition, relation, .. } = self.copy;
+        if columns.is_empty() {
+            let condition = condition.as_deref().unwrap_or("true");
+            let source = format!("pg_catalog.generate_series(1, {rows})");
+            return format!("INSERT INTO {target} SELECT FROM {source} WHERE {condition}");
+        }
         let names: Vec<String> =
             columns.iter().map(|column| basalt_types::quote_identifier(&column.name)).collect();
         let names = names.join(", ");

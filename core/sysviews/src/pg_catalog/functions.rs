@@ -10,6 +10,9 @@
 mod function_deparse;
 mod oid_aliases;
 mod privileges;
+mod stored_text;
+
+pub(super) use stored_text::default_display;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
@@ -22,7 +25,7 @@ use basalt_types::sequence::SequenceDef;
 use basalt_types::{Datum, quote_identifier};
 
 use super::deparse::{constraint_definition, index_definition, view_definition};
-use super::{acl, schema_oid, with_relation_names};
+use super::{acl, schema_oid};
 use crate::system_tables::bucket_ranges;
 use crate::virtual_table;
 
@@ -108,24 +111,17 @@ impl RingFunctions<'_> {
                 let name =
                     |table: &TableDef| self.relation_display_name(table.id.0).unwrap_or_default();
                 let text = constraint_definition(self.ring, *oid, pretty, name);
-                Ok(text_or_null(text.map(|text| self.with_visible_types(text))))
+                Ok(text_or_null(text.map(|text| self.display(&text))))
             }
-            // Expressions are already stored as SQL text, but with OIDs in place of relation names.
-            ("pg_get_expr", [Datum::Text(expr), _, ..]) => {
-                let named = with_relation_names(expr, |oid| self.relation_display_name(oid));
-                Ok(Datum::text(self.with_visible_types(named)))
-            }
+            // Expressions are already stored as SQL text, but with OIDs in place of names.
+            ("pg_get_expr", [Datum::Text(expr), _, ..]) => Ok(Datum::text(self.display(expr))),
             ("pg_get_serial_sequence", [Datum::Text(table), Datum::Text(column)]) => {
                 self.serial_sequence(table, column)
             }
-            ("pg_get_viewdef", [Datum::Oid(oid), ..]) => {
-                let relation = self.ring.catalog.by_id(TableId(*oid));
-                Ok(text_or_null(relation.and_then(|r| r.query()).map(view_definition)))
+            ("pg_get_viewdef", [Datum::Oid(oid), ..]) => Ok(self.view_definition(*oid)),
+            ("pg_get_viewdef", [Datum::Text(name), ..]) => {
+                self.find_relation(name).map(|oid| self.view_definition(oid))
             }
-            ("pg_get_viewdef", [Datum::Text(name), ..]) => self.find_relation(name).map(|oid| {
-                let relation = self.ring.catalog.by_id(TableId(oid));
-                text_or_null(relation.and_then(|r| r.query()).map(view_definition))
-            }),
             ("pg_get_partkeydef" | "pg_get_triggerdef" | "pg_get_statisticsobjdef_columns", _) => {
                 Ok(Datum::Null)
             }
@@ -180,38 +176,18 @@ impl RingFunctions<'_> {
                     .or_else(|| self.evaluate_privilege_inquiry(name, args))
                     .or_else(|| acl::evaluate(&self.ring.catalog.users, name, args));
                 let functions = &self.ring.catalog.functions;
-                let described =
-                    || function_deparse::describe(functions, name, args).map(text_or_null).map(Ok);
+                let described = || {
+                    let text = function_deparse::describe(functions, name, args)?;
+                    Some(Ok(text_or_null(text.map(|text| self.display(&text)))))
+                };
                 return named.or_else(described);
             }
         })
     }
 
-    /// Rewrites the casts in an expression so that a user-defined type is schema-qualified exactly
-    /// when it is not visible in the search path.
-    fn with_visible_types(&self, mut expr: String) -> String {
-        for def in self.ring.catalog.types.iter() {
-            if !expr.contains("::") {
-                break;
-            }
-            let name = quote_identifier(def.name());
-            let full = format!("::{}.{name}", quote_identifier(&def.schema));
-            let short = format!("::{name}");
-            if self.type_is_visible(def.oid()) == Datum::Bool(true) {
-                expr = expr.replace(&full, &short);
-                continue;
-            }
-            let is_longer =
-                |rest: &str| rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
-            let mut parts = expr.split(&short).peekable();
-            let mut qualified = parts.next().unwrap_or_default().to_owned();
-            for part in parts {
-                qualified += if is_longer(part) { &short } else { &full };
-                qualified += part;
-            }
-            expr = qualified;
-        }
-        expr
+    fn view_definition(&self, oid: u32) -> Datum {
+        let view = self.ring.catalog.by_id(TableId(oid)).and_then(|relation| relation.query());
+        text_or_null(view.map(|view| self.display(&view_definition(view))))
     }
 
     /// Returns whether the relation is a table or an updatable view.
@@ -261,7 +237,7 @@ impl RingFunctions<'_> {
     fn index_definition(&self, oid: u32, column: i32, pretty: bool) -> Datum {
         let Ok(column) = u16::try_from(column) else { return Datum::Null };
         let text = index_definition(self.ring, oid, column, pretty);
-        text_or_null(text.map(|text| self.with_visible_types(text)))
+        text_or_null(text.map(|text| self.display(&text)))
     }
 
     /// Returns the size of a table in bytes on this instance. The size includes its indexes, which

@@ -16,9 +16,10 @@ use basalt_types::{Datum, SqlType};
 
 use super::constraints::check_columns;
 use super::deparse::{condition, view_definition};
+use super::functions::default_display;
 use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
-use super::{IndexInfo, SchemaInfo, schemas, visible_indexes, with_relation_names};
+use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};
 use crate::virtual_table::{
     VirtualColumn, VirtualTable, VirtualTableContext, all, int, no_rows, text, text_or_null,
     user_sequences, user_tables, user_views,
@@ -377,7 +378,8 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     table,
                     k as ColumnIndex,
                     DeparseStyle::Definition,
-                ),
+                )
+                .map(|value| default_display(view.ring, &value)),
                 updatable: view.ring.catalog.tables.is_updatable(table),
             })
         }));
@@ -426,14 +428,11 @@ pub(super) fn type_schema<'a>(view: &VirtualTableContext<'a>, ty: SqlType) -> Op
     view.ring.catalog.types.by_oid(ty.info().oid).map(|def| def.schema.as_str())
 }
 
-/// Returns a column's default expression with sequence OIDs replaced by names. Returns `None` for
+/// Returns a column's default expression with OIDs replaced by names. Returns `None` for
 /// an identity column.
 fn display_default(view: &VirtualTableContext<'_>, column: &ColumnDef) -> Option<String> {
     let default = column.default.as_ref().filter(|_| column.identity.is_none())?;
-    Some(with_relation_names(default, |oid| {
-        let relation = view.ring.catalog.by_id(TableId(oid))?;
-        Some(super::default_display_name(relation))
-    }))
+    Some(default_display(view.ring, default))
 }
 
 /// Returns the sequence of an identity column, or `None` for any other column.
@@ -634,7 +633,10 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
         all.extend(table.constraints.checks.iter().map(|check| CheckConstraintRow {
             table,
             name: check.name.clone(),
-            clause: format!("({})", condition(table, check, DeparseStyle::Definition)),
+            clause: format!(
+                "({})",
+                default_display(view.ring, &condition(table, check, DeparseStyle::Definition))
+            ),
             columns: check_columns(check),
         }));
         let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden && !c.nullable);
@@ -724,7 +726,8 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let rights = rights(view);
     let own = user_views(view).filter(|(t, _)| rights.can_see(&Securable::relation(t)));
     let own = own.map(|(t, v)| {
-        let definition = rights.includes(t.owner).then(|| view_definition(v));
+        let definition =
+            rights.includes(t.owner).then(|| default_display(view.ring, &view_definition(v)));
         let is_updatable = view.ring.catalog.tables.is_updatable(t);
         row(&t.schema, &t.name, text_or_null(definition), is_updatable)
     });

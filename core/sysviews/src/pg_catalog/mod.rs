@@ -8,7 +8,8 @@
 //!
 //! - [`relations`]: `pg_class`, `pg_attribute`, `pg_index` and the views over them
 //! - [`constraints`]: the rows of `pg_constraint`
-//! - [`sequences`]: `pg_sequence`, `pg_rewrite`, `pg_depend`
+//! - [`sequences`]: `pg_sequence`, `pg_rewrite`
+//! - [`dependencies`]: the rows of `pg_depend`
 //! - [`types_and_functions`]: `pg_type`, `pg_proc`, `pg_collation`
 //! - [`operator_classes`]: the rows of `pg_opclass`
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
@@ -25,6 +26,7 @@ mod acl;
 mod constraints;
 mod cumulative_stats;
 pub mod deparse;
+mod dependencies;
 pub mod functions;
 mod information_schema;
 mod operator_classes;
@@ -38,11 +40,10 @@ mod types_and_functions;
 
 use basalt_base::UserId;
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::roles::ADMIN;
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexMethod, TableDef};
-use basalt_types::{Datum, SqlType, quote_identifier};
+use basalt_types::{Datum, SqlType};
 
 use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
 
@@ -109,35 +110,6 @@ fn schema_oid(catalog: &Catalog, name: &str) -> u32 {
         PG_CATALOG => PG_CATALOG_OID,
         INFORMATION_SCHEMA => INFORMATION_SCHEMA_OID,
         name => catalog.namespaces.get(name).map_or(0, |namespace| namespace.id.0),
-    }
-}
-
-/// Replaces the OIDs in a default expression's `regclass` literals with relation names, as in
-/// `nextval('t_id_seq'::regclass)`. An OID for which `name` returns `None` is left unchanged.
-pub(super) fn with_relation_names(default: &str, name: impl Fn(u32) -> Option<String>) -> String {
-    const CAST: &str = "'::regclass";
-    let mut parts = default.split(CAST).peekable();
-    let mut result = String::with_capacity(default.len());
-    while let Some(part) = parts.next() {
-        if parts.peek().is_none() {
-            result.push_str(part);
-            break;
-        }
-        let named = part.rsplit_once('\'').and_then(|(before, oid)| {
-            Some(format!("{before}'{}", name(oid.parse().ok()?)?.replace('\'', "''")))
-        });
-        result.push_str(named.as_deref().unwrap_or(part));
-        result.push_str(CAST);
-    }
-    result
-}
-
-/// Returns a relation's quoted name, which is schema-qualified unless the relation is in `public`.
-pub(super) fn default_display_name(relation: &TableDef) -> String {
-    let name = quote_identifier(&relation.name);
-    match relation.schema.as_str() {
-        PUBLIC_SCHEMA => name,
-        schema => format!("{}.{name}", quote_identifier(schema)),
     }
 }
 

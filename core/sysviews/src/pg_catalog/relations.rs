@@ -19,6 +19,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::acl::stored_acl;
 use super::deparse::{create_index, view_definition};
+use super::functions::default_display;
 use super::operator_classes::operator_class;
 use super::{
     HEAP, IndexInfo, access_method, alignment, collation, constraints, is_by_value, schema_oid,
@@ -592,8 +593,9 @@ fn defaults(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 DeparseStyle::Definition,
             );
             let default = column.default.as_ref().filter(|_| column.identity.is_none());
-            let default = default.map(|default| with_schema(view, column.ty, default));
-            let Some(value) = generated.or(default).filter(|_| !column.hidden) else { continue };
+            let Some(value) = generated.or(default.cloned()).filter(|_| !column.hidden) else {
+                continue;
+            };
             rows.push(vec![
                 Datum::Oid(default_oid(table, k)),
                 Datum::Oid(table.id.0),
@@ -605,22 +607,17 @@ fn defaults(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
+/// Returns the OID of a view's rule. A view has no column defaults, so the rule reuses the OID that
+/// its first default would have.
+pub(super) fn rule_oid(view: &TableDef) -> u32 {
+    default_oid(view, 0)
+}
+
 /// Derives the OID of a column's default from the table's OID and the zero-based column position
 /// `k`.
 pub(super) fn default_oid(table: &TableDef, k: usize) -> u32 {
     let number = u32::try_from(k + 1).unwrap_or(u32::MAX);
     table.id.0.wrapping_add(number << 21)
-}
-
-/// Returns the default expression `default` with its trailing cast to `ty` schema-qualified, as in
-/// `'sad'::public.mood`. Returns it unchanged if `ty` is built in or there is no such cast.
-fn with_schema(view: &VirtualTableContext<'_>, ty: SqlType, default: &str) -> String {
-    let name = ty.info().sql_name;
-    let def = view.ring.catalog.types.by_oid(ty.info().oid);
-    match (def, default.strip_suffix(name).filter(|rest| rest.ends_with("::"))) {
-        (Some(def), Some(rest)) => format!("{rest}{}.{name}", quote_identifier(&def.schema)),
-        _ => default.to_owned(),
-    }
 }
 
 /// Returns all user-visible indexes, each with its table.
@@ -723,7 +720,10 @@ fn pg_indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 text(table.name.as_str()),
                 text(index.name),
                 Datum::Null,
-                text(create_index(table, &index, DeparseStyle::Definition)),
+                text(default_display(
+                    view.ring,
+                    &create_index(table, &index, DeparseStyle::Definition),
+                )),
             ]
         })
         .collect()
@@ -740,7 +740,7 @@ fn pg_matviews(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Null,
             Datum::Bool(!table.indexes.is_empty()),
             Datum::Bool(table.is_populated()),
-            text_or_null(table.query().map(view_definition)),
+            text_or_null(table.query().map(|v| default_display(view.ring, &view_definition(v)))),
         ]
     };
     user_relations(view).filter(is_materialized).map(row).collect()
@@ -774,7 +774,12 @@ fn pg_views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let name = |owner| text(users.get(owner).map_or("", |u| u.name.as_str()));
     let own = user_views(view).map(|(relation, v)| {
         let (schema, owner) = (text(relation.schema.as_str()), name(relation.owner));
-        vec![schema, text(relation.name.as_str()), owner, text(view_definition(v))]
+        vec![
+            schema,
+            text(relation.name.as_str()),
+            owner,
+            text(default_display(view.ring, &view_definition(v))),
+        ]
     });
     let system = all().filter(|t| is_view(t));
     own.chain(system.map(|t| vec![text(t.schema), text(t.name), name(ADMIN), Datum::Null]))

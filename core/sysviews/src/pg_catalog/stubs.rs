@@ -15,9 +15,10 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, SqlType, stored_name};
 
 use super::acl::format_acl;
+use super::functions::default_display;
 use super::information_schema::{
     can_see_column, character_lengths, datetime_precision, foreign_keys, key_constraints,
     numeric_sizes, rights, type_schema, yes_or_no,
@@ -310,6 +311,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let domain = def.domain()?;
         let (length, octets) = character_lengths(domain.ty, domain.typmod);
         let [precision, radix, scale] = numeric_sizes(domain.ty, domain.typmod);
+        let default = domain.default.as_ref().map(|default| default_display(view.ring, default));
         let mut row = type_names(view, domain.ty);
         // A domain over an array reports the array type's name, whereas a column reports `ARRAY`.
         if domain.ty.element().is_some() {
@@ -325,7 +327,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("numeric_precision_radix", radix),
             ("numeric_scale", scale),
             ("datetime_precision", datetime_precision(domain.ty)),
-            ("domain_default", text_or_null(domain.default.as_deref())),
+            ("domain_default", text_or_null(default.as_deref())),
             ("dtd_identifier", text("1")),
         ]);
         Some(row)
@@ -398,12 +400,16 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     use basalt_types::function_def::FunctionVolatility::Immutable;
     let rights = rights(view);
     let row = |function: &Arc<FunctionDef>| {
-        let definition = rights.includes(function.owner).then_some(function.query.as_str());
+        let definition =
+            rights.includes(function.owner).then(|| default_display(view.ring, &function.query));
         let returned = match (function.returns.ty, &function.returns.relation) {
             (Some(ty), _) => type_names(view, ty),
             (None, None) => type_names(view, SqlType::Record),
             (None, Some(relation)) => {
-                vec![("data_type", text("USER-DEFINED")), ("udt_name", name(relation))]
+                vec![
+                    ("data_type", text("USER-DEFINED")),
+                    ("udt_name", name(&stored_name::display(relation, |_| None))),
+                ]
             }
         };
         let mut row = vec![
@@ -416,7 +422,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("routine_type", text("FUNCTION")),
             ("dtd_identifier", text("0")),
             ("routine_body", text("SQL")),
-            ("routine_definition", text_or_null(definition)),
+            ("routine_definition", text_or_null(definition.as_deref())),
             ("external_language", text("SQL")),
             ("parameter_style", text("GENERAL")),
             ("is_deterministic", yes_or_no(function.volatility == Immutable)),
@@ -448,6 +454,7 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let columns = function.returns.columns.iter();
         let columns = columns.map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
         for (index, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
+            let default = default.map(|default| default_display(view.ring, default));
             let mut row = type_names(view, ty);
             row.extend([
                 ("specific_catalog", text(DATABASE)),
@@ -459,7 +466,7 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
                 ("as_locator", text("NO")),
                 ("parameter_name", text_or_null(Some(parameter).filter(|name| !name.is_empty()))),
                 ("dtd_identifier", text((index + 1).to_string())),
-                ("parameter_default", text_or_null(default.filter(|_| is_owner))),
+                ("parameter_default", text_or_null(default.as_deref().filter(|_| is_owner))),
             ]);
             rows.push(row);
         }

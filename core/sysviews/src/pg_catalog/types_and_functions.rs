@@ -17,6 +17,7 @@ use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
 use super::acl::stored_acl;
+use super::functions::default_display;
 use super::{
     C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
     storage, table,
@@ -279,7 +280,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     rows.extend(catalog.types.iter().filter_map(|def| {
         let schema = schema_oid(catalog, &def.schema);
-        Some(domain_row(def.domain()?, schema, def.owner.0))
+        Some(domain_row(view, def.domain()?, schema, def.owner.0))
     }));
     for row in &mut rows {
         if let [Datum::Oid(oid), .., typacl] = &mut row[..] {
@@ -289,7 +290,12 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn domain_row(domain: &DomainDef, schema: u32, owner: u32) -> Vec<Datum> {
+fn domain_row(
+    view: &VirtualTableContext<'_>,
+    domain: &DomainDef,
+    schema: u32,
+    owner: u32,
+) -> Vec<Datum> {
     let ty = domain.ty;
     let base = io(ty);
     let mut row = type_row(&TypeRow {
@@ -311,15 +317,16 @@ fn domain_row(domain: &DomainDef, schema: u32, owner: u32) -> Vec<Datum> {
         collation: collation(ty),
     });
     let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
-    let default = domain.default.as_deref().map_or(Datum::Null, text);
+    let default = domain.default.as_deref();
+    let shown = default.map(|default| default_display(view.ring, default));
     for (name, value) in [
         ("typinput", named(DOMAIN_INPUT, "domain_in")),
         ("typreceive", named(DOMAIN_RECEIVE, "domain_recv")),
         ("typnotnull", Datum::Bool(!domain.nullable)),
         ("typbasetype", Datum::Oid(ty.info().oid)),
         ("typtypmod", Datum::Int4(domain.typmod)),
-        ("typdefaultbin", default.clone()),
-        ("typdefault", default),
+        ("typdefaultbin", default.map_or(Datum::Null, text)),
+        ("typdefault", shown.map_or(Datum::Null, Datum::text)),
     ] {
         if let Some(position) = column(name) {
             row[position] = value;

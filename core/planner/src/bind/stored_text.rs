@@ -1,0 +1,242 @@
+//! Normalization of the SQL text that the catalog stores: views, defaults and SQL-standard function
+//! bodies.
+//!
+//! Such text is bound again at each use and when a dump is restored, in sessions with other search
+//! paths and settings. While it is bound for the first time, the binder therefore records edits
+//! that fix its meaning:
+//!
+//! | written | stored |
+//! |---|---|
+//! | a relation `t` | `public.t` |
+//! | a user-defined function or type | a reference by OID, see [`stored_name`] |
+//! | `nextval('s')`, `'s'::regclass` | `'16390'::regclass` |
+//! | `*`, `TABLE t` | the list of columns |
+//! | `NATURAL JOIN u` | `JOIN u USING (a, b)` |
+//! | a date or time, such as `'01/02/2020'` | `'2020-02-01'` |
+//!
+//! The methods that record an edit do nothing unless such a text is being bound.
+
+use std::ops::Range;
+
+use basalt_base::{SqlResult, TableId};
+use basalt_expr::{CastContext, Expr};
+use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::{Source, locate_natural_join, parse_expression, parse_name};
+use basalt_plan::catalog::Relation;
+use basalt_types::{SqlType, quote_identifier, stored_name};
+use sqlparser::ast::{self, Spanned, Value};
+use sqlparser::tokenizer::Span;
+
+use super::scope::{ColumnLookup, Scope};
+use super::{Binder, ExprBinder};
+
+const REGCLASS_CAST: &str = "::regclass";
+
+/// A replacement for a byte range of the statement text, applied before the text is stored.
+#[derive(Debug)]
+pub struct TextEdit {
+    pub range: Range<usize>,
+    pub text: String,
+}
+
+impl<'a> Binder<'a> {
+    /// Returns a binder that records the edits to `source`, a text that is about to be stored.
+    pub(super) fn for_stored_text<'s>(&self, source: &'s Source<'s>) -> Binder<'s>
+    where
+        'a: 's,
+    {
+        let mut binder = Binder::new(self.context, source, Vec::new());
+        (binder.edits, binder.only_defines) = (Some(Vec::new()), true);
+        binder
+    }
+}
+
+impl Binder<'_> {
+    /// Runs `bind` on a query or expression that the statement stores without evaluating it.
+    pub(super) fn in_definition<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let saved = std::mem::replace(&mut self.only_defines, true);
+        let bound = bind(self);
+        self.only_defines = saved;
+        bound
+    }
+
+    /// Returns whether a definition is being bound under the settings of a restored dump. Names
+    /// that are resolved at run time may then be missing from the search path, or not exist yet.
+    pub(super) fn is_restoring(&self) -> bool {
+        self.only_defines && !self.context.checks_function_bodies
+    }
+
+    /// Returns the text to store for the default expression `text` of a value of type `ty`.
+    pub(super) fn stored_default(&self, text: &str, ty: SqlType) -> SqlResult<String> {
+        let (source, scope) = (Source::new(text), Scope::default());
+        let mut binder = self.for_stored_text(&source);
+        let value =
+            binder.expr(&parse_expression(text)?, &mut ExprBinder::new(&scope, "DEFAULT"))?;
+        binder.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+        Ok(binder.apply_edits(0..text.len()))
+    }
+
+    /// Records an edit that adds the schema of `relation` to its unqualified `name`.
+    pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
+        if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
+            return;
+        }
+        let schema = match relation {
+            Relation::Table(table) => &table.schema,
+            Relation::Virtual(table) => &table.schema,
+        };
+        let text = format!("{}.{}", quote_identifier(schema), quote_identifier(relation.name()));
+        self.record_edit(name.span, text);
+    }
+
+    /// Records an edit that turns `name` into a reference to the function or type `oid`.
+    pub(super) fn record_reference(&mut self, name: &QualifiedName, oid: u32) {
+        if self.edits.is_none() || name.span == Span::empty() {
+            return;
+        }
+        // The span covers only the first part of a qualified name, which may be the database.
+        let first_part = self.source.slice(name.span).trim_matches('"');
+        match &name.schema {
+            None => self.record_edit(name.span, stored_name::reference(oid, &name.name)),
+            Some(schema) if schema.eq_ignore_ascii_case(first_part) => {
+                self.record_edit(name.span, stored_name::qualifier(oid));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Returns the OID in the qualifier of `name`, if it is a stored reference.
+    pub(super) fn referenced_oid(name: &QualifiedName) -> Option<u32> {
+        stored_name::qualifier_oid(name.schema.as_deref()?)
+    }
+
+    /// Records an edit that replaces `expr` with an OID, if it is a string literal, possibly under
+    /// casts, that names a user relation.
+    pub(super) fn record_relation_literal(&mut self, mut expr: &ast::Expr) {
+        if self.edits.is_none() {
+            return;
+        }
+        while let ast::Expr::Nested(inner) | ast::Expr::Cast { expr: inner, .. } = expr {
+            expr = inner;
+        }
+        let ast::Expr::Value(literal) = expr else { return };
+        let (Value::SingleQuotedString(name) | Value::EscapedStringLiteral(name)) = &literal.value
+        else {
+            return;
+        };
+        let relation = match name.parse() {
+            Ok(oid) => self.context.catalog.table(TableId(oid)).map(Relation::Table),
+            Err(_) => parse_name(name).ok().and_then(|name| self.find_relation(&name)),
+        };
+        let Some(Relation::Table(table)) = relation else { return };
+        let mut range = self.source.bytes(literal.span);
+        let following = self.source.part(range.end..range.end + REGCLASS_CAST.len());
+        if following.eq_ignore_ascii_case(REGCLASS_CAST) {
+            range.end += REGCLASS_CAST.len();
+        }
+        self.push_edit(range, format!("'{}'{REGCLASS_CAST}", table.id));
+    }
+
+    /// Arranges for the string `literal` at `span` to be stored in its canonical form.
+    pub(super) fn record_string_literal(&mut self, literal: &Expr, span: Span) {
+        if self.edits.is_some() && self.source.slice(span).ends_with('\'') {
+            self.exprs.track_literal(literal, self.source.bytes(span));
+        }
+    }
+
+    /// Records an edit that replaces the `*` at `star` with the names of `columns`, which are
+    /// indexes into `scope`.
+    pub(super) fn record_star_expansion(&mut self, star: Span, scope: &Scope, columns: &[usize]) {
+        if self.edits.is_none() {
+            return;
+        }
+        let names = star_items(scope, columns).join(", ");
+        // The parser also generates stars, which have the span of some other token. Except in
+        // `TABLE t`, they expand to columns that cannot change.
+        match self.source.slice(star) {
+            written if written.ends_with('*') => self.record_edit(star, names),
+            written if written.eq_ignore_ascii_case("table") => {
+                self.record_edit(star, format!("SELECT {names} FROM"));
+            }
+            _ => {}
+        }
+    }
+
+    /// Records edits that make the natural `join` list the column `names` that it matches now, so
+    /// that it ignores columns that are added later.
+    pub(super) fn record_natural_join(&mut self, join: &ast::Join, names: &[String]) {
+        if self.edits.is_none() {
+            return;
+        }
+        let Some(text) = locate_natural_join(self.source, join.relation.span().start) else {
+            return;
+        };
+        let names: Vec<String> = names.iter().map(|name| quote_identifier(name)).collect();
+        let condition = match names.is_empty() {
+            true => " ON true".to_owned(),
+            false => format!(" USING ({})", names.join(", ")),
+        };
+        self.push_edit(text.keyword, String::new());
+        self.push_edit(text.end..text.end, condition);
+    }
+
+    pub(super) fn record_edit(&mut self, span: Span, text: String) {
+        self.push_edit(self.source.bytes(span), text);
+    }
+
+    fn push_edit(&mut self, range: Range<usize>, text: String) {
+        if let Some(edits) = &mut self.edits {
+            edits.push(TextEdit { range, text });
+        }
+    }
+
+    /// Returns the text to store: the byte range `part` of the statement, with the recorded edits.
+    /// Stops recording edits.
+    pub(super) fn apply_edits(&mut self, part: Range<usize>) -> String {
+        for (range, text) in self.exprs.take_canonical_literals() {
+            self.push_edit(range, format!("'{}'", text.replace('\'', "''")));
+        }
+        let mut edits = self.edits.take().unwrap_or_default();
+        edits.sort_by_key(|edit| edit.range.start);
+        edits.dedup_by_key(|edit| edit.range.start);
+        let (mut result, mut from) = (String::new(), part.start);
+        for TextEdit { range, text } in edits {
+            if range.start < from || range.end > part.end {
+                continue;
+            }
+            result.push_str(self.source.part(from..range.start));
+            result.push_str(&text);
+            from = range.end;
+        }
+        result.push_str(self.source.part(from..part.end));
+        result.trim().to_owned()
+    }
+}
+
+/// Returns the select list items for `columns`, which are indexes into `scope`. A subquery with
+/// duplicate column names keeps its `*`, because those columns cannot be named.
+fn star_items(scope: &Scope, columns: &[usize]) -> Vec<String> {
+    let is_ambiguous = |at: &usize| {
+        let lookup = |table| scope.column_of(table, &scope.columns[*at].name);
+        scope.table_at(*at).map(lookup) == Some(ColumnLookup::Ambiguous)
+    };
+    let ambiguous = columns.iter().filter(|at| is_ambiguous(at));
+    let starred: Vec<usize> = ambiguous.filter_map(|at| Some(scope.table_at(*at)?.first)).collect();
+    let mut items = Vec::with_capacity(columns.len());
+    for at in columns {
+        let column = quote_identifier(&scope.columns[*at].name);
+        match scope.table_at(*at) {
+            None => items.push(column),
+            Some(table) if !starred.contains(&table.first) => {
+                items.push(format!("{}.{column}", quote_identifier(&table.name)));
+            }
+            Some(table) => {
+                let star = format!("{}.*", quote_identifier(&table.name));
+                if !items.contains(&star) {
+                    items.push(star);
+                }
+            }
+        }
+    }
+    items
+}

@@ -1,0 +1,179 @@
+//! The rows of `pg_depend`, from which `pg_dump` derives the order in which objects are created,
+//! refreshed and dropped.
+
+use std::collections::BTreeSet;
+
+use basalt_base::TableId;
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::sequences::referenced_sequences;
+use basalt_catalog::ddl::{PG_CLASS, PG_NAMESPACE};
+use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::schema::{CheckDef, TableDef, ViewDef};
+use basalt_types::user_type::DomainDef;
+use basalt_types::{Datum, SqlType, stored_name};
+
+use super::relations::{default_oid, rule_oid};
+use super::{schema_oid, visible_indexes};
+use crate::virtual_table::{VirtualTableContext, letter, user_relations};
+
+const PG_TYPE: u32 = 1247;
+const PG_PROC: u32 = 1255;
+const PG_ATTRDEF: u32 = 2604;
+const PG_CONSTRAINT: u32 = 2606;
+const PG_REWRITE: u32 = 2618;
+
+/// An object, as `pg_depend` identifies it.
+#[derive(Clone, Copy)]
+struct Address {
+    /// The OID of the system catalog that lists the object.
+    class: u32,
+    oid: u32,
+    /// The one-based column number, or 0 for the whole object.
+    column: i32,
+}
+
+impl Address {
+    fn new(class: u32, oid: u32) -> Address {
+        Address { class, oid, column: 0 }
+    }
+
+    fn column(table: u32, position: usize) -> Address {
+        let column = i32::try_from(position + 1).unwrap_or(i32::MAX);
+        Address { class: PG_CLASS, oid: table, column }
+    }
+}
+
+/// Returns the rows of `pg_depend`.
+pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let catalog = &view.ring.catalog;
+    let mut all = Dependencies { catalog, rows: Vec::new() };
+    for relation in user_relations(view) {
+        all.add_relation(relation);
+    }
+    for domain in catalog.types.iter().filter_map(|def| def.domain()) {
+        all.add_domain(domain);
+    }
+    for function in catalog.functions.iter() {
+        all.add_function(function);
+    }
+    all.rows
+}
+
+struct Dependencies<'a> {
+    catalog: &'a Catalog,
+    rows: Vec<Vec<Datum>>,
+}
+
+impl Dependencies<'_> {
+    /// Adds a row. `kind` is its `deptype`.
+    fn add(&mut self, dependent: Address, referenced: Address, kind: char) {
+        let columns =
+            |at: Address| [Datum::Oid(at.class), Datum::Oid(at.oid), Datum::Int4(at.column)];
+        let addresses = [dependent, referenced].into_iter().flat_map(columns);
+        self.rows.push(addresses.chain([letter(kind)]).collect());
+    }
+
+    /// Adds a normal dependency on each of the user-defined relations, types and functions `oids`.
+    fn add_normal(&mut self, dependent: Address, oids: impl IntoIterator<Item = u32>) {
+        let catalog = self.catalog;
+        for oid in oids.into_iter().collect::<BTreeSet<u32>>() {
+            let class = match oid {
+                _ if catalog.by_id(TableId(oid)).is_some() => PG_CLASS,
+                _ if catalog.functions.by_oid(oid).is_some() => PG_PROC,
+                _ if catalog.types.by_oid(oid).is_some() => PG_TYPE,
+                _ => continue,
+            };
+            self.add(dependent, Address::new(class, oid), 'n');
+        }
+    }
+
+    fn add_relation(&mut self, relation: &TableDef) {
+        let own = Address::new(PG_CLASS, relation.id.0);
+        if let Some(owner) = relation.sequence().and_then(|sequence| sequence.owner) {
+            let column = Address::column(owner.table.0, usize::from(owner.column));
+            self.add(own, column, if owner.identity { 'i' } else { 'a' });
+        }
+        if let Some(query) = relation.query() {
+            // `pg_dump` finds the materialized views to refresh in order by their own rows.
+            let schema = Address::new(PG_NAMESPACE, schema_oid(self.catalog, &relation.schema));
+            self.add(own, schema, 'n');
+            self.add_rule(relation, query);
+        }
+        // A foreign key depends on the referenced index, which in turn depends on its constraint,
+        // so that a parallel restore creates them in order.
+        for key in visible_indexes(relation).iter().filter(|index| index.is_constraint) {
+            self.add(Address::new(PG_CLASS, key.oid), Address::new(PG_CONSTRAINT, key.oid), 'i');
+        }
+        for key in &relation.constraints.foreign_keys {
+            let index = Address::new(PG_CLASS, key.index.0);
+            self.add(Address::new(PG_CONSTRAINT, key.id.0), index, 'n');
+        }
+        self.add_checks(&relation.constraints.checks);
+        for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
+            let ty = column.domain.as_ref().map(|domain| domain.oid).or(user_type(column.ty));
+            self.add_normal(Address::column(relation.id.0, position), ty);
+            let text = column.default.iter().filter(|_| column.identity.is_none());
+            let used = text.flat_map(|text| referenced(text)).chain(column.calls.iter().copied());
+            self.add_normal(Address::new(PG_ATTRDEF, default_oid(relation, position)), used);
+        }
+    }
+
+    fn add_rule(&mut self, view: &TableDef, query: &ViewDef) {
+        let rule = Address::new(PG_REWRITE, rule_oid(view));
+        self.add(rule, Address::new(PG_CLASS, view.id.0), 'i');
+        self.add_normal(rule, query.sources.iter().map(|source| source.0));
+        // A query that groups by a primary key may select the table's other columns. This can also
+        // match a string literal, but a spurious dependency is harmless.
+        let words: Vec<&str> = query.query.split(|c: char| !c.is_ascii_alphabetic()).collect();
+        if !words.iter().any(|word| word.eq_ignore_ascii_case("group")) {
+            return;
+        }
+        let catalog = self.catalog;
+        let tables = query.sources.iter().filter_map(|source| catalog.by_id(*source));
+        for key in tables.flat_map(|table| visible_indexes(table)).filter(|key| key.primary) {
+            self.add(rule, Address::new(PG_CONSTRAINT, key.oid), 'n');
+        }
+    }
+
+    fn add_checks(&mut self, checks: &[CheckDef]) {
+        for check in checks {
+            self.add_normal(Address::new(PG_CONSTRAINT, check.id.0), check.calls.iter().copied());
+        }
+    }
+
+    fn add_domain(&mut self, domain: &DomainDef) {
+        let default = domain.default.iter().flat_map(|text| referenced(text));
+        self.add_normal(Address::new(PG_TYPE, domain.oid), default.chain(user_type(domain.ty)));
+        self.add_checks(&domain.checks);
+    }
+
+    fn add_function(&mut self, function: &FunctionDef) {
+        let defaults = function.parameters.iter().filter_map(|given| given.default.as_ref());
+        // A body that is given as a string is resolved at run time and creates no dependency.
+        let body = Some(&function.query).filter(|_| function.body != FunctionBody::Text);
+        let texts = defaults.chain(&function.returns.relation).chain(body);
+        let mut used: Vec<u32> = texts.flat_map(|text| referenced(text)).collect();
+        used.extend(function.signature_types().filter_map(user_type));
+        if let Some(body) = body {
+            // All relation names in the body are qualified.
+            let body = body.replace('"', "").to_lowercase();
+            let is_named = |table: &TableDef| {
+                let name = format!("{}.{}", table.schema, table.name);
+                body.contains(&name.replace('"', "").to_lowercase())
+            };
+            used.extend(self.catalog.tables.iter().filter(|t| is_named(t)).map(|t| t.id.0));
+        }
+        self.add_normal(Address::new(PG_PROC, function.oid), used);
+    }
+}
+
+/// Returns the OIDs of the objects that the stored `text` refers to.
+fn referenced(text: &str) -> impl Iterator<Item = u32> {
+    stored_name::referenced_oids(text).chain(referenced_sequences(text).map(|id| id.0))
+}
+
+/// Returns the OID of `ty` or of its element type, if that is user-defined.
+fn user_type(ty: SqlType) -> Option<u32> {
+    let ty = ty.element().unwrap_or(ty);
+    matches!(ty, SqlType::Enum(_) | SqlType::Composite(_)).then(|| ty.info().oid)
+}

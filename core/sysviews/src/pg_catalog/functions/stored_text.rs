@@ -1,0 +1,51 @@
+//! Display of the SQL text that the catalog stores, in which OIDs stand for the names of objects.
+
+use basalt_catalog::ddl::PUBLIC_SCHEMA;
+use basalt_catalog::roles::ADMIN;
+use basalt_cluster::ring::RingState;
+use basalt_expr::function;
+use basalt_types::{Datum, quote_identifier, stored_name};
+
+use super::RingFunctions;
+
+const REGCLASS_CAST: &str = "'::regclass";
+
+/// Returns the stored `text` as a session with only `public` on its search path would see it.
+pub(in crate::pg_catalog) fn default_display(ring: &RingState, text: &str) -> String {
+    let search_path = &[PUBLIC_SCHEMA.to_owned()];
+    RingFunctions { ring, user: ADMIN, search_path, started: 0, table_bytes: &|_| 0 }.display(text)
+}
+
+impl RingFunctions<'_> {
+    /// Returns the stored `text` with the current names of the objects that it refers to. A name is
+    /// schema-qualified unless it is visible in the search path.
+    pub(super) fn display(&self, text: &str) -> String {
+        stored_name::display(&self.with_relation_names(text), |oid| self.object_display_name(oid))
+    }
+
+    fn object_display_name(&self, oid: u32) -> Option<String> {
+        let catalog = &self.ring.catalog;
+        let (schema, name, is_visible) = if let Some(def) = catalog.types.by_oid(oid) {
+            (&def.schema, def.name(), self.type_is_visible(oid) == Datum::Bool(true))
+        } else if let Some(def) = catalog.functions.by_oid(oid) {
+            let is_shadowed = function::named(&def.name).next().is_some();
+            (&def.schema, def.name.as_str(), !is_shadowed && self.function_is_visible(def))
+        } else {
+            return self.relation_display_name(oid);
+        };
+        let name = quote_identifier(name);
+        Some(if is_visible { name } else { format!("{}.{name}", quote_identifier(schema)) })
+    }
+
+    /// Replaces the OIDs in `regclass` literals with relation names, as in
+    /// `nextval('t_id_seq'::regclass)`. An OID that names no relation is left unchanged.
+    fn with_relation_names(&self, text: &str) -> String {
+        let named = |part: &str| {
+            let (before, oid) = part.strip_suffix(REGCLASS_CAST)?.rsplit_once('\'')?;
+            let name = self.relation_display_name(oid.parse().ok()?)?;
+            Some(format!("{before}'{}{REGCLASS_CAST}", name.replace('\'', "''")))
+        };
+        let parts = text.split_inclusive(REGCLASS_CAST);
+        parts.map(|part| named(part).unwrap_or_else(|| part.to_owned())).collect()
+    }
+}

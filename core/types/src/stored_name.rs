@@ -1,0 +1,107 @@
+//! References to user-defined objects in the SQL text that the catalog stores, such as a column
+//! default or the query of a view.
+//!
+//! Stored text must keep its meaning under any search path, and after objects are renamed or moved.
+//! It therefore has the object's OID in place of its schema:
+//!
+//! ```text
+//!   written   next_code('new'::state)
+//!   stored    "$16391".next_code('new'::"$16388".state)
+//!   shown     shop.next_code('new'::shop.state)           if shop is not on the search path
+//! ```
+//!
+//! Only the OID identifies the object. The name is the one that it had when the text was stored,
+//! which keeps the implied names of output columns stable.
+
+use std::ops::Range;
+
+use super::{SqlType, quote_identifier, typmod};
+
+const PREFIX: &str = "\"$";
+
+/// Returns the quoted qualifier that stands for the object `oid`.
+pub fn qualifier(oid: u32) -> String {
+    format!("{PREFIX}{oid}\"")
+}
+
+/// Returns the stored reference to the object `oid`, which is called `name`.
+pub fn reference(oid: u32, name: &str) -> String {
+    format!("{}.{}", qualifier(oid), quote_identifier(name))
+}
+
+/// Returns the OID that the unquoted qualifier `schema` stands for, or `None` for a schema name.
+pub fn qualifier_oid(schema: &str) -> Option<u32> {
+    schema.strip_prefix('$')?.parse().ok()
+}
+
+/// Formats a type like [`typmod::format_type`], but as a reference if it is user-defined.
+pub fn type_name(ty: SqlType, typmod: i32) -> String {
+    match ty {
+        SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
+        SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
+        SqlType::Composite(of) => reference(of.def().oid, &of.def().name),
+        ty => typmod::format_type(ty, typmod),
+    }
+}
+
+/// Returns the OIDs of the objects that `text` refers to, in order of appearance.
+pub fn referenced_oids(text: &str) -> impl Iterator<Item = u32> {
+    references(text).map(|found| found.oid)
+}
+
+/// Replaces each reference in `text` with `name(oid)`, or with its stored name if that is `None`.
+pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
+    let (mut result, mut from) = (String::with_capacity(text.len()), 0);
+    for found in references(text) {
+        let Some(before) = text.get(from..found.start) else { continue };
+        result.push_str(before);
+        result.push_str(name(found.oid).as_deref().unwrap_or(&text[found.name.clone()]));
+        from = found.name.end;
+    }
+    result + &text[from..]
+}
+
+/// A reference in a text, with its byte offsets.
+struct Reference {
+    oid: u32,
+    start: usize,
+    name: Range<usize>,
+}
+
+fn references(text: &str) -> impl Iterator<Item = Reference> {
+    text.match_indices(PREFIX).filter_map(move |(start, _)| {
+        let (digits, rest) = text[start + PREFIX.len()..].split_once('"')?;
+        let oid = digits.parse().ok()?;
+        let name = rest.trim_start().strip_prefix('.')?.trim_start();
+        let name_start = text.len() - name.len();
+        Some(Reference { oid, start, name: name_start..name_start + identifier_length(name)? })
+    })
+}
+
+/// Returns the length in bytes of the identifier at the start of `text`, or `None` if there is
+/// none.
+fn identifier_length(text: &str) -> Option<usize> {
+    if !text.starts_with('"') {
+        let is_part = |c: char| c.is_ascii_alphanumeric() || !c.is_ascii() || c == '_' || c == '$';
+        return Some(text.len() - text.trim_start_matches(is_part).len()).filter(|len| *len > 0);
+    }
+    let mut end = 0;
+    // A doubled quote looks like two adjacent quoted identifiers.
+    while text[end..].starts_with('"') {
+        end += text[end + 1..].find('"')? + 2;
+    }
+    Some(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn references_are_replaced_by_current_names() {
+        let text = format!("{}('\"$'::{}[]) || \"$9\"", reference(7, "f"), reference(8, "a\"b"));
+        assert_eq!(referenced_oids(&text).collect::<Vec<_>>(), [7, 8]);
+        let shown = display(&text, |oid| (oid == 7).then(|| "s.g".to_owned()));
+        assert_eq!(shown, "s.g('\"$'::\"a\"\"b\"[]) || \"$9\"");
+    }
+}
