@@ -72,9 +72,9 @@ fn entry_encodings_match_golden_bytes() {
             "0111016b00010176",
         ),
         (RingEntry::SetClusterVersion { version: 2 }, "011202"),
+        (RingEntry::AddGlobalCopy { set: GroupId(2) }, "010a02"),
+        (RingEntry::RemoveGlobalCopy { set: GroupId(2) }, "010b02"),
         (
-            RingEntry::AddGlobalCopy { set: GroupId(2) },
-            RingEntry::RemoveGlobalCopy { set: GroupId(2) },
             RingEntry::SetMigrationDestinations {
                 source: GroupId(1),
                 order: 9,
