@@ -60,7 +60,10 @@ rules! {
     AskPrimary "an in-doubt participant asks the primary and never decides alone";
     KeepDecisions "the primary keeps a commit decision until all have applied it";
     AbortIsFinal "the primary never prepares a transaction it reported as aborted";
-    DrainPrepared "a bucket is sent only when no prepared transaction writes to it";
+    DrainPrepared "a bucket is frozen only when no prepared transaction writes to it";
+    CatchUp "the writes that follow the copy of a bucket are sent before its release";
+    FreezeBucket "a bucket is not served from its last part until its release";
+    KeepReleasedCopy "a copy is discarded only if the source has not released the bucket";
     OwnAfterRelease "the destination serves a bucket only after the source released it";
     IgnoreStaleAttempts "rows from a superseded migration attempt are ignored";
     RejectOlderSnapshots "a migrated bucket rejects snapshots older than its arrival";

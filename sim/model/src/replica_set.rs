@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Key, Rule, Rules, SetId, TxnId};
 
-/// The ID of an attempt to migrate a bucket: the term of the source's leader and a counter.
-pub type Attempt = (u32, u32);
+/// The ID of an attempt to migrate a bucket: the term of the source's leader, a counter and the
+/// source.
+pub type Attempt = (u32, u32, SetId);
 
 /// A log entry.
 #[derive(Clone, Debug)]
@@ -29,28 +30,52 @@ pub enum Entry {
         txn: TxnId,
         commit: bool,
     },
-    Leave {
+    Arrive(Part),
+    /// Drops the rows of an attempt that the source has abandoned.
+    Discard {
         key: Key,
-        to: SetId,
-    },
-    /// Cancels the migration of a bucket, because the destination did not acknowledge it.
-    CancelMigration {
-        key: Key,
-    },
-    Arrive {
-        key: Key,
-        epoch: u32,
         attempt: Attempt,
-        row: Vec<TxnId>,
     },
     Released {
         key: Key,
+        to: SetId,
         attempt: Attempt,
     },
     Own {
         key: Key,
         attempt: Attempt,
     },
+}
+
+/// One of the two parts of a migration: the copy of a bucket's row, or the writes since that copy.
+#[derive(Clone, Debug)]
+pub struct Part {
+    pub from: SetId,
+    pub key: Key,
+    pub epoch: u32,
+    pub attempt: Attempt,
+    pub is_last: bool,
+    pub writes: Vec<TxnId>,
+}
+
+/// The leader's volatile state for an outbound migration.
+#[derive(Clone, Copy, Debug)]
+pub struct Outbound {
+    pub to: SetId,
+    pub attempt: Attempt,
+    pub phase: MigrationPhase,
+    /// The number of writes in the first part.
+    pub copied: usize,
+    /// The time at which the migration is abandoned unless it is being released.
+    pub deadline: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
+pub enum MigrationPhase {
+    Copying,
+    Copied,
+    Frozen,
+    Releasing,
 }
 
 /// A prepared transaction: its primary participant and the keys that it writes on this replica set.
@@ -64,16 +89,14 @@ pub struct PreparedTxn {
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum BucketState {
     Owned { epoch: u32, since: usize },
-    Leaving { epoch: u32, to: SetId },
     Released { epoch: u32, to: SetId, attempt: Attempt },
-    Arriving { epoch: u32, attempt: Attempt },
+    Arriving { epoch: u32, from: SetId, attempt: Attempt, parts: u8 },
 }
 
 impl BucketState {
     fn epoch(self) -> u32 {
         match self {
             BucketState::Owned { epoch, .. }
-            | BucketState::Leaving { epoch, .. }
             | BucketState::Released { epoch, .. }
             | BucketState::Arriving { epoch, .. } => epoch,
         }
@@ -107,6 +130,7 @@ pub struct ReplicaSet {
     pub decided: BTreeSet<TxnId>,
     pub buckets: BTreeMap<Key, BucketState>,
     open: BTreeMap<TxnId, OpenTxn>,
+    pub outbound: BTreeMap<Key, Outbound>,
     /// The log indexes of `Arrive` entries that were ignored because their attempt was superseded.
     stale_arrivals: BTreeSet<usize>,
     pub attempts: u32,
@@ -137,6 +161,7 @@ impl ReplicaSet {
             decided: BTreeSet::new(),
             buckets: keys.map(|key| (key, BucketState::Owned { epoch: 1, since: 0 })).collect(),
             open: BTreeMap::new(),
+            outbound: BTreeMap::new(),
             stale_arrivals: BTreeSet::new(),
             attempts: 0,
             rules,
@@ -170,13 +195,19 @@ impl ReplicaSet {
                 }
             }
             // Migrated rows become visible only once their entry is committed.
-            Entry::Arrive { key, row, .. }
+            Entry::Arrive(part)
                 if index < self.committed && !self.stale_arrivals.contains(&index) =>
             {
-                self.rows.insert(*key, row.iter().map(|txn| (index, *txn)).collect());
+                self.stage(index, part);
             }
             _ => {}
         }
+    }
+
+    fn stage(&mut self, index: usize, part: &Part) {
+        let row = self.rows.entry(part.key).or_default();
+        row.retain(|_| part.is_last);
+        row.extend(part.writes.iter().map(|txn| (index, *txn)));
     }
 
     fn write(&mut self, index: usize, txn: TxnId, keys: &BTreeSet<Key>) {
@@ -196,43 +227,48 @@ impl ReplicaSet {
     /// Applies the bucket ownership change of the committed entry at `index`, if it has one.
     fn apply_committed(&mut self, index: usize) {
         let held = |set: &ReplicaSet, key: &Key| set.buckets.get(key).copied();
-        let (key, state) = match &self.log[index] {
-            Entry::Leave { key, to } => match held(self, key) {
-                Some(BucketState::Owned { epoch, .. }) => {
-                    (*key, BucketState::Leaving { epoch, to: *to })
-                }
-                _ => return,
-            },
-            Entry::CancelMigration { key } => match held(self, key) {
-                Some(BucketState::Leaving { epoch, .. }) => {
-                    (*key, BucketState::Owned { epoch, since: index })
-                }
-                _ => return,
-            },
-            Entry::Arrive { key, epoch, attempt, row } => {
-                let (key, epoch, attempt) = (*key, *epoch, *attempt);
-                if self.is_superseded(key, epoch, attempt)
-                    && self.rules.is_enabled(Rule::IgnoreStaleAttempts)
-                {
+        let (key, state) = match self.log[index].clone() {
+            Entry::Arrive(part) => {
+                if !self.is_next(&part) && self.rules.is_enabled(Rule::IgnoreStaleAttempts) {
                     self.stale_arrivals.insert(index);
                     return;
                 }
-                self.rows.insert(key, row.iter().map(|txn| (index, *txn)).collect());
-                let is_served = !self.rules.is_enabled(Rule::OwnAfterRelease);
-                let served = BucketState::Owned { epoch, since: index };
-                (key, if is_served { served } else { BucketState::Arriving { epoch, attempt } })
+                self.stage(index, &part);
+                let Part { from, key, epoch, attempt, is_last, .. } = part;
+                if is_last && !self.rules.is_enabled(Rule::OwnAfterRelease) {
+                    (key, BucketState::Owned { epoch, since: index })
+                } else {
+                    (
+                        key,
+                        BucketState::Arriving {
+                            epoch,
+                            from,
+                            attempt,
+                            parts: 1 + u8::from(is_last),
+                        },
+                    )
+                }
             }
-            Entry::Released { key, attempt } => match held(self, key) {
-                Some(BucketState::Leaving { epoch, to, .. }) => {
-                    (*key, BucketState::Released { epoch, to, attempt: *attempt })
+            Entry::Discard { key, attempt } => match held(self, &key) {
+                Some(BucketState::Arriving { epoch, from, attempt: staged, .. })
+                    if staged == attempt =>
+                {
+                    (key, BucketState::Arriving { epoch, from, attempt, parts: 0 })
                 }
                 _ => return,
             },
-            Entry::Own { key, attempt } => match held(self, key) {
-                Some(BucketState::Arriving { epoch, attempt: received })
-                    if received == *attempt =>
+            Entry::Released { key, to, attempt } => match held(self, &key) {
+                Some(BucketState::Owned { epoch, .. }) => {
+                    self.outbound.remove(&key);
+                    (key, BucketState::Released { epoch, to, attempt })
+                }
+                _ => return,
+            },
+            Entry::Own { key, attempt } => match held(self, &key) {
+                Some(BucketState::Arriving { epoch, attempt: staged, parts: 2, .. })
+                    if staged == attempt =>
                 {
-                    (*key, BucketState::Owned { epoch, since: index })
+                    (key, BucketState::Owned { epoch, since: index })
                 }
                 _ => return,
             },
@@ -249,6 +285,7 @@ impl ReplicaSet {
         self.prepared.clear();
         self.decided.clear();
         self.open.clear();
+        self.outbound.clear();
         for entry in log {
             self.append(entry);
         }
@@ -266,7 +303,10 @@ impl ReplicaSet {
     // Transactions
 
     pub fn owns(&self, key: Key) -> bool {
+        let is_frozen =
+            self.outbound.get(&key).is_some_and(|out| out.phase >= MigrationPhase::Frozen);
         matches!(self.buckets.get(&key), Some(BucketState::Owned { .. }))
+            && !(is_frozen && self.rules.is_enabled(Rule::FreezeBucket))
     }
 
     /// Returns whether a prepared transaction other than `txn` writes to any of `keys`.
@@ -325,7 +365,8 @@ impl ReplicaSet {
     /// Returns whether this replica set owns bucket `key` and acquired it before log index `at`, so
     /// that a snapshot at that index includes the bucket's rows.
     fn owned_since(&self, key: Key, at: usize) -> bool {
-        matches!(self.buckets.get(&key), Some(BucketState::Owned { since, .. }) if *since < at)
+        let state = self.buckets.get(&key);
+        self.owns(key) && matches!(state, Some(BucketState::Owned { since, .. }) if *since < at)
     }
 
     /// Buffers a write to `key` until `txn` commits. `term` is the term in which the transaction
@@ -430,30 +471,64 @@ impl ReplicaSet {
 
     // Buckets
 
-    /// Returns the data needed to migrate bucket `key`: its destination, its new epoch, and its
-    /// only row, modeled as the list of transactions that wrote it. Returns `None` if the bucket is
-    /// not leaving or a prepared transaction writes to it. The row may include uncommitted writes,
-    /// which is safe because they precede the entry that releases the bucket.
-    pub fn outgoing_bucket(&self, key: Key) -> Option<(SetId, u32, Vec<TxnId>)> {
-        let Some(BucketState::Leaving { epoch, to }) = self.buckets.get(&key).copied() else {
-            return None;
-        };
-        let is_written = self.prepared.values().any(|prepared| prepared.keys.contains(&key));
-        if is_written && self.rules.is_enabled(Rule::DrainPrepared) {
+    /// Starts migrating the bucket `key`, which is still served, and returns the first part. That
+    /// may include uncommitted writes, because they precede the entry that releases the bucket.
+    pub fn begin_migration(&mut self, key: Key, to: SetId, deadline: u64) -> Option<Part> {
+        if !self.is_serving() || !self.owns(key) || self.outbound.contains_key(&key) {
             return None;
         }
-        let row = self.rows.get(&key).into_iter().flatten().map(|(_, txn)| *txn).collect();
-        Some((to, epoch + 1, row))
+        self.attempts += 1;
+        let (attempt, phase) = ((self.term, self.attempts, self.id), MigrationPhase::Copying);
+        let part = self.part(key, attempt, 0)?;
+        self.outbound
+            .insert(key, Outbound { to, attempt, phase, copied: part.writes.len(), deadline });
+        Some(part)
     }
 
-    /// Returns whether `attempt` to migrate bucket `key` here at `epoch` is obsolete, because this
-    /// replica set knows of a later attempt or has already reached that epoch.
-    fn is_superseded(&self, key: Key, epoch: u32, attempt: Attempt) -> bool {
-        self.buckets.get(&key).is_some_and(|held| match held {
-            BucketState::Arriving { epoch: known, attempt: newest } => {
-                (epoch, attempt) < (*known, *newest)
-            }
-            held => epoch <= held.epoch(),
-        })
+    /// Freezes the bucket `key` and returns its last part, provided that the destination has the
+    /// first and no prepared transaction writes to the bucket.
+    pub fn freeze(&mut self, key: Key) -> Option<Part> {
+        let is_written = self.prepared.values().any(|prepared| prepared.keys.contains(&key));
+        let may_freeze = !(is_written && self.rules.is_enabled(Rule::DrainPrepared));
+        let outbound = self.outbound.get_mut(&key);
+        let outbound = outbound.filter(|out| out.phase == MigrationPhase::Copied && may_freeze)?;
+        outbound.phase = MigrationPhase::Frozen;
+        let Outbound { attempt, copied, .. } = *outbound;
+        let skipped = if self.rules.is_enabled(Rule::CatchUp) { copied } else { usize::MAX };
+        Some(Part { is_last: true, ..self.part(key, attempt, skipped)? })
+    }
+
+    /// Returns a first part with the writes to `key`, except the `skipped` oldest.
+    fn part(&self, key: Key, attempt: Attempt, skipped: usize) -> Option<Part> {
+        let epoch = self.buckets.get(&key)?.epoch() + 1;
+        let writes = self.rows.get(&key).into_iter().flatten().skip(skipped).map(|(_, txn)| *txn);
+        Some(Part { from: self.id, key, epoch, attempt, is_last: false, writes: writes.collect() })
+    }
+
+    /// Returns whether `part` continues the staged attempt, or starts a later attempt or epoch.
+    fn is_next(&self, part: &Part) -> bool {
+        let position = (part.epoch, part.attempt);
+        match self.buckets.get(&part.key).copied() {
+            Some(BucketState::Arriving { epoch, attempt, parts, .. }) => match part.is_last {
+                true => position == (epoch, attempt) && parts == 1,
+                false => position > (epoch, attempt),
+            },
+            held => !part.is_last && held.is_none_or(|held| part.epoch > held.epoch()),
+        }
+    }
+
+    /// Returns whether the `Arrive` entry at `index`, which must be committed, was accepted.
+    pub fn has_accepted(&self, index: usize) -> bool {
+        !self.stale_arrivals.contains(&index)
+    }
+
+    /// Returns whether this replica set will never release the bucket `key` in `attempt`.
+    pub fn has_abandoned(&self, key: Key, attempt: Attempt) -> bool {
+        let held = self.buckets.get(&key);
+        let is_released =
+            matches!(held, Some(BucketState::Released { attempt: of, .. }) if *of == attempt);
+        self.is_serving()
+            && self.outbound.get(&key).is_none_or(|outbound| outbound.attempt != attempt)
+            && !(is_released && self.rules.is_enabled(Rule::KeepReleasedCopy))
     }
 }

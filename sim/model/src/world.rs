@@ -10,7 +10,9 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use crate::client::{Client, Participant, Request, Response, TxnPhase};
-use crate::replica_set::{Attempt, BucketState, Entry, Rejection, ReplicaSet};
+use crate::replica_set::{
+    Attempt, BucketState, Entry, MigrationPhase, Part, Rejection, ReplicaSet,
+};
 use crate::{Key, Rule, Rules, SetId, TxnId};
 
 const SETS: usize = 3;
@@ -23,9 +25,8 @@ const REQUEST_TIMEOUT: u64 = 400;
 /// How long a transaction stays prepared before the participant asks the primary for its outcome.
 const IN_DOUBT_TIMEOUT: u64 = 250;
 const POLL_INTERVAL: u64 = 20;
-/// How long the source of a migration waits for an acknowledgment before it resends the bucket or
-/// cancels the migration.
-const MIGRATION_TIMEOUT: u64 = 150;
+/// How long the source of a migration tries before it abandons the attempt.
+const MIGRATION_TIMEOUT: u64 = 300;
 /// The time at which faults stop. All transactions and migrations must then finish before `END`.
 const HEALED_AT: u64 = 6_000;
 const END: u64 = 12_000;
@@ -44,8 +45,10 @@ enum Event {
     Poll(SetId),
     QueryOutcome { primary: SetId, txn: TxnId, from: SetId },
     Outcome { set: SetId, txn: TxnId, commit: bool },
-    Arrive { from: SetId, to: SetId, key: Key, epoch: u32, attempt: Attempt, row: Vec<TxnId> },
-    Arrived { from: SetId, key: Key, attempt: Attempt },
+    Arrive { to: SetId, part: Part },
+    Arrived { to: SetId, index: usize, part: Part },
+    Inquire { from: SetId, to: SetId, key: Key, attempt: Attempt },
+    Abandoned { set: SetId, key: Key, attempt: Attempt },
     Own { set: SetId, key: Key, attempt: Attempt },
 }
 
@@ -74,8 +77,6 @@ struct World {
     owners: BTreeMap<Key, SetId>,
     /// The time at which each replica set's leader first saw each prepared transaction.
     prepared_since: BTreeMap<(SetId, TxnId), u64>,
-    /// The latest attempt to send each bucket, and the time of that attempt.
-    sent: BTreeMap<(SetId, Key), (Attempt, u64)>,
     history: History,
     stats: RunStats,
     rules: Rules,
@@ -101,7 +102,6 @@ pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
         started: 0,
         owners: (0..KEYS).map(|key| (key, usize::from(key) % SETS)).collect(),
         prepared_since: BTreeMap::new(),
-        sent: BTreeMap::new(),
         history: History::new(),
         stats: RunStats::default(),
         rules,
@@ -200,15 +200,17 @@ impl World {
                 self.sets[set].elect(retained);
                 self.held_responses.retain(|(of, ..)| *of != set);
                 self.prepared_since.retain(|(of, _), _| *of != set);
-                self.sent.retain(|(of, _), _| *of != set);
                 self.replicate(set);
             }
             Event::Move { key, to } => {
                 let from = self.owners[&key];
-                if from != to && self.sets[from].is_serving() && self.sets[from].owns(key) {
-                    self.append(from, Entry::Leave { key, to });
+                let deadline = self.now + MIGRATION_TIMEOUT;
+                if from != to
+                    && let Some(part) = self.sets[from].begin_migration(key, to, deadline)
+                {
+                    self.send(Event::Arrive { to, part });
                     if self.below(4) == 0 {
-                        let soon = self.below(100);
+                        let soon = self.below(200);
                         self.schedule(soon, Event::Elect(from));
                     }
                 }
@@ -233,22 +235,25 @@ impl World {
                     self.replicate(set);
                 }
             }
-            Event::Arrive { from, to, key, epoch, attempt, row } => {
+            Event::Arrive { to, part } => {
                 if self.sets[to].is_serving() {
-                    let length = self.append(to, Entry::Arrive { key, epoch, attempt, row });
-                    self.respond(to, length, Event::Arrived { from, key, attempt });
+                    let length = self.append(to, Entry::Arrive(part.clone()));
+                    self.respond(to, length, Event::Arrived { to, index: length - 1, part });
                 }
             }
-            Event::Arrived { from, key, attempt } => {
-                let set = &self.sets[from];
-                let is_newest =
-                    self.sent.get(&(from, key)).is_some_and(|(sent, _)| *sent == attempt);
-                let leaves = matches!(set.buckets.get(&key), Some(BucketState::Leaving { .. }));
-                if set.is_serving() && is_newest && leaves {
-                    // Stop resending while the release is uncommitted, because a new attempt would
-                    // make the destination ignore the one being released.
-                    self.sent.insert((from, key), (attempt, END));
-                    self.append(from, Entry::Released { key, attempt });
+            Event::Arrived { to, index, part } => {
+                if self.sets[to].has_accepted(index) {
+                    self.part_acknowledged(&part);
+                }
+            }
+            Event::Inquire { from, to, key, attempt } => {
+                if self.sets[from].has_abandoned(key, attempt) {
+                    self.send(Event::Abandoned { set: to, key, attempt });
+                }
+            }
+            Event::Abandoned { set, key, attempt } => {
+                if self.sets[set].is_serving() {
+                    self.append(set, Entry::Discard { key, attempt });
                 }
             }
             Event::Own { set, key, attempt } => {
@@ -345,38 +350,40 @@ impl World {
         }
     }
 
-    /// Advances the outgoing migrations of replica set `from`: sends or resends buckets, cancels
-    /// migrations, and notifies the destinations of released buckets.
-    fn advance_migrations(&mut self, from: SetId) {
+    /// Advances the migrations of replica set `set`: freezes copied buckets, abandons late
+    /// attempts, notifies the destinations of released buckets, and inquires about staged copies.
+    fn advance_migrations(&mut self, set: SetId) {
+        let now = self.now;
+        self.sets[set]
+            .outbound
+            .retain(|_, out| now < out.deadline || out.phase == MigrationPhase::Releasing);
         for key in 0..KEYS {
-            let holding = self.sets[from].buckets.get(&key).copied();
-            if !matches!(holding, Some(BucketState::Leaving { .. })) {
-                self.sent.remove(&(from, key));
+            if let Some(part) = self.sets[set].freeze(key) {
+                self.send(Event::Arrive { to: self.sets[set].outbound[&key].to, part });
             }
-            match holding {
-                Some(BucketState::Leaving { .. }) => {
-                    let sent = self.sent.get(&(from, key)).map(|(_, at)| *at);
-                    if sent.is_some_and(|at| self.now < at + MIGRATION_TIMEOUT) {
-                        continue;
-                    }
-                    if sent.is_some() && self.below(2) == 0 {
-                        self.sent.remove(&(from, key));
-                        self.append(from, Entry::CancelMigration { key });
-                        continue;
-                    }
-                    let Some((to, epoch, row)) = self.sets[from].outgoing_bucket(key) else {
-                        continue;
-                    };
-                    self.sets[from].attempts += 1;
-                    let attempt = (self.sets[from].term, self.sets[from].attempts);
-                    self.sent.insert((from, key), (attempt, self.now));
-                    self.send(Event::Arrive { from, to, key, epoch, attempt, row });
-                }
-                Some(BucketState::Released { to, attempt, .. }) if self.owners[&key] == from => {
+            match self.sets[set].buckets.get(&key).copied() {
+                Some(BucketState::Released { to, attempt, .. }) if self.owners[&key] == set => {
                     self.send(Event::Own { set: to, key, attempt });
+                }
+                Some(BucketState::Arriving { from, attempt, parts: 1.., .. }) => {
+                    self.send(Event::Inquire { from, to: set, key, attempt });
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Continues a migration on its source, which has learned that the destination has `part`.
+    fn part_acknowledged(&mut self, part: &Part) {
+        let Part { from, key, attempt, is_last, .. } = *part;
+        let outbound = self.sets[from].outbound.get_mut(&key);
+        let Some(outbound) = outbound.filter(|outbound| outbound.attempt == attempt) else {
+            return;
+        };
+        outbound.phase = if is_last { MigrationPhase::Releasing } else { MigrationPhase::Copied };
+        if is_last {
+            let to = outbound.to;
+            self.append(from, Entry::Released { key, to, attempt });
         }
     }
 
