@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::membership::phase::Phase;
 use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown};
-use crate::rebalance::migration;
+use crate::rebalance::{destination, handover};
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
 use crate::rpc::message::{Body, JoinReply, Msg, Response, ResponseKind};
@@ -155,7 +155,8 @@ impl Instance {
             in_doubt::advance(&self.state);
             crate::ddl::decision::advance(&self.state);
             deadlocks::advance(&self.state);
-            migration::advance(&self.state);
+            handover::advance(&self.state);
+            destination::advance(&self.state);
             crate::governor::driver::advance(&self.state);
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);

@@ -6,7 +6,6 @@ pub use crate::membership::phase::Phase;
 
 use crate::ddl::state::DecisionState;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -84,9 +83,6 @@ pub struct State {
     pub transactions: Transactions,
     /// The state of the term in which this instance leads its replica set.
     pub leader: TermScoped<LeaderState>,
-    /// The destinations that may still hold rows of failed migrations, because they have not
-    /// confirmed the cleanup. The ring no longer lists them, so they are kept across leader terms.
-    pub uncleaned_destinations: BTreeSet<GroupId>,
     pub timers: Timers,
     pub clients: Clients,
     /// The governor of the term in which this instance leads the ring.
@@ -145,7 +141,6 @@ impl State {
             monitor: MonitorState::default(),
             transactions,
             leader: TermScoped::default(),
-            uncleaned_destinations: BTreeSet::new(),
             timers: Timers::default(),
             clients: Clients::default(),
             governor: TermScoped::default(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::cluster::placement::voter_count;
+use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::rpc::message::{Body, Request, RequestKind, ResponseKind, ShardRequest};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
@@ -15,8 +16,8 @@ use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    BUCKETS_LEAVING, GroupView, Inspectable, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
-    SNAPSHOTS_READ, SURPLUS_BYTES, VoterConfig,
+    GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
+    SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, PAGE_ROWS, SLICE_ROWS};
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
@@ -259,6 +260,10 @@ impl<W> Inspectable for Basalt<W> {
         self.instance.global_digest()
     }
 
+    fn handovers(&self) -> Option<HandoverView> {
+        self.instance.handovers()
+    }
+
     fn check_stores(&self) -> Result<(), String> {
         self.instance.check_stores()
     }
@@ -279,7 +284,8 @@ impl<W> Inspectable for Basalt<W> {
             ("statements holding exclusive locks", usage.exclusive_locks, 0),
             ("open transactions", usage.transactions, 0),
             (PREPARED, usage.prepared, 0),
-            (BUCKETS_LEAVING, usage.buckets_leaving, 0),
+            (MIGRATIONS, usage.migrations, 0),
+            (UNOWNED_ROWS, usage.unowned_rows, 0),
             ("locked rows", usage.locked_rows, 0),
             ("statement memory bytes", usage.statement_bytes, 0),
             ("uncommitted write bytes", usage.uncommitted_bytes, 0),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
+use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
@@ -44,9 +45,11 @@ pub const SCHEMA_LAG: &str = "unapplied schema changes";
 /// The name of the resource that counts prepared transactions. A partitioned member never learns
 /// their outcome.
 pub const PREPARED: &str = "prepared transactions";
-/// The name of the resource that counts outgoing bucket migrations. A partitioned member never
-/// learns that they finished.
-pub const BUCKETS_LEAVING: &str = "outgoing bucket migrations";
+/// The name of the resource that counts bucket migrations in either direction. A partitioned member
+/// never learns that they finished.
+pub const MIGRATIONS: &str = "unfinished bucket migrations";
+/// The name of the resource that counts the rows that a migration has staged or left behind.
+pub const UNOWNED_ROWS: &str = "rows in buckets that are not served";
 /// The name of the resource that counts bytes not used by the newest row versions, including write
 /// intents. A partitioned member never learns the outcome of its intents.
 pub const SURPLUS_BYTES: &str = "bytes beyond the newest rows";
@@ -237,6 +240,11 @@ pub trait Inspectable {
 
     /// Returns a hash of the node's copy of the global tables, or `None` if it has none.
     fn global_digest(&self) -> Option<u64> {
+        None
+    }
+
+    /// Returns the node's part in bucket handovers. It changes only with the `ownership_version`.
+    fn handovers(&self) -> Option<HandoverView> {
         None
     }
 

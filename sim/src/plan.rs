@@ -39,6 +39,10 @@ pub const KEYLESS: &str = "keyless";
 /// making it global.
 pub const SPREADS_ITEMS: &str = "spreads_items";
 
+/// The [`Plan::limits`] key that makes bucket handovers abort transactions instead of waiting for
+/// them, as they otherwise do only after a long timeout.
+pub const IMPATIENT_MOVES: &str = "impatient_moves";
+
 /// The [`Plan::limits`] key that makes the tables of the transactional workloads global, except for
 /// the child table of the foreign key.
 pub const GLOBAL_TABLES: &str = "global_tables";
@@ -284,6 +288,7 @@ impl Plan {
             (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
             (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),
             (SetupOption::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
+            (SetupOption::ImpatientMoves, self.limits.contains_key(IMPATIENT_MOVES)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
         all.into_iter().filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()

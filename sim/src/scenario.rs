@@ -44,8 +44,8 @@ use crate::faults::{
     Damage, FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    ClientPlan, FORMAT, Fault, GLOBAL_TABLES, KEYLESS, MOVES_BUCKETS, Plan, SLICE_ROWS,
-    SPREADS_ITEMS, TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
+    ClientPlan, FORMAT, Fault, GLOBAL_TABLES, IMPATIENT_MOVES, KEYLESS, MOVES_BUCKETS, Plan,
+    SLICE_ROWS, SPREADS_ITEMS, TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
 use crate::sql_scenario;
 use crate::workload::{
@@ -592,6 +592,8 @@ fn generate_limits(
     }
     if matches!(scenario.shape, Shape::Rebalance | Shape::Membership) {
         limits.insert(MOVES_BUCKETS.to_owned(), 1);
+        limits
+            .extend((root.fork("patience").below(3) == 0).then(|| (IMPATIENT_MOVES.to_owned(), 1)));
     }
     limits.extend(generate_connection_limit(topology, clients, &mut root.fork("connections")));
     limits

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
+use basalt_base::{GroupId, InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 /// The activity report of one instance, or the merged reports of several.
@@ -35,6 +35,49 @@ pub struct Activity {
     pub counts: ActivityCounters,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
+    /// The outbound migration of each replica set that has one.
+    pub migrations: Vec<MigrationProgress>,
+}
+
+/// The progress of a bucket migration, as reported by the leader of its source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MigrationProgress {
+    pub source: GroupId,
+    /// The destination, or `None` if the source is dropping its copy of the global tables.
+    pub destination: Option<GroupId>,
+    pub phase: MigrationPhase,
+    /// The start time in microseconds since 2000-01-01 UTC.
+    pub started: i64,
+    pub buckets: u64,
+    /// The approximate number of rows in the buckets at the start.
+    pub rows_total: u64,
+    /// The number of rows sent so far. A row is sent again after each change.
+    pub rows_sent: u64,
+    /// The number of changed rows that have yet to be sent.
+    pub rows_pending: u64,
+    /// The transactions that the handover is waiting for.
+    pub blockers: Vec<TransactionId>,
+}
+
+/// A phase of a bucket migration. The buckets are served in all phases but the last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationPhase {
+    Copying,
+    CatchingUp,
+    WaitingForTransactions,
+    HandingOver,
+}
+
+impl MigrationPhase {
+    /// Returns the text shown in `pg_stat_progress_rebalance.phase`.
+    pub fn name(self) -> &'static str {
+        match self {
+            MigrationPhase::Copying => "copying",
+            MigrationPhase::CatchingUp => "catching up",
+            MigrationPhase::WaitingForTransactions => "waiting for transactions",
+            MigrationPhase::HandingOver => "handing over",
+        }
+    }
 }
 
 /// The statement count and latency of one instance over one [`LOAD_PERIOD`].
@@ -77,6 +120,7 @@ pub static EMPTY: Activity = Activity {
         sessions_terminated: 0,
     },
     loads: BTreeMap::new(),
+    migrations: Vec::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -234,7 +278,34 @@ impl AdvisoryLockStatus {
     }
 }
 
-wire_struct!(Activity { backends, waits, holders, table_locks, advisory, rows, counts, loads });
+wire_struct!(Activity {
+    backends,
+    waits,
+    holders,
+    table_locks,
+    advisory,
+    rows,
+    counts,
+    loads,
+    migrations
+});
+wire_struct!(MigrationProgress {
+    source,
+    destination,
+    phase,
+    started,
+    buckets,
+    rows_total,
+    rows_sent,
+    rows_pending,
+    blockers,
+});
+wire_tags!(MigrationPhase {
+    Copying = 1,
+    CatchingUp = 2,
+    WaitingForTransactions = 3,
+    HandingOver = 4,
+});
 wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
 wire_struct!(TableLockStatus { transaction, pid, table, mode, waits_since, blockers });
 wire_struct!(LoadSample { statements, mean_us, p99_us });
@@ -278,6 +349,7 @@ impl Activity {
             *self.rows.entry(table).or_default() += rows;
         }
         self.loads.extend(other.loads);
+        self.migrations.extend(other.migrations);
         let (sum, more) = (&mut self.counts, other.counts);
         sum.commits += more.commits;
         sum.rollbacks += more.rollbacks;

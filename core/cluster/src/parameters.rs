@@ -31,6 +31,9 @@ pub const BALANCE_LEADERS_PERIOD: &str = "governor_balance_leaders_period";
 pub const BUCKETS_AT_ONCE: &str = "governor_buckets_at_once";
 /// The maximum lag, in log entries, at which a learner can be promoted to voter.
 pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
+/// The number of seconds for which a rebalancing step waits for the transactions that use its
+/// buckets before it aborts them.
+pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
@@ -49,7 +52,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 10] = [
+pub static PARAMETERS: [Parameter; 11] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
@@ -96,13 +99,19 @@ pub static PARAMETERS: [Parameter; 10] = [
         BUCKETS_AT_ONCE,
         ValueKind::Number(1, 3_000),
         "250",
-        "Maximum number of buckets moved in one rebalancing step; writes to them wait during the move.",
+        "Maximum number of buckets moved in one rebalancing step.",
     ),
     parameter(
         CATCH_UP_LAG_MAX,
         ValueKind::Number(0, 1_000_000),
         "100",
         "Maximum lag, in log entries, at which a learner is promoted to voter.",
+    ),
+    parameter(
+        HANDOVER_TIMEOUT,
+        ValueKind::Number(0, 604_800),
+        "600",
+        "Seconds for which a rebalancing step waits for the transactions that use its buckets before they fail with 40001.",
     ),
     parameter(
         MOVE_BUCKETS,

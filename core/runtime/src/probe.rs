@@ -141,17 +141,30 @@ canaries! {
     SkipGlobalCopy => "acks linearizability serializability invariants sql replicas",
     /// The source of a new copy of the global tables accepts writes that do not reach that copy.
     MissNewGlobalCopy => "acks linearizability serializability invariants sql replicas",
-    /// A bucket keeps being served while its rows are migrating away.
+    /// A bucket keeps being served while it is frozen for its handover.
     ServeLeavingBucket => "acks linearizability serializability invariants sql",
     /// The destination of a migration serves the bucket before the source has logged the handoff.
     OwnBeforeHandoff => "ownership",
-    /// A bucket's rows are sent while transactions that write to it are still prepared or
-    /// unapplied.
+    /// A bucket is handed over while transactions that write to it are still prepared.
     SendRowsEarly => "acks linearizability serializability invariants sql crash",
     /// A bucket migration drops a row.
-    MoveDropsRow => "acks linearizability serializability invariants sql",
+    MoveDropsRow => "ownership acks linearizability serializability invariants sql",
     /// The destination keeps the rows from an earlier, failed attempt to migrate a bucket.
-    KeepRowsOfFailedMove => "resources acks linearizability serializability invariants sql",
+    KeepRowsOfFailedMove => "ownership resources acks invariants sql",
+    /// A migration omits the writes that follow its initial copy of a bucket.
+    SkipCatchUp => "ownership",
+    /// A migration omits the deletes that follow its initial copy of a bucket.
+    CatchUpOmitsDeletes => "ownership",
+    /// A migration omits the large transactions that follow its initial copy of a bucket.
+    CatchUpOmitsIntents => "ownership",
+    /// A migration does not copy a table again after a schema change has replaced its rows.
+    SkipCopyOfRewrittenTable => "ownership",
+    /// A bucket is frozen during its whole copy.
+    FreezeBeforeCopy => "answers",
+    /// A bucket is handed over without waiting for the open transactions that use it.
+    HandOverWithoutDrain => "acks",
+    /// The destination of a migration discards its copy although the source still relies on it.
+    DiscardNeededCopy => "liveness answers acks",
     /// An index lookup, including a uniqueness check, searches only one replica set.
     LocalIndexOnly => "sql serializability",
     /// A replica set serves a read for a bucket that it does not own, routed by a stale bucket map.

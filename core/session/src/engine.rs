@@ -486,6 +486,18 @@ impl Transaction {
         });
     }
 
+    /// Removes the participants that joined only for a statement that was then restarted. After a
+    /// bucket has moved, they may not be needed again and may even leave the cluster.
+    pub fn forget_unused_participants(&self) {
+        if self.has_global_snapshot() || self.has_draft() {
+            return;
+        }
+        self.participants.borrow_mut().retain(|group, part| {
+            self.record_request(*group);
+            part.first_answered.is_some() || !part.statements.is_empty()
+        });
+    }
+
     /// Returns the replica sets that may hold state for the transaction but are not participants.
     pub fn bystanders(&self) -> Vec<GroupId> {
         let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());

@@ -20,6 +20,7 @@
 //! | [`transactions`], [`row_locks`] | open transactions and their row locks |
 //! | [`txn`] | the clock, log entries, read sets, two-phase commit records and bucket ownership |
 //! | [`sequences`] | allocation of sequence values |
+//! | [`bucket_copy`] | the rows that a migration sends |
 //! | [`index_build`] | incremental index builds |
 //!
 //! # Invariants
@@ -34,6 +35,7 @@
 //!
 //! This crate must not know about sessions, RPCs or routing.
 
+pub mod bucket_copy;
 pub mod index_build;
 pub mod reader;
 pub mod replica;

@@ -31,7 +31,6 @@ use itertools::Either;
 
 use super::row_locks::{LockKey, LockRequest, RowLocks};
 use crate::replica::ShardReplica;
-use crate::txn::ledger::Ledger;
 use crate::txn::{ReadSet, ReadSource};
 
 /// One statement's view of the local store and the virtual tables.
@@ -65,8 +64,6 @@ pub enum BucketCoverage {
     All,
     /// The buckets that this replica set owns. The caller scans the other replica sets itself.
     Owned,
-    /// The owned buckets, plus fully migrated buckets that this replica set does not own yet.
-    Stored,
 }
 
 /// The state that a statement's transaction overlays on the store.
@@ -95,7 +92,8 @@ pub struct LockContext<'a> {
 /// An entry produced by a scan: its bucket, its key in scan order, and the visible version.
 type ScanEntry<'s> = (BucketId, KeyRef<'s>, VisibleVersion<'s>);
 
-/// A placeholder for an index entry whose row the transaction has updated or deleted.
+/// A placeholder for an index entry whose row the transaction has updated or deleted, or
+/// whose bucket is not served.
 const HIDDEN: VisibleVersion<'static> =
     VisibleVersion { row: None, ts: Timestamp(0), log_index: LogIndex(0) };
 
@@ -164,14 +162,6 @@ impl<'a> StoreReader<'a> {
         StoreReader { coverage, ..self }
     }
 
-    /// Returns whether `bucket` is within this reader's coverage.
-    fn covers(&self, ledger: &Ledger, bucket: BucketId) -> bool {
-        match self.coverage {
-            BucketCoverage::All | BucketCoverage::Owned => ledger.owns(bucket),
-            BucketCoverage::Stored => ledger.has_rows_of(bucket),
-        }
-    }
-
     /// Sets the cluster activity and session objects that virtual tables expose.
     pub fn view_context(
         self,
@@ -220,12 +210,10 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Returns the local replica for reading `bucket` of `table`. Fails if the replica has a
-    /// different version of the table, or if the bucket is outside this reader's
-    /// [`BucketCoverage`].
+    /// different version of the table, or if it does not serve the bucket.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
-        let is_local =
-            self.covers(&shard.ledger, bucket) || basalt_runtime::canary!(ServeForeignBucket);
+        let is_local = shard.ledger.owns(bucket) || basalt_runtime::canary!(ServeForeignBucket);
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
@@ -331,7 +319,7 @@ impl Reader for StoreReader<'_> {
                 let first = after.as_ref().map_or(BucketId(0), |(bucket, _)| *bucket);
                 let mut buckets = self.buckets_from(store, table, first);
                 buckets.any(|bucket| {
-                    if !has_all && !self.covers(ledger, bucket) {
+                    if !has_all && !ledger.owns(bucket) {
                         return false;
                     }
                     let is_resumed = after.as_ref().is_some_and(|(b, _)| *b == bucket);
@@ -345,7 +333,12 @@ impl Reader for StoreReader<'_> {
                     store.index_scan(table, index, range, self.snapshot_ts),
                     backwards,
                 );
-                let hits = hits.filter(|hit| has_all || self.covers(ledger, hit.bucket));
+                // The entries of buckets that are still arriving count against the batch limit,
+                // because there can be many of them in a row.
+                let hits = hits.map(|hit| match has_all || ledger.owns(hit.bucket) {
+                    true => hit,
+                    false => IndexHit { seen: HIDDEN, ..hit },
+                });
                 match self.overlay {
                     None => {
                         batch.add_all(hits.map(|hit| (hit.bucket, hit.index_key.into(), hit.seen)))

@@ -91,6 +91,8 @@ pub struct ShardReplica {
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The index of the last schema entry that this replica proposed in its current leader term.
     last_schema_entry: LogIndex,
+    /// The index of the last entry in this leader term that gives up frozen buckets.
+    last_release: LogIndex,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
@@ -207,6 +209,7 @@ impl ShardReplica {
             index_builds: Vec::new(),
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
+            last_release: LogIndex(0),
             index_rows,
             has_garbage: false,
             uncommitted: UncommittedEntries::default(),
@@ -413,7 +416,12 @@ impl ShardReplica {
         now: Now,
         change: BucketChange,
     ) -> Result<LogIndex, ProposeError> {
-        self.append(now, ShardEntry::Buckets(change).encode())
+        let is_release = matches!(change, BucketChange::Given { .. } | BucketChange::DropCopy);
+        let index = self.append(now, ShardEntry::Buckets(change).encode())?;
+        if is_release {
+            self.last_release = index;
+        }
+        Ok(index)
     }
 
     /// Returns a prepared transaction whose writes may invalidate one of the read sets in `reads`,

@@ -265,11 +265,6 @@ impl RowLocks {
         assert!(conflict.is_none(), "row is locked by another transaction");
     }
 
-    /// Returns whether any row in `buckets` is locked.
-    pub fn has_any_in(&self, buckets: &BTreeSet<BucketId>) -> bool {
-        self.rows.keys().any(|(_, bucket, _)| buckets.contains(bucket))
-    }
-
     /// Returns the rows and values that `transaction` locked in its first `done` statements.
     pub fn keys_of(&self, transaction: TransactionId, done: u64) -> impl Iterator<Item = &LockKey> {
         let held = self.held.get(&transaction).into_iter().flatten();

@@ -44,6 +44,7 @@
 //! except that a nonunique index can be added under them. A transaction that has only read a table
 //! continues under its new definition, unless its rows were replaced or an index was dropped.
 
+mod bucket_users;
 mod draft_view;
 mod global_writes;
 mod locking;
@@ -51,6 +52,7 @@ mod read_committed;
 mod shared_snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use basalt_base::{
@@ -109,10 +111,42 @@ pub struct Transactions {
     next: u64,
     /// The numbers of the open transactions that this instance's clients started.
     begun: BTreeSet<u64>,
-    /// Transactions that block outgoing bucket migrations, with the time at which each pin expires.
+    /// The transactions that are about to take a global snapshot, each with the time at which it
+    /// pinned the buckets.
     bucket_pins: BTreeMap<TransactionId, Mono>,
+    /// The [`BucketHold`]s, some of which may have been dropped.
+    holds: Vec<Weak<(TransactionId, Mono)>>,
     /// The maximum number of rows in one log entry, or `None` for [`TURN_ROWS`].
     entry_rows: Option<usize>,
+}
+
+/// A guard that makes bucket handovers wait for a statement that runs for several turns, whose
+/// reads are not recorded yet. It has the statement's transaction and start time.
+#[derive(Debug)]
+pub struct BucketHold {
+    _statement: Rc<(TransactionId, Mono)>,
+}
+
+/// A transaction or statement that a handover of some buckets would abort or restart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BucketUser {
+    pub id: TransactionId,
+    /// The time at which it began on this leader, if that is known.
+    pub since: Option<Mono>,
+    /// Whether the buckets may be handed over regardless. This is false for prepared writes and
+    /// schema changes, which can no longer detect it.
+    pub is_abortable: bool,
+}
+
+/// The open transactions that a handover affects even if they have not used its buckets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AlsoAffected {
+    None,
+    /// The serializable ones, which read without a global snapshot because this is the cluster's
+    /// only replica set.
+    Serializable,
+    /// All, because the replica set is about to leave the cluster.
+    All,
 }
 
 /// The leader's state of one open transaction.
@@ -120,6 +154,7 @@ pub struct Transactions {
 struct OpenTransaction {
     /// The leader term in which the transaction started.
     term: Term,
+    opened_at: Mono,
     /// The number of the statement attempt that opened the transaction on this leader. If the
     /// client reports a different first attempt, the original state was lost and this one may lack
     /// statements.
@@ -579,13 +614,6 @@ impl Transactions {
         self.open.get(&id).is_some_and(|open| open.is_pinned)
     }
 
-    /// Returns whether outgoing bucket migrations are blocked, because a transaction uses a global
-    /// snapshot or holds an unexpired bucket pin.
-    pub fn has_pinned_buckets(&self, now: Mono) -> bool {
-        self.open.values().any(|open| open.is_pinned)
-            || self.bucket_pins.values().any(|until| *until > now)
-    }
-
     /// Returns whether a recently active transaction has written so much that a retry would be
     /// costly.
     pub fn has_large_writer(&self, now: Mono) -> bool {
@@ -593,17 +621,6 @@ impl Transactions {
         open.any(|open| {
             open.write_bytes >= LARGE_WRITE_BYTES && now < open.last_contact + LARGE_WRITER_PAUSE
         })
-    }
-
-    /// Blocks outgoing bucket migrations until `until`, for example while `id` acquires a global
-    /// snapshot.
-    pub fn pin_buckets(&mut self, id: TransactionId, until: Mono) {
-        self.bucket_pins.insert(id, until);
-    }
-
-    /// Drops the bucket pins that have expired.
-    pub fn drop_old_pins(&mut self, now: Mono) {
-        self.bucket_pins.retain(|_, until| *until > now);
     }
 
     /// Returns the number of transactions that are open on this leader.
@@ -644,6 +661,7 @@ impl Transactions {
                 let gc_pin = Some(shard.store.pin(AsOf::ts(newest)));
                 self.open.entry(id).or_insert(OpenTransaction {
                     term,
+                    opened_at: now,
                     started_by: progress.attempt,
                     attempt: progress.attempt,
                     snapshot_ts: newest,
@@ -1105,7 +1123,7 @@ fn conflict(reason: &str) -> SqlError {
         .with_hint("The transaction might succeed if retried.")
 }
 
-/// A transaction with at least this many written bytes delays outgoing bucket migrations, as long
+/// A transaction with at least this many written bytes delays leadership transfers, as long
 /// as it is never idle for `LARGE_WRITER_PAUSE`.
 const LARGE_WRITE_BYTES: usize = 4 << 20;
 const LARGE_WRITER_PAUSE: Duration = Duration::from_secs(2);

@@ -103,11 +103,14 @@ impl State {
     }
 
     /// Opens or continues the transaction, keeps buckets from leaving until it ends, and returns
-    /// whether none is leaving now.
+    /// whether none is leaving now. A handover that is imminent goes first.
     fn begin_with_pinned_buckets(&mut self, progress: TransactionProgress) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
+        if self.holds_back_pin(progress.id) {
+            return Ok(false);
+        }
         self.transactions.pin_buckets_for_draft(progress.id);
-        Ok(!self.is_migrating_buckets())
+        Ok(!self.has_frozen_buckets())
     }
 
     /// Takes the table lock `request` unless another table lock conflicts with it, and returns

@@ -88,12 +88,16 @@ impl State {
         }
     }
 
-    /// Returns whether this instance's replica set must not be removed, because it owns buckets or
-    /// has two-phase commit records that others may query. A new leader assumes so until it has
-    /// applied the entries of earlier terms.
+    /// Returns whether this instance's replica set must not be removed, because it owns buckets,
+    /// has two-phase commit records that others may query, or takes part in a transaction that a
+    /// stale bucket map has led to it. A new leader assumes so until it has applied the entries of
+    /// earlier terms.
     fn is_needed(&self, shard: &ShardReplica) -> bool {
         let is_replaying = shard.group.is_leader() && shard.applied_term != shard.group.term();
-        is_replaying || self.has_buckets() || shard.ledger.has_transactions()
+        is_replaying
+            || self.has_buckets()
+            || shard.ledger.has_transactions()
+            || self.transactions.has_younger_than(self.handover_timeout(), self.now.mono)
     }
 
     /// Returns the local Raft groups with their applied indexes.

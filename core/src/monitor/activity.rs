@@ -87,6 +87,7 @@ impl State {
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.table_keys(t.id))).collect(),
             counts,
+            migrations: self.migration_progress().into_iter().collect(),
             loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),

@@ -177,6 +177,8 @@ impl State {
             locked_rows: self.transactions.locks.count() as u64,
             ..stats.metrics.clone()
         };
+        let blockers = self.outbound_migration().map_or(0, |out| out.drain.blockers().len());
+        metrics.migrations.blockers = blockers as u64;
         let group_metrics = |group: &Group, applied: LogIndex| GroupMetrics {
             term: group.term().0,
             committed_index: group.committed().0,

@@ -68,8 +68,10 @@ pub struct HeldResources {
     pub transactions: u64,
     /// The number of prepared transactions that are unresolved.
     pub prepared: u64,
-    /// The number of buckets that are migrating out and are served by neither side.
-    pub buckets_leaving: u64,
+    /// The outbound migration, if any, and the inbound ones that have staged rows.
+    pub migrations: u64,
+    /// The stored rows in buckets that the replica set does not serve.
+    pub unowned_rows: u64,
     /// The number of locked rows.
     pub locked_rows: u64,
     /// The memory charged to running statements and unread results, in bytes.
@@ -107,6 +109,11 @@ fn schema_is_stale(state: &State) -> bool {
     shard.group.leader().is_some() && !is_current
 }
 
+fn unowned_rows(shard: &ShardReplica) -> u64 {
+    let buckets = shard.ledger.ownerships().map(|(bucket, _)| bucket);
+    buckets.filter(|at| !shard.ledger.owns(*at)).map(|at| shard.store.bucket_keys(at)).sum()
+}
+
 impl Instance {
     /// Returns the counts of the resources that the instance currently holds.
     pub fn held_resources(&self) -> HeldResources {
@@ -124,7 +131,10 @@ impl Instance {
             exclusive_locks: state.query.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,
             prepared: shard.map_or(0, |s| s.ledger.prepared().count() as u64),
-            buckets_leaving: shard.map_or(0, |s| s.ledger.leaving().count() as u64),
+            migrations: u64::from(
+                state.outbound_migration().is_some() || state.has_frozen_buckets(),
+            ) + shard.map_or(0, |s| s.ledger.staged_attempts().len() as u64),
+            unowned_rows: shard.map_or(0, unowned_rows),
             locked_rows: state.transactions.locks.count() as u64,
             statement_bytes: {
                 let workbench = &state.query.resources;
@@ -294,12 +304,12 @@ impl Instance {
         }
     }
 
-    /// Returns a counter that changes whenever this replica set gains or loses a bucket, or `None`
-    /// while the bucket count is unknown.
+    /// Returns a counter that changes whenever this replica set gains, loses, freezes or
+    /// completely receives a bucket, or `None` while the bucket count is unknown.
     pub fn ownership_version(&self) -> Option<u64> {
         let state = self.state.borrow();
         state.ring.as_ref().filter(|ring| ring.state.default_bucket_count() > 0)?;
-        Some(state.shard.as_ref()?.ledger.changes())
+        Some(state.shard.as_ref()?.ledger.revision())
     }
 
     /// Returns this instance's replica set, its applied index, and the buckets of sharded tables
@@ -308,7 +318,8 @@ impl Instance {
         let state = self.state.borrow();
         let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
         let all = (1..=ring.state.default_bucket_count()).map(BucketId);
-        let owned = all.filter(|bucket| shard.ledger.owns(*bucket)).collect();
+        let is_frozen = |bucket: &BucketId| shard.ledger.frozen().contains(bucket);
+        let owned = all.filter(|bucket| shard.ledger.owns(*bucket) || is_frozen(bucket)).collect();
         Some((shard.group.id(), shard.applied, owned))
     }
 

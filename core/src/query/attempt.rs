@@ -15,6 +15,7 @@ use basalt_expr::EvalContext;
 use basalt_runtime::memory::MemoryRequest;
 use basalt_shard::reader::{LockContext, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::{LockKey, LockRequest};
+use basalt_shard::transactions::BucketHold;
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use basalt_sysviews::virtual_table::SettingRow;
@@ -64,6 +65,8 @@ pub struct StatementAttempt<'a> {
 pub struct SnapshotPin {
     /// The guard that protects the snapshot's row versions from garbage collection.
     _hold: GcPin,
+    /// The guard that makes bucket handovers wait, if the statement reads user tables.
+    _buckets: Option<BucketHold>,
     /// The [versions](State::table_versions) of the statement's tables in its first time slice.
     pub table_versions: Vec<Option<u64>>,
 }
@@ -77,6 +80,8 @@ pub enum AttemptOutcome {
     /// The statement must restart, because a table was redefined or truncated, or because it writes
     /// and its tables were modified concurrently.
     Outdated,
+    /// The statement is a long one, and must wait for a bucket handover that is imminent.
+    HeldBack,
     /// The statement needs a row that another transaction has locked.
     Blocked(LockRequest),
     /// The statement read rows that this prepared transaction may change, so it must wait for the
@@ -224,8 +229,23 @@ impl State {
     /// no local shard.
     pub fn pin_snapshot(&mut self, attempt: &StatementAttempt<'_>) -> Option<SnapshotPin> {
         let table_versions = self.table_versions(attempt);
-        let shard = self.shard.as_mut()?;
-        Some(SnapshotPin { _hold: shard.store.pin(AsOf::ts(attempt.read_ts)), table_versions })
+        let _buckets = attempt.term.map(|_| {
+            let own = self.instance_id();
+            let id = attempt.lock_owner.unwrap_or_else(|| self.transactions.next_id(own));
+            self.transactions.hold_buckets(id, self.now.mono)
+        });
+        let _hold = self.shard.as_mut()?.store.pin(AsOf::ts(attempt.read_ts));
+        Some(SnapshotPin { _hold, _buckets, table_versions })
+    }
+
+    /// Returns whether `attempt`, which needs more than one turn, must let a bucket handover go
+    /// first. A statement in a transaction has already waited before it began.
+    pub fn yields_to_handover(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let is_new = attempt.snapshot_pin.is_none() && attempt.lock_owner.is_none();
+        is_new
+            && attempt.term.is_some()
+            && attempt.statement.side_effects.is_reversible()
+            && self.is_draining()
     }
 
     /// Returns the version of each table that the statement reads or writes, or `None` for a table

@@ -474,6 +474,8 @@ async fn execute_on_leader(
     }
     let timeout = instance.borrow().config.times.leader_wait_timeout;
     let mut deadline = instance.borrow().now.mono + timeout;
+    // This starts when a bucket is first missed, which can be at the end of a long execution.
+    let mut reroute_deadline = None;
     let mut attempts = 0;
     let writes = !call.prepared.access.writes.is_empty();
     // Set once execution finds that the statement needs rows of several replica sets.
@@ -497,8 +499,9 @@ async fn execute_on_leader(
                 rows,
             ))
             .await;
+            let now = instance.borrow().now.mono;
             if matches!(&done, Err(error) if error.is_bucket_not_owned())
-                && instance.borrow().now.mono < deadline
+                && now < *reroute_deadline.get_or_insert(now + timeout)
             {
                 // A bucket is migrating. Retry after a short delay.
                 rows.restart();

@@ -225,7 +225,10 @@ impl State {
             return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
         }
         if attempt.locks_many_rows() || is_large(&outcome.writes, self.config.limits.entry_rows) {
-            return AttemptOutcome::Large(outcome);
+            return match self.yields_to_handover(attempt) {
+                true => AttemptOutcome::HeldBack,
+                false => AttemptOutcome::Large(outcome),
+            };
         }
         let requests: Vec<_> =
             attempt.take_lock_requests(std::mem::take(&mut outcome.locks)).collect();

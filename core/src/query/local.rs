@@ -39,6 +39,7 @@ use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
 use super::finish_attempt::{buffer_large_writes, commit_large};
 use super::local_slice;
 use super::statement::Statement;
+use crate::rebalance::admission;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::lock_wait::wait_for_row;
@@ -145,7 +146,7 @@ pub async fn run(
             if let Err(error) = interrupt.check() {
                 return Some((Err(error), None));
             }
-            let is_late = instance.borrow().now.mono >= deadline;
+            let is_late = instance.borrow().now.mono >= deadline && reason != WriteDelay::Migration;
             if is_late
                 && (reason != WriteDelay::LargeTransaction
                     || instance.borrow().has_large_in_doubt())
@@ -171,6 +172,12 @@ pub async fn run(
             AttemptOutcome::Finished(result) => return Some(result),
             AttemptOutcome::LeadershipLost | AttemptOutcome::Large(_) => return None,
             AttemptOutcome::Outdated => outdated += 1,
+            AttemptOutcome::HeldBack => {
+                // The transactions that the handover waits for may need the locked tables.
+                exclusive = None;
+                admission::wait_for_gate(instance, interrupt).await;
+                deadline = instance.borrow().now.mono + timeout;
+            }
             // Stop retrying, because the statement's own memory may be the reason that its writes
             // do not fit.
             AttemptOutcome::OutOfMemory(_, error) if memory_retries >= OPTIMISTIC_ATTEMPTS => {
@@ -369,6 +376,9 @@ impl State {
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
         match advanced {
+            Poll::Pending if self.yields_to_handover(attempt) => {
+                Poll::Ready(AttemptOutcome::HeldBack)
+            }
             Poll::Pending => {
                 basalt_runtime::sometimes!("statement: more than one slice");
                 if attempt.snapshot_pin.is_none() {

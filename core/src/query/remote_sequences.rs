@@ -66,7 +66,15 @@ pub async fn set_value(
     let instance = host.instance;
     let set = |name: &str| format!("SELECT setval({name}, {last}, {is_called})");
     let deadline = instance.borrow().leader_wait_deadline();
-    query_sequence(instance, context, sequence, &set, deadline).await.map(drop)
+    loop {
+        match query_sequence(instance, context, sequence, &set, deadline).await {
+            // The caller can no longer restart its statement, so wait for the handover here.
+            Err(error) if error.is_bucket_not_owned() && instance.borrow().now.mono < deadline => {
+                wait::pause(instance).await;
+            }
+            set => return set.map(drop),
+        }
+    }
 }
 
 /// Returns the handle for draft requests if the session's transaction has created or altered

@@ -7,11 +7,11 @@
 //! A new copy is a migration after which the source keeps its rows:
 //!
 //! ```text
-//!   source        Leave ── rows ── Given ─────────────── Copied     rejects writers in between
-//!                           │        │                     ▲
-//!   destination           Arrive    Own                    │ ring index
-//!                                    │                     │
-//!   ring                             └──► AddGlobalCopy ───┘
+//!   source        rows ── freeze ── Given ─────────────── Copied     rejects writers in between
+//!                  │        │         │                     ▲
+//!   destination  Arrive   Arrive     Own                    │ ring index
+//!                                     │                     │
+//!   ring                              └──► AddGlobalCopy ───┘
 //! ```
 //!
 //! Writers take the list of copies from the ring, and send the ring index of that list along. If a

@@ -3,7 +3,23 @@
 //! The governor decides which buckets move, and the source's leader performs the [`migration`]. The
 //! [`bucket_map`] is only a routing hint, because each replica set's log is authoritative for the
 //! buckets that it owns.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`migration`] | the source's phases, from the governor's request to the freeze |
+//! | [`row_stream`] | sending rows to the destination |
+//! | [`drain`], [`admission`] | waiting for the transactions that use the buckets |
+//! | [`throttle`] | slowing down writers that outpace the copy |
+//! | [`handover`] | the change of owner in both logs and in the ring |
+//! | [`destination`] | receiving rows, and discarding abandoned copies |
 
+pub mod admission;
 pub mod bucket_map;
+pub mod destination;
+pub mod drain;
 pub mod global_copies;
+pub mod handover;
 pub mod migration;
+pub mod row_stream;
+pub mod state;
+pub mod throttle;

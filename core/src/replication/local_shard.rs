@@ -118,13 +118,6 @@ impl State {
         self.owned_bucket_count().0 > 0 || self.owns(BucketId::GLOBAL)
     }
 
-    /// Returns whether an outbound bucket migration is starting or in progress.
-    pub fn is_migrating_buckets(&self) -> bool {
-        let is_leaving = |shard: &ShardReplica| shard.ledger.leaving().next().is_some();
-        self.current_leader_state().is_some_and(|leader| leader.migration.is_starting)
-            || self.shard.as_ref().is_some_and(is_leaving)
-    }
-
     /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The
     /// caller must wait for that index to commit before it acknowledges the writes. `receipt` is
     /// set if another instance forwarded them.

@@ -217,7 +217,7 @@ fn must_keep_leadership(state: &State) -> bool {
     let has_long_work = state.transactions.has_large_writer(state.now.mono)
         || state.query.scheduler.exclusive_locks() > 0
         || state.has_large_commit()
-        || state.transactions.forbid_migrations();
+        || state.transactions.has_schema_locks();
     has_long_work && own.is_some_and(|own| own.is_member())
 }
 

@@ -362,6 +362,7 @@ mod tests {
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
             table_locks: Vec::new(),
+            migrations: Vec::new(),
             backends: vec![Backend {
                 pid: 1 << 18 | 1,
                 user: UserId(10),

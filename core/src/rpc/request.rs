@@ -400,6 +400,8 @@ pub enum ResponseKind {
     Registered(Registration),
     /// Whether each requested row could be locked without waiting.
     RowsLocked(Vec<bool>),
+    /// The source of a migration will never hand over the rows of the attempt in question.
+    MigrationAbandoned,
     /// The progress of a table lock or of an uncommitted schema change.
     Draft(DraftStatus),
     /// A [`RequestKind::Write`] was not executed, and may be retried with an id that names this
@@ -444,6 +446,7 @@ impl ResponseKind {
                 w.option(leader.map(|id| id.0), Writer::varint);
             }
             ResponseKind::StillRunning => w.u8(6),
+            ResponseKind::MigrationAbandoned => w.u8(77),
             ResponseKind::Draft(status) => {
                 w.u8(40);
                 status.write(w);
@@ -531,6 +534,7 @@ impl ResponseKind {
             4 => ResponseKind::Failed(Wire::read(r)?),
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
             6 => ResponseKind::StillRunning,
+            77 => ResponseKind::MigrationAbandoned,
             40 => ResponseKind::Draft(Wire::read(r)?),
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),

@@ -10,7 +10,7 @@ use basalt_session::Transaction;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_types::{Datum, SqlType};
 
-use super::rebalance::start_migration;
+use super::rebalance::{disable_draining, start_migration};
 use super::*;
 use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -441,8 +441,9 @@ fn inconsistent_reads_cause_no_spurious_error() {
     }
 }
 
-/// Migrates one bucket as the governor would, and waits until node 0 sees the new owner.
+/// Migrates one bucket regardless of open transactions, and waits until node 0 sees the new owner.
 pub fn move_bucket(world: &mut World, bucket: BucketId, to: GroupId) {
+    disable_draining(world);
     let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;
     start_migration(world, from, vec![bucket], to);
     for _ in 0..50 {
@@ -472,6 +473,7 @@ fn read_fails_after_bucket_with_own_writes_migrates() {
 #[test]
 fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_missed() {
     let mut world = replica_sets(3);
+    disable_draining(&mut world);
     let [_, deleted, other] = one_account_per_set(&world, 3)[..] else { unreachable!() };
     world.expect(
         0,
@@ -753,7 +755,7 @@ fn begin_on_pinned_snapshot(world: &mut World) {
         }
     }
     world.run(Duration::from_secs(6));
-    assert!(world.state(0, |s| s.transactions.has_pinned_buckets(s.now.mono)));
+    assert!(world.state(0, |s| s.transactions.has_pinned_buckets()));
 }
 
 /// Checks that a long `UPDATE` terminates in a transaction that has pinned a global snapshot.
@@ -850,16 +852,30 @@ fn global_snapshot_cannot_read_an_excluded_replica_set() {
             let transaction = Transaction::begin(id, 0);
             let groups = [GroupId(1), GroupId(2)];
             for known in [&groups[..1], &groups[..]] {
-                let known = known.iter().copied().collect();
-                crate::txn::global_snapshot::take(
+                let known: BTreeSet<GroupId> = known.iter().copied().collect();
+                let taken = crate::txn::global_snapshot::take(
                     &shared,
                     &transaction,
                     &known,
                     Vec::new(),
                     deadline,
                 )
-                .await
-                .unwrap();
+                .await;
+                // The coordinator refuses an incomplete snapshot, so take that one by hand.
+                assert_eq!(taken.is_ok(), known.len() == groups.len());
+                if taken.is_err() {
+                    for request in [
+                        ShardRequest::Freeze { transaction: id, tables: Vec::new() },
+                        ShardRequest::PinSnapshot { transaction: transaction.progress(groups[0]) },
+                        ShardRequest::Thaw { transaction: id },
+                    ] {
+                        let _ =
+                            crate::rpc::client::call_shard(&shared, groups[0], request, deadline)
+                                .await;
+                    }
+                    transaction.record_response(groups[0]);
+                    transaction.take_global_snapshot();
+                }
                 for group in groups {
                     let progress = transaction.progress(group);
                     let request = ShardRequest::Read {

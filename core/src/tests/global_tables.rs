@@ -209,7 +209,7 @@ fn copy_completes_after_a_crash_at_any_step() {
     for (step, victim) in (0..12).zip([0, 1].into_iter().cycle()) {
         let mut world = with_rates(1);
         world.add(1);
-        let has_begun = |s: &State| s.shard.as_ref().unwrap().ledger.ownerships().next().is_some();
+        let has_begun = |s: &State| s.outbound_migration().is_some();
         while !world.state(0, has_begun) {
             world.run(Duration::from_millis(1));
         }

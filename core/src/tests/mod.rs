@@ -32,6 +32,7 @@ mod membership;
 mod memory_limit;
 mod missed_notifications;
 mod notifications;
+mod online_migration;
 mod privilege_scripts;
 mod privileges;
 mod quorum_loss;

@@ -35,6 +35,14 @@ pub fn start_migration(world: &World, from: usize, buckets: Vec<BucketId>, to: G
     });
 }
 
+/// Makes handovers abort the transactions that use their buckets, as they do after their timeout.
+pub fn disable_draining(world: &mut World) {
+    if !world.state(0, |s| s.handover_timeout().is_zero()) {
+        world.connect(0, ConnId(99));
+        world.expect(0, ConnId(99), &[("alter system set governor_handover_timeout = 0", "ALTER")]);
+    }
+}
+
 fn owned_by(world: &World, at: usize, set: GroupId) -> Vec<BucketId> {
     let all = (1..=3000).map(BucketId);
     world.state(at, |s| all.filter(|bucket| s.bucket_map.owner(*bucket) == set).collect())
@@ -190,6 +198,7 @@ fn emptied_replica_set_rejects_stale_routes_immediately() {
     let mut world = replica_sets(3);
     let off = "alter system set governor_move_buckets = false";
     assert!(world.returns(0, A, off, "ALTER SYSTEM"));
+    disable_draining(&mut world);
     world.connect(1, B);
     let ids = one_account_per_set(&world, 3);
     let [_, other, moved] = ids[..] else { unreachable!() };
@@ -282,8 +291,8 @@ fn aborted_migration_leaves_no_rows_at_destination() {
     world.check_stores();
 }
 
-/// Checks that a long `UPDATE` finishes during continuous migrations. It restarts whenever a bucket
-/// that it may have read migrates, and blocks migrations after a few restarts.
+/// Checks that a long `UPDATE` finishes during continuous migrations. It would restart whenever a
+/// bucket that it may have read migrates, so handovers wait for it.
 #[test]
 fn long_update_completes_during_migrations() {
     let mut world = replica_sets(2);
@@ -431,7 +440,7 @@ fn migration_works_after_earlier_ones_were_canceled() {
         world.run(Duration::from_secs(1));
     }
     world.run(Duration::from_secs(5));
-    assert!(!world.state(0, |s| s.is_migrating_buckets()));
+    assert!(!world.state(0, |s| s.outbound_migration().is_some() || s.is_handing_over()));
     start_migration(&world, 0, vec![buckets[20]], GroupId(2));
     world.run(Duration::from_secs(5));
     assert!(owned_by(&world, 0, GroupId(2)).contains(&buckets[20]));
@@ -453,6 +462,8 @@ fn buckets_keep_an_owner_when_source_loses_and_regains_leadership() {
     world.run(Duration::from_millis(150));
     let sent_first = world.delayed.len();
     world.transfer_leadership_within(GroupId(1), second, Duration::from_millis(250));
+    start_migration(&world, second, vec![bucket], GroupId(2));
+    world.run(Duration::from_millis(150));
     let sent_second = world.delayed.split_off(sent_first);
     assert!(sent_first > 0 && !sent_second.is_empty());
     world.transfer_leadership_within(GroupId(1), first, Duration::from_millis(250));
@@ -460,7 +471,9 @@ fn buckets_keep_an_owner_when_source_loses_and_regains_leadership() {
     world.nodes[first].drops_outgoing =
         |body| matches!(shard_request(body), Some(ShardRequest::TakeOwnership { .. }));
     world.deliver_delayed();
-    world.run(Duration::from_millis(50));
+    start_migration(&world, first, vec![bucket], GroupId(2));
+    world.run(Duration::from_millis(150));
+    assert!(!world.state(first, |s| s.owns(bucket)));
     world.delayed = sent_second;
     world.deliver_delayed();
     world.run(Duration::from_millis(50));

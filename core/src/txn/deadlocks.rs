@@ -36,7 +36,7 @@ const COLLECT_TIMEOUT: Duration = Duration::from_millis(250);
 type ClusterWaits = BTreeMap<TransactionId, (GroupId, RowWait)>;
 
 /// The waits-for graph: the blockers of each waiting transaction.
-type WaitsFor = BTreeMap<TransactionId, Vec<TransactionId>>;
+pub type WaitsFor = BTreeMap<TransactionId, Vec<TransactionId>>;
 
 /// Starts a periodic deadlock search, as part of housekeeping, while transactions are waiting on
 /// this leader.
@@ -151,6 +151,11 @@ async fn collect_waits(instance: &InstanceHandle) -> ClusterWaits {
         all.entry(waiter).and_modify(merge).or_insert_with(|| (group, wait.clone()));
     }
     all
+}
+
+/// Returns the waits-for graph of the leaders that respond in time.
+pub async fn collect_graph(instance: &InstanceHandle) -> WaitsFor {
+    waits_for(&collect_waits(instance).await)
 }
 
 fn waits_for(waits: &ClusterWaits) -> WaitsFor {

@@ -46,17 +46,15 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
     let mut attempts = 0;
     loop {
         let routes = instance.borrow().bucket_map.clone();
-        // The snapshot could not validate earlier reads on a replica set that has been drained.
-        if earlier.iter().any(|(group, _)| !routes.groups().contains(group)) {
-            return Err(transaction_lost());
-        }
         let taken =
             global_snapshot::take(instance, transaction, routes.groups(), Vec::new(), deadline)
                 .await;
         attempts += 1;
         // Until the client has seen a row, the transaction can start over.
-        let may_retry =
-            earlier.is_empty() && attempts < ATTEMPTS_MAX && instance.borrow().now.mono < deadline;
+        let is_rerouted = taken.as_ref().is_err_and(SqlError::is_bucket_not_owned);
+        let may_retry = (earlier.is_empty() || is_rerouted)
+            && attempts < ATTEMPTS_MAX
+            && instance.borrow().now.mono < deadline;
         if taken.is_ok() || !may_retry {
             return taken;
         }

@@ -5,7 +5,7 @@
 //! set pins its own snapshot:
 //!
 //! ```text
-//!   0  pin buckets    no bucket migrates until the reader ends; waits for running migrations,
+//!   0  pin buckets    handovers wait until the reader ends; waits for running handovers,
 //!                     and until writers have had as long as the last freeze cost them
 //!   1  freeze         no commits to the tables, and no commit decisions by primaries
 //!   2  pin snapshot   ask the primaries which prepared transactions have committed, wait until
@@ -24,7 +24,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex, SqlResult, TableId, TransactionId, TransactionProgress};
+use basalt_base::{
+    GroupId, LogIndex, SqlError, SqlResult, TableId, TransactionId, TransactionProgress,
+};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::transaction_lost;
@@ -43,11 +45,11 @@ const FREEZE_MAX: Duration = Duration::from_millis(500);
 /// replica sets may already be frozen.
 const FREEZE_DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// Takes a global snapshot of `groups` for a transaction that reads `tables`, or any table if that
-/// is empty.
+/// Takes a global snapshot of `groups` and of the participants of a transaction that reads
+/// `tables`, or any table if that is empty.
 ///
 /// # Errors
-/// `40001`.
+/// [`SqlError::bucket_not_owned`] if a replica set has just joined, or another `40001`.
 pub async fn take(
     instance: &InstanceHandle,
     transaction: &Transaction,
@@ -59,6 +61,10 @@ pub async fn take(
     let id = transaction.id();
     transaction.drop_global_snapshot();
     transaction.next_attempt();
+    // A participant that has been drained since must still validate the earlier reads.
+    let participants = transaction.participants().into_iter().map(|(group, _)| group);
+    let groups: &BTreeSet<GroupId> = &participants.chain(groups.iter().copied()).collect();
+    groups.iter().for_each(|group| transaction.record_request(*group));
     pin_buckets(instance, id, groups, deadline).await?;
     let freeze = |group: &GroupId| {
         let request = ShardRequest::Freeze { transaction: id, tables: tables.clone() };
@@ -92,20 +98,30 @@ pub async fn take(
     Ok(())
 }
 
-/// Blocks bucket migrations out of `groups` until `transaction` ends, for at most a few seconds.
-///
-/// # Errors
-/// `40001`.
-pub async fn pin_buckets(
+/// Makes the handovers of `groups` wait for `transaction`, and checks that no other replica set can
+/// have buckets.
+async fn pin_buckets(
     instance: &InstanceHandle,
     transaction: TransactionId,
     groups: &BTreeSet<GroupId>,
     deadline: Mono,
 ) -> SqlResult<()> {
-    let pin = |group: &GroupId| {
-        call_expecting_done(instance, *group, ShardRequest::PinBuckets { transaction }, deadline)
+    let pin = async |group: &GroupId| {
+        let request = ShardRequest::PinBuckets { transaction };
+        match call_shard(instance, *group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => Ok(index),
+            other => Err(outcome_to_error(other)),
+        }
     };
-    wait::join(groups.iter().map(pin)).await.into_iter().collect()
+    let listed =
+        wait::join(groups.iter().map(pin)).await.into_iter().collect::<SqlResult<Vec<_>>>()?;
+    let map = instance.borrow().bucket_map.clone();
+    if listed.iter().all(|index| *index <= map.ring_index()) && map.groups().is_subset(groups) {
+        return Ok(());
+    }
+    basalt_runtime::sometimes!("statement: a replica set joins during a global snapshot");
+    wait::pause(instance).await;
+    Err(SqlError::bucket_not_owned())
 }
 
 /// Sends `request` to the leader of `group`, and fails unless the response is `Done`.

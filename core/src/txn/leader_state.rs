@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
-use basalt_base::{GroupId, TableId, TransactionId};
+use basalt_base::{TableId, TransactionId};
 use basalt_runtime::{Mono, Resolver};
+
+use crate::rebalance::state::MigrationState;
 
 /// The state of a replica set's leader for one term. It is dropped when the term ends, which wakes
 /// its waiters and releases its locks and freezes, so a reelected leader starts like any other.
@@ -139,28 +141,4 @@ impl LockedTables {
     pub fn is_free(&self) -> bool {
         self.0.strong_count() == 0
     }
-}
-
-/// A leader's volatile state for bucket migrations.
-#[derive(Debug, Default)]
-pub struct MigrationState {
-    pub is_driver_running: bool,
-    /// The earliest time for a new migration after a destination has refused one.
-    pub not_before: Mono,
-    /// The time since which migrations have been postponed for large transactions or long
-    /// statements.
-    pub postponed_since: Option<Mono>,
-    /// Whether a migration is starting, so that its `Leave` entry is or will soon be in the log.
-    pub is_starting: bool,
-    pub next_attempt_at: Mono,
-    /// The destinations that this leader has registered with the ring since its last cleanup.
-    pub announced: BTreeSet<GroupId>,
-    pub is_cleaning_up: bool,
-    /// The earliest time for the next cleanup. Migrations come in series, and one cleanup after the
-    /// last is enough.
-    pub clean_up_at: Mono,
-    /// The number of migration attempts in this term.
-    pub attempts: u64,
-    /// For each source replica set, the attempt being ingested and the next expected batch number.
-    pub ingest_progress: BTreeMap<GroupId, (u64, u32)>,
 }

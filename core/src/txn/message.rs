@@ -1,6 +1,8 @@
 //! Requests to a replica set's leader for distributed statements, two-phase commit and bucket
 //! migration.
 
+use std::collections::BTreeMap;
+
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, TransactionId,
@@ -85,8 +87,9 @@ pub enum ShardRequest {
     /// To the primary participant: returns whether the transaction committed, aborting it if it is
     /// undecided (presumed abort).
     ResolveOutcome { transaction: TransactionId },
-    /// Blocks outbound bucket migrations until the transaction ends. Responds once no migration is
-    /// in progress.
+    /// Makes bucket handovers wait until the transaction ends. Responds once none is in progress,
+    /// with a ring index that lists the replica sets to which this one has copied the global
+    /// tables.
     PinBuckets { transaction: TransactionId },
     /// Briefly blocks commits to these tables, or to all if none is given, and all commit
     /// decisions, for a global snapshot.
@@ -102,9 +105,16 @@ pub enum ShardRequest {
     Thaw { transaction: TransactionId },
     /// Migrates buckets to another replica set.
     MigrateBuckets { buckets: Vec<BucketId>, to: GroupId },
-    /// Stores a batch of rows of incoming buckets. The rows are encoded for the schema version
-    /// `schema`.
-    IngestRows { schema: CatalogVersion, arrival: MigrationPart },
+    /// Stages one part of the rows of incoming buckets. The source is at the schema version
+    /// `schema`, and has read each table under its definition in `versions`.
+    IngestRows {
+        schema: CatalogVersion,
+        versions: BTreeMap<TableId, CatalogVersion>,
+        arrival: MigrationPart,
+    },
+    /// To the source of a migration: responds with `MigrationAbandoned` if the rows sent in this
+    /// attempt will never be handed over.
+    InquireMigration { attempt: u64 },
     /// Takes ownership of buckets whose rows have all been ingested.
     TakeOwnership { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
 }
@@ -313,7 +323,10 @@ impl Wire for ShardRequest {
             ShardRequest::End { transaction, commit } => put!(w, 6, transaction, commit),
             ShardRequest::ResolveOutcome { transaction } => put!(w, 7, transaction),
             ShardRequest::MigrateBuckets { buckets, to } => put!(w, 8, buckets, to),
-            ShardRequest::IngestRows { schema, arrival } => put!(w, 9, schema, arrival),
+            ShardRequest::IngestRows { schema, versions, arrival } => {
+                put!(w, 9, schema, versions, arrival)
+            }
+            ShardRequest::InquireMigration { attempt } => put!(w, 77, attempt),
             ShardRequest::TakeOwnership { buckets, from, attempt } => {
                 put!(w, 10, buckets, from, attempt)
             }
@@ -359,7 +372,12 @@ impl Wire for ShardRequest {
             6 => ShardRequest::End { transaction: Wire::read(r)?, commit: Wire::read(r)? },
             7 => ShardRequest::ResolveOutcome { transaction: Wire::read(r)? },
             8 => ShardRequest::MigrateBuckets { buckets: Wire::read(r)?, to: Wire::read(r)? },
-            9 => ShardRequest::IngestRows { schema: Wire::read(r)?, arrival: Wire::read(r)? },
+            9 => ShardRequest::IngestRows {
+                schema: Wire::read(r)?,
+                versions: Wire::read(r)?,
+                arrival: Wire::read(r)?,
+            },
+            77 => ShardRequest::InquireMigration { attempt: Wire::read(r)? },
             10 => ShardRequest::TakeOwnership {
                 buckets: Wire::read(r)?,
                 from: Wire::read(r)?,
@@ -417,6 +435,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         buckets: vec![(BucketId(7), 2)],
         part: 1,
         is_last: true,
+        cleared: vec![TableId(9)],
         rows: writes.clone(),
     };
     vec![
@@ -448,7 +467,12 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::ImportSnapshot { transaction, exporter: id },
         ShardRequest::Thaw { transaction: id },
         ShardRequest::MigrateBuckets { buckets: buckets.clone(), to: other },
-        ShardRequest::IngestRows { schema: CatalogVersion(4), arrival },
+        ShardRequest::IngestRows {
+            schema: CatalogVersion(4),
+            versions: [(TableId(9), CatalogVersion(3))].into(),
+            arrival,
+        },
+        ShardRequest::InquireMigration { attempt: 3 },
         ShardRequest::TakeOwnership { buckets, from: GroupId(1), attempt: 3 },
     ]
 }

@@ -27,7 +27,7 @@ use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
-use crate::rebalance::migration;
+use crate::rebalance::{admission, destination, migration};
 use crate::rpc::message::{ResponseKind, ShardRequest, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed};
@@ -106,6 +106,7 @@ pub async fn handle_request(
             let state = instance.borrow();
             let mut waits = state.transactions.locks.waits();
             waits.extend(state.transactions.table_locks.long_waits(state.now.mono));
+            waits.extend(state.handover_wait());
             return ResponseKind::Waits(waits);
         }
         ShardRequest::AbortWaiter { transaction, wait } => {
@@ -145,7 +146,10 @@ pub async fn handle_request(
         ShardRequest::PinBuckets { transaction } => {
             global_snapshot::wait_for_schema_changes(instance).await;
             global_snapshot::wait_for_freeze_cooldown(instance).await;
-            migration::pin(instance, transaction, interrupt).await.map(|()| None)
+            match admission::pin_buckets(instance, transaction, interrupt).await {
+                Ok(index) => return ResponseKind::Applied { index },
+                Err(error) => Err(error),
+            }
         }
         ShardRequest::Freeze { transaction, tables } => {
             global_snapshot::freeze(instance, transaction, tables).await;
@@ -172,12 +176,18 @@ pub async fn handle_request(
         ShardRequest::MigrateBuckets { buckets, to } => {
             return migration::migrate(instance, buckets, to).await;
         }
-        ShardRequest::IngestRows { schema, arrival } => {
-            migration::ingest(instance, schema, arrival).await
+        ShardRequest::IngestRows { schema, versions, arrival } => {
+            destination::ingest(instance, schema, &versions, arrival, interrupt)
+                .await
+                .map(|()| None)
         }
         ShardRequest::TakeOwnership { buckets, from, attempt } => {
-            migration::take_ownership(instance, buckets, from, attempt).await
+            destination::take_ownership(instance, buckets, from, attempt).await.map(|()| None)
         }
+        ShardRequest::InquireMigration { attempt } if instance.borrow().has_abandoned(attempt) => {
+            return ResponseKind::MigrationAbandoned;
+        }
+        ShardRequest::InquireMigration { .. } => Ok(None),
     };
     match done {
         Ok(index) => respond_when_committed(instance, index, ResponseKind::Done).await,

@@ -31,13 +31,17 @@ pub fn uses_of(access: &TableAccess) -> impl Iterator<Item = TableUse> + Clone {
 
 impl State {
     /// Returns the first of `uses` for which `transaction` must wait, and the transactions that it
-    /// waits for. `None` stands for a statement outside a transaction.
+    /// waits for. `None` stands for a statement outside a transaction. There are no blockers if it
+    /// waits for a bucket handover.
     #[inline]
     pub fn blocked_table(
         &self,
         transaction: Option<TransactionId>,
         mut uses: impl Iterator<Item = TableUse>,
     ) -> Option<(TableUse, Vec<TransactionId>)> {
+        if transaction.is_some_and(|id| self.holds_back(id)) {
+            return uses.next().map(|used| (used, Vec::new()));
+        }
         let (shard, locks) = (self.shard.as_ref()?, &self.transactions.table_locks);
         if locks.is_empty() && shard.drafts().is_empty() {
             return None;
@@ -82,6 +86,10 @@ pub async fn wait_for_tables(
             return Ok(true);
         };
         interrupt.check()?;
+        if blockers.is_empty() {
+            // The wait for a handover is short, and is not subject to `lock_timeout`.
+            return Ok(false);
+        }
         if state.now.mono >= deadline {
             return Err(lock_timeout());
         }
@@ -95,6 +103,9 @@ pub async fn wait_for_tables(
     let waited = loop {
         let checked = check(&mut instance.borrow_mut());
         match checked {
+            Ok(false) if instance.borrow().is_draining() => {
+                wait::pause_for(instance, POLL_INTERVAL_MIN).await;
+            }
             Ok(false) => wait::pause_for(instance, pause).await,
             ended => break ended.map(drop),
         }

@@ -28,6 +28,8 @@ pub enum WriteDelay {
     LargeTransaction,
     /// A global snapshot has frozen one of the tables.
     GlobalSnapshot,
+    /// A bucket migration is throttling writers in order to catch up.
+    Migration,
 }
 
 impl WriteDelay {
@@ -44,6 +46,9 @@ impl WriteDelay {
             }
             WriteDelay::GlobalSnapshot => {
                 (SqlState::LockNotAvailable, "a snapshot of the same tables is being taken")
+            }
+            WriteDelay::Migration => {
+                (SqlState::LockNotAvailable, "a bucket migration is catching up with writes")
             }
             WriteDelay::Replication => {
                 (SqlState::OutOfMemory, "too many writes are waiting for replication")
@@ -86,7 +91,8 @@ impl State {
         let mut exclusive = self.query.scheduler.exclusive.iter().filter_map(Weak::upgrade);
         let is_locked_by_other =
             exclusive.any(|tables| writes.iter().any(|table| tables.contains(table)));
-        is_locked_by_other.then_some(WriteDelay::ExclusiveStatement)
+        let exclusive = is_locked_by_other.then_some(WriteDelay::ExclusiveStatement);
+        exclusive.or_else(|| self.is_throttled().then_some(WriteDelay::Migration))
     }
 
     /// Returns whether the uncommitted part of the log exceeds the backpressure limit.
@@ -162,13 +168,14 @@ impl State {
     }
 }
 
-/// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze,
-/// because freezes are brief.
+/// Sleeps briefly before a delayed writer checks again. The sleep is shorter during a freeze
+/// and while writers are throttled, because both are brief.
 pub async fn pause(instance: &InstanceHandle) {
     if instance
         .borrow()
         .current_leader_state()
         .is_none_or(|leader| leader.freezes.by_transaction.is_empty())
+        && !instance.borrow().is_throttled()
     {
         wait::pause(instance).await;
     } else {

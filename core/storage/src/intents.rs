@@ -200,6 +200,11 @@ impl Store {
                 continue;
             };
             let WrittenKey { table, bucket, key, .. } = &touched;
+            if !basalt_runtime::canary!(CatchUpOmitsIntents) {
+                let newest = || self.versions(*table, *bucket, key.as_slice()).next_back()?.row;
+                let row_bytes = || newest().map_or(0, <[u8]>::len);
+                self.changes.record(*table, *bucket, key.as_slice(), row_bytes);
+            }
             let resolve =
                 self.change(*table, |rows| rows.resolve_intent(*bucket, key.as_slice(), commit));
             // As in `put`, remember the key only if garbage collection or read validation needs it.

@@ -35,6 +35,7 @@
 
 mod btree;
 mod bucket_trees;
+mod changed_keys;
 mod deque;
 mod detached_bucket;
 pub mod disk;
@@ -62,6 +63,7 @@ pub mod version;
 pub mod wal;
 
 pub use btree::AllVisibleRows;
+pub use changed_keys::ChangeTracker;
 pub use disk::DiskHandle;
 pub use ordered_map::{ALL_KEYS, KeyRange};
 pub use row_changes::UniqueKeyChanges;

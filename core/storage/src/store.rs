@@ -23,7 +23,7 @@
 //! The store's contents are identical on all replicas, except for uncollected garbage.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
@@ -40,6 +40,7 @@ use super::scan::BucketScan;
 use super::secondary::{IndexEntry, SecondaryIndex};
 use super::table::{IndexHit, Table, VisibleVersion, visible_version};
 use super::version::{AsOf, VersionRef};
+use crate::changed_keys::{ChangeRecorder, ChangeTracker};
 use crate::deque::SegmentedQueue;
 use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::{Key, KeyRef};
@@ -162,6 +163,10 @@ pub struct Store {
     undo: SegmentedQueue<WrittenKey>,
     /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<WrittenKey>,
+    /// The keys of arriving buckets that were ingested more than once, in log order. They are not
+    /// in `superseded`, which must be ordered by timestamp.
+    reingested: SegmentedQueue<WrittenKey>,
+    pub(super) changes: ChangeRecorder,
     /// Maps the id of a table whose rows were moved by a rewrite to the table that now has them, so
     /// that garbage collection can find the keys that were queued under the old id.
     replaced: BTreeMap<TableId, TableId>,
@@ -291,13 +296,24 @@ impl Store {
 
     /// Drops a bucket's rows from all tables, in constant time per table. [`Store::gc`] frees them.
     pub fn drop_bucket(&mut self, bucket: BucketId) {
-        for (id, table) in &mut self.tables {
-            let Some(rows) = table.detach_bucket(bucket) else { continue };
-            for retained in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
-                retained.borrow_mut().retain_bucket(table.storage_id(), &rows);
-            }
-            self.pending_free.push_back(PendingFree::Bucket { table: Some(*id), rows });
+        let tables: Vec<TableId> = self.tables.keys().copied().collect();
+        tables.into_iter().for_each(|table| self.drop_bucket_of(table, bucket));
+    }
+
+    /// Drops a bucket's rows from the table `id`, in constant time. [`Store::gc`] frees them.
+    pub fn drop_bucket_of(&mut self, id: TableId, bucket: BucketId) {
+        let Some(table) = self.tables.get_mut(&id) else { return };
+        let Some(rows) = table.detach_bucket(bucket) else { return };
+        for retained in self.dropped_buckets.iter().filter_map(Weak::upgrade) {
+            retained.borrow_mut().retain_bucket(table.storage_id(), &rows);
         }
+        self.pending_free.push_back(PendingFree::Bucket { table: Some(id), rows });
+    }
+
+    /// Starts recording the keys that are written in `buckets`, for as long as the returned tracker
+    /// lives. The keys of a large transaction are recorded when its intents are resolved.
+    pub fn track_changes(&mut self, buckets: BTreeSet<BucketId>) -> ChangeTracker {
+        self.changes.start(buckets)
     }
 
     /// Attributes the dropped buckets of the table `from` to the table `to`.
@@ -691,6 +707,7 @@ impl Store {
         };
         let Some((collect, indexes)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
+        self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
         let written_key = WrittenKey::new(log_index, ts, write);
         // An insert creates no garbage, but an open transaction may need it for read validation.
         if collect || self.tracks_write_history() {
@@ -707,13 +724,18 @@ impl Store {
         }
     }
 
-    /// Inserts `writes`, the rows that the committed log entry at `log_index` migrates into this
-    /// store. They get timestamp 0 and no history, because their bucket is not served yet and so
-    /// has no readers.
+    /// Applies `writes`, which the committed log entry at `log_index` migrates into this store.
+    /// They get timestamp 0, because their bucket is not served yet. Only a snapshot scan can need
+    /// the versions that they replace.
     pub fn ingest_rows(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };
-            self.change(write.table, |table| table.put(write.bucket, &write.key, version));
+            let put = |table: &mut Table| table.put(write.bucket, &write.key, version);
+            if self.change(write.table, put) == Some(true) {
+                let written_key = WrittenKey::new(log_index, Timestamp(0), write);
+                self.queued_bytes += written_key.bytes();
+                self.reingested.push_back(written_key);
+            }
         }
         self.work.add(WorkKind::Apply, writes.len());
     }
@@ -866,14 +888,14 @@ impl Store {
     /// Returns the number of keys queued for garbage collection.
     pub fn superseded(&self) -> usize {
         let large = self.large_writes.iter().map(|write| write.keys.len());
-        self.superseded.len() + large.sum::<usize>()
+        self.superseded.len() + self.reingested.len() + large.sum::<usize>()
     }
 
     /// Frees up to `budget` rows' versions that neither a pin nor a reader at or after `watermark`
     /// needs, then dropped objects. Returns `true` if the budget ran out, so more garbage may
     /// remain.
     pub fn gc(&mut self, watermark: Timestamp, budget: usize) -> bool {
-        let is_clean = self.superseded.is_empty() && self.large_writes.is_empty();
+        let is_clean = self.superseded() == 0 && self.large_writes.is_empty();
         if self.pins.is_empty() && is_clean && self.pending_free.is_empty() {
             return false;
         }
@@ -907,6 +929,9 @@ impl Store {
             |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
         let written_key = match self.superseded.front().is_some_and(is_collectable) {
             true => self.superseded.pop_front(),
+            false if self.reingested.front().is_some_and(is_collectable) => {
+                self.reingested.pop_front()
+            }
             false => self.next_of_large_write(horizon),
         };
         let Some(written_key) = written_key else { return false };
@@ -972,7 +997,7 @@ impl Store {
 
     /// Returns the total memory usage of the store in bytes.
     pub fn bytes(&self) -> u64 {
-        self.held_bytes + self.queued_bytes
+        self.held_bytes + self.queued_bytes + self.changes.memory()
     }
 
     /// Returns the bytes of a table's rows and indexes, including dropped buckets that are not yet
@@ -985,6 +1010,12 @@ impl Store {
     pub fn table_keys(&self, table: TableId) -> u64 {
         let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
         buckets.map(|(_, tree)| tree.len() as u64).sum()
+    }
+
+    /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.
+    pub fn bucket_keys(&self, bucket: BucketId) -> u64 {
+        let trees = self.tables.values().filter_map(|table| table.bucket(bucket));
+        trees.map(|tree| tree.len() as u64).sum()
     }
 
     /// Estimates the bytes that applying `write` adds, for admission control.
@@ -1076,7 +1107,7 @@ impl Store {
 
     /// Recomputes `queued_bytes` from scratch, for verification.
     pub(super) fn recount_queued(&self) -> u64 {
-        let queues = [&self.undo, &self.superseded].into_iter();
+        let queues = [&self.undo, &self.superseded, &self.reingested].into_iter();
         let intents = self.intents.iter().flat_map(|intents| [&intents.keys, &intents.resolved]);
         let large = self.large_writes.iter().map(|write| &write.keys);
         queues

@@ -40,7 +40,7 @@ impl Store {
         let indexes =
             |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
         let tables = self.each_table().map(|table| rows(table) + indexes(table)).sum::<u64>();
-        tables + self.recount_queued() + self.pending_free_bytes()
+        tables + self.recount_queued() + self.pending_free_bytes() + self.changes.memory()
     }
 
     /// Returns the bytes needed for the newest version of each row and for the indexes. Anything

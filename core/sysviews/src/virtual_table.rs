@@ -55,8 +55,9 @@ pub struct VirtualTableContext<'a> {
 }
 
 /// The OIDs of the tables that need activity reports from all instances.
-pub const ACTIVITY_TABLE_OIDS: [u32; 8] = [
+pub const ACTIVITY_TABLE_OIDS: [u32; 9] = [
     PG_STAT_ACTIVITY,
+    PG_STAT_PROGRESS_REBALANCE,
     PG_STAT_PROGRESS_COPY,
     PG_STAT_SSL,
     PG_STAT_GSSAPI,
@@ -67,6 +68,7 @@ pub const ACTIVITY_TABLE_OIDS: [u32; 8] = [
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
+pub const PG_STAT_PROGRESS_REBALANCE: u32 = 12_390;
 pub const PG_STAT_SSL: u32 = 12_249;
 pub const PG_STAT_GSSAPI: u32 = 12_253;
 pub const PG_LOCKS: u32 = 12_073;

@@ -1,9 +1,8 @@
 //! Checks that no bucket is owned by two replica sets at the same time.
 //!
 //! Ownership changes when a log entry is applied, so the most advanced replica determines which
-//! buckets a replica set owns. The source of a migration gives up a bucket before it sends any
-//! rows, and the destination serves the bucket only afterward, so the owned sets must never
-//! overlap.
+//! buckets a replica set owns. The source of a migration gives up a bucket before the destination
+//! takes it, so the owned sets must never overlap.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@
 //! | cause | explains |
 //! |---|---|
 //! | a fault or a change of leader | any error and any unknown outcome |
-//! | a bucket migration | 40001 and 40P01 |
+//! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
@@ -17,9 +17,11 @@
 
 use std::collections::BTreeSet;
 
+use basalt_core::base::SqlError;
+
 use super::disturbances::{Disturbances, Period};
 use super::waivers::Waiver;
-use crate::plan::{Plan, ServerTimeouts};
+use crate::plan::{IMPATIENT_MOVES, Plan, ServerTimeouts};
 use crate::workload::{Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
@@ -45,6 +47,8 @@ pub struct ErrorCauses {
     /// Whether `buggify!` is enabled, which can abort transactions early, among other things.
     buggify: bool,
     has_several_sets: bool,
+    /// Whether handovers abort the transactions that use their buckets, instead of waiting.
+    has_impatient_moves: bool,
 }
 
 /// A table, or tables linked by a foreign key, on which operations can conflict.
@@ -75,6 +79,7 @@ impl ErrorCauses {
             is_interrupted: options.may_be_canceled || options.timeout_ms.is_some(),
             buggify: plan.buggify,
             has_several_sets: plan.topology.has_several_sets(),
+            has_impatient_moves: plan.limits.contains_key(IMPATIENT_MOVES),
         }
     }
 
@@ -140,16 +145,20 @@ impl ErrorCauses {
         let (op, during) = (operation.invocation.op, period(operation));
         let is_conflict = CONFLICTS.contains(&code);
         let migrations = || self.disturbances.migrations.iter().map(|period| period.with_grace());
+        let is_misrouted = error.contains(&SqlError::bucket_not_owned().message);
         // Read validation aborts a transaction, and retries of a distributed statement are bounded.
         let can_abort =
             op.is_multi_statement() || matches!(op, Op::Message { .. }) || self.has_several_sets;
         if self.tight_limit.is_some_and(|tight| tight.explains(op, code)) {
             Some(Waiver::ResourceLimit)
-        } else if is_conflict && self.can_conflict(op) && failed.overlaps_write() {
+        } else if is_conflict && !is_misrouted && self.can_conflict(op) && failed.overlaps_write() {
             Some(Waiver::Conflict)
         } else if (is_conflict || code == "55P03") && failed.overlaps_schema_change() {
             Some(Waiver::SchemaChange)
-        } else if is_conflict && self.has_several_sets && migrations().any(|m| m.overlaps(during)) {
+        } else if is_conflict
+            && self.has_impatient_moves
+            && migrations().any(|m| m.overlaps(during))
+        {
             Some(Waiver::Migration)
         } else if faults.iter().any(|fault| fault.overlaps(failed.exposure())) {
             Some(Waiver::Fault)
@@ -367,9 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn migration_explains_conflicts_but_no_unknown_outcome() {
+    fn only_an_impatient_migration_explains_conflicts() {
         let mut causes = ErrorCauses { has_several_sets: true, ..ErrorCauses::default() };
         causes.disturbances.buckets_are_moving(10 * SECOND_NS);
+        assert!(!accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
+        let misrouted = format!("40001 {}", SqlError::bucket_not_owned().message);
+        assert!(!accepts(&causes, &[done(11, WRITE), failed(11, WRITE, &misrouted)]));
+        causes.has_impatient_moves = true;
         assert!(accepts(&causes, &[failed(11, Op::Snapshot, "40001")]));
         assert!(!accepts(&causes, &[(11, WRITE, Outcome::Info("08007 unknown".to_owned()))]));
     }

@@ -12,6 +12,7 @@ mod cross_check;
 mod ddl;
 mod disturbances;
 mod error_causes;
+mod handovers;
 mod indexes;
 mod leases;
 mod linearizability;
@@ -31,7 +32,7 @@ use basalt_core::runtime::TurnWork;
 use crate::clock::Clock;
 use crate::node::{GroupView, Inspectable};
 use crate::workload::History;
-pub use disturbances::{Disturbances, SERVING_NS_MAX, is_unavailability};
+pub use disturbances::{Disturbances, Period, SERVING_NS_MAX, is_unavailability};
 pub use error_causes::ErrorCauses;
 pub use waivers::{Waiver, Waivers};
 
@@ -129,6 +130,7 @@ pub struct Monitor {
     raft: raft::RaftCheck,
     leases: leases::LeaseCheck,
     ownership: bucket_ownership::OwnershipCheck,
+    handovers: handovers::HandoverCheck,
     replicas: replicas::ReplicaCheck,
     turns: turn_duration::TurnCheck,
     waivers: Waivers,
@@ -141,6 +143,7 @@ impl Monitor {
             raft: raft::RaftCheck::new(hosts),
             leases: leases::LeaseCheck::default(),
             ownership: bucket_ownership::OwnershipCheck::new(hosts),
+            handovers: handovers::HandoverCheck::default(),
             replicas: replicas::ReplicaCheck::default(),
             turns: turn_duration::TurnCheck::default(),
             waivers,
@@ -182,7 +185,19 @@ impl Monitor {
         if !self.waivers.covers(Check::Ownership) {
             let result = self.ownership.observe(now_ns, host, node);
             self.record(Check::Ownership, result);
+            let result = self.handovers.observe(now_ns, host, node);
+            self.record(Check::Ownership, result);
         }
+    }
+
+    /// Returns the periods in which buckets were frozen that have ended since the last call.
+    pub fn take_freezes(&mut self) -> Vec<Period> {
+        std::mem::take(&mut self.handovers.ended)
+    }
+
+    /// Returns whether buckets that were frozen at or after `since_ns` are not served again yet.
+    pub fn has_freeze_since(&self, since_ns: u64) -> bool {
+        self.handovers.has_freeze_since(since_ns)
     }
 
     /// Returns the simulated time of the last change of bucket ownership, in nanoseconds.
@@ -264,6 +279,7 @@ impl Monitor {
         self.raft.process_started(host);
         self.leases.process_changed(host);
         self.ownership.process_started(host);
+        self.handovers.process_started(host);
         self.replicas.process_started(host);
     }
 

@@ -61,7 +61,7 @@ impl Waiver {
         match self {
             Waiver::Conflict => "waiver: error during a concurrent write",
             Waiver::SchemaChange => "waiver: error during a schema change",
-            Waiver::Migration => "waiver: error during a bucket migration",
+            Waiver::Migration => "waiver: error during an impatient bucket migration",
             Waiver::Fault => "waiver: error or unknown outcome during a fault",
             Waiver::Timeout => "waiver: error or unknown outcome after a timeout",
             Waiver::Interruption => "waiver: error or unknown outcome after a cancellation",

@@ -7,7 +7,8 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    ENTRY_ROWS, GLOBAL_TABLES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+    ENTRY_ROWS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
+    SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step};
@@ -271,10 +272,41 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["OwnBeforeHandoff"],
     ),
     (hot("hot-moves", Bank, only_migrates), &["ServeForeignBucket", "ScanMissesBuckets"]),
-    (hot("hot-moves", SlowLists, only_migrates), &["IgnoreBucketMoves"]),
     (
-        hot("hot-moves", Inserts, |plan| {
+        hot("hot-moves", SlowLists, |plan| only_migrates(plan) && is_impatient(plan)),
+        &["IgnoreBucketMoves"],
+    ),
+    (
+        hot("hot-moves", Bank, |plan| only_migrates(plan) && !is_impatient(plan)),
+        &["HandOverWithoutDrain"],
+    ),
+    (hot("hot-moves", Inserts, copies_slowly), &["SkipCatchUp", "FreezeBeforeCopy"]),
+    (
+        hot("hot-moves", Items, |plan| {
+            copies_slowly(plan) && plan.limits.contains_key(SPREADS_ITEMS)
+        }),
+        &["CatchUpOmitsDeletes"],
+    ),
+    (hot("hot-moves", Bulk, copies_slowly), &["CatchUpOmitsIntents"]),
+    (
+        hot("hot-moves", Schema, |plan| {
+            copies_slowly(plan)
+                && plan.limits.contains_key(KEYLESS)
+                && repeats(plan, SchemaChange::KeyInserted)
+        }),
+        &["SkipCopyOfRewrittenTable"],
+    ),
+    (
+        hot("hot-moves", Registers, |plan| {
             is_sharded(plan)
+                && strikes(plan, StepDelay, |at| at.is_request(ProtocolStep::TakeOwnership))
+        }),
+        &["DiscardNeededCopy"],
+    ),
+    (
+        hot("hot-moves", Items, |plan| {
+            is_sharded(plan)
+                && plan.limits.contains_key(SPREADS_ITEMS)
                 && strikes(plan, StepPowerLoss, |at| {
                     at.is_response_to_caller(ProtocolStep::IngestRows)
                 })
@@ -316,6 +348,18 @@ fn races(plan: &Plan) -> bool {
 
 fn only_migrates(plan: &Plan) -> bool {
     is_sharded(plan) && is_plain(plan) && count(plan, MoveBuckets) == plan.faults.len()
+}
+
+fn is_impatient(plan: &Plan) -> bool {
+    plan.limits.contains_key(IMPATIENT_MOVES)
+}
+
+/// Returns whether migrations are the only faults, and send one row per log entry.
+fn copies_slowly(plan: &Plan) -> bool {
+    is_sharded(plan)
+        && !plan.buggify
+        && plan.limits.get(ENTRY_ROWS) == Some(&1)
+        && count(plan, MoveBuckets) == plan.faults.len()
 }
 
 fn has(plan: &Plan, kind: FaultKind) -> bool {

@@ -16,8 +16,9 @@ use crate::faults::{
     FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
-    BUCKETS, ClientPlan, DENSE, ENTRY_ROWS, FORMAT, Fault, GLOBAL_TABLES, IN_DOUBT_MS, KEYLESS,
-    LEADER_WAIT_MS, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS, ServerTimeouts, Topology,
+    BUCKETS, ClientPlan, DENSE, ENTRY_ROWS, FORMAT, Fault, GLOBAL_TABLES, IMPATIENT_MOVES,
+    IN_DOUBT_MS, KEYLESS, LEADER_WAIT_MS, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+    ServerTimeouts, Topology,
 };
 use crate::workload::{Contention, generate_contended, generate_probe};
 
@@ -179,6 +180,9 @@ fn generate_limits(
     }
     if topology.has_several_sets() && rng.fork("global").below(5) == 0 {
         limits.push((GLOBAL_TABLES, 1));
+    }
+    if matches!(stress, Stress::Moves | Stress::Delays) && rng.fork("patience").below(3) == 0 {
+        limits.push((IMPATIENT_MOVES, 1));
     }
     let mut limits: BTreeMap<String, u64> =
         limits.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();

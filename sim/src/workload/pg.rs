@@ -450,6 +450,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         // Smaller batches mean more migrations, with more client activity between them.
         (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_buckets_at_once = 100"),
         (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
+        (SetupOption::ImpatientMoves, "ALTER SYSTEM SET governor_handover_timeout = 0"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
     ];
     let always = always.into_iter().map(|step| (None, step));

@@ -18,6 +18,8 @@ pub enum SetupOption {
     GlobalTables,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
+    /// Makes bucket handovers abort the transactions that use their buckets.
+    ImpatientMoves,
     /// Disables leader balancing, so that leaders change only because of faults.
     FixedLeaders,
 }

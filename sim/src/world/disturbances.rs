@@ -20,6 +20,13 @@ pub const SERVED_DURING_FAULT: &str = "availability: a spared replica set served
 /// `SETTLE_HOPS` times the largest latency.
 const SETTLE_NS: u64 = 200_000_000;
 const SETTLE_HOPS: u64 = 20;
+/// The longest that buckets may be frozen without a fault, however large they are: `FREEZE_NS` plus
+/// `FREEZE_HOPS` times the largest latency. A handover takes three log entries and two requests.
+const FREEZE_NS: u64 = 100_000_000;
+const FREEZE_HOPS: u64 = 16;
+/// How long a freeze counts as a migration in progress. The end of one is not observed if its
+/// source's leader crashes.
+const FREEZE_OBSERVED_NS: u64 = 5_000_000_000;
 
 impl<N: Node> World<'_, N> {
     /// Records the active faults in the disturbance log.
@@ -50,7 +57,9 @@ impl<N: Node> World<'_, N> {
 
     /// Samples whether the cluster is steady and whether buckets are in transit.
     pub(super) fn sample_disturbances(&mut self) {
-        if self.monitor.has_unowned_buckets() {
+        let is_frozen =
+            self.monitor.has_freeze_since(self.now_ns.saturating_sub(FREEZE_OBSERVED_NS));
+        if is_frozen || self.monitor.has_unowned_buckets() {
             self.disturbances.buckets_are_moving(self.now_ns);
         }
         if self.is_steady() {
@@ -85,9 +94,26 @@ impl<N: Node> World<'_, N> {
     /// Returns whether the last bucket migration ended well before the cluster was last steady, so
     /// that every instance knows the owner of every bucket.
     pub(super) fn is_placement_settled(&self) -> bool {
-        let farthest_us = self.plan.topology.latency_us.iter().flatten().max();
-        let settle_ns = SETTLE_NS + SETTLE_HOPS * 1_000 * farthest_us.copied().unwrap_or(0);
-        self.disturbances.were_buckets_at_rest_for(settle_ns)
+        self.disturbances.were_buckets_at_rest_for(SETTLE_NS + SETTLE_HOPS * self.latency_ns_max())
+    }
+
+    fn latency_ns_max(&self) -> u64 {
+        1_000 * self.plan.topology.latency_us.iter().flatten().max().copied().unwrap_or(0)
+    }
+
+    /// Fails the run if a freeze that has just ended took too long although no fault was in effect.
+    pub(super) fn check_freezes(&mut self) {
+        for freeze in self.monitor.take_freezes() {
+            let lasted_ns = freeze.until_ns - freeze.from_ns;
+            let mut faults = self.disturbances.faults.iter();
+            if lasted_ns > FREEZE_NS + FREEZE_HOPS * self.latency_ns_max()
+                && self.phase != Phase::Setup
+                && !faults.any(|fault| fault.with_grace().overlaps(freeze))
+            {
+                let message = format!("buckets were frozen for {} ms", lasted_ns / 1_000_000);
+                self.fail(Check::ResponseTime, message);
+            }
+        }
     }
 
     /// Returns the instances of the replica set `group`, including stopped ones.

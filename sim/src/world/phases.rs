@@ -24,7 +24,8 @@ use super::{SAMPLE_NS, SimEvent, World};
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::node::{
-    BUCKETS_LEAVING, FILES, GroupView, Node, PREPARED, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES,
+    FILES, GroupView, MIGRATIONS, Node, PREPARED, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES,
+    UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::{Client, ClientProtocol, REGISTERS, RESPONSE_NS_MAX, Request, Role};
@@ -484,7 +485,7 @@ impl<N: Node> World<'_, N> {
                 // A lost instance may have seen an operation start in one log without seeing it
                 // finish.
                 resources.retain(|(name, ..)| {
-                    ![SCHEMA_LAG, PREPARED, BUCKETS_LEAVING, SURPLUS_BYTES].contains(name)
+                    ![SCHEMA_LAG, PREPARED, MIGRATIONS, UNOWNED_ROWS, SURPLUS_BYTES].contains(name)
                 });
             }
             let by_others = |name: &str| {

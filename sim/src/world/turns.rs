@@ -119,6 +119,7 @@ impl<N: Node> World<'_, N> {
             self.monitor.observe(self.now_ns, host, &machine.views, &machine.clock, &process.node);
             self.take_failure();
             self.observe_leases(host);
+            self.check_freezes();
             if self.monitor.last_migration_ns() == self.now_ns {
                 self.disturbances.buckets_are_moving(self.now_ns);
             }

@@ -13,6 +13,8 @@ use crate::topology::{Instance, Replicaset, ReplicasetState};
 
 /// Memory usage, as a percentage of the limit, at which an instance rejects new rows.
 const MEMORY_PERCENT_MAX: u64 = 85;
+/// The average number of buckets per replica set below which the data is divided too unevenly.
+const BUCKETS_PER_SET_MIN: usize = 30;
 /// Age in seconds at which a transaction or statement that blocks other sessions raises an alert.
 const BLOCKING_SECONDS_MAX: u64 = 10;
 /// Age in seconds at which the open transaction of an idle session raises an alert.
@@ -65,6 +67,13 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
         alerts.push(Alert::new(AlertSeverity::Outage, text.to_owned()));
     }
     ring.replicasets.values().for_each(|set| add_replicaset_alerts(view, set, &mut alerts));
+    let sets = ring.replicasets.values().filter(|set| set.weight > 0).count();
+    let buckets = usize::from(ring.default_bucket_count());
+    if sets > 1 && buckets / sets < BUCKETS_PER_SET_MIN {
+        let text =
+            format!("{sets} replica sets share {buckets} buckets: their load will be uneven");
+        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    }
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
     alerts.sort();

@@ -54,6 +54,21 @@ pub struct Metrics {
     /// schema-qualified.
     pub tables: BTreeMap<String, TableMetrics>,
     pub governor_steps: u64,
+    pub migrations: MigrationMetrics,
+}
+
+/// The outbound bucket migrations that this instance has driven as a leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MigrationMetrics {
+    pub buckets_sent: u64,
+    pub rows_sent: u64,
+    pub abandoned: u64,
+    /// The number of transactions that a handover has stopped waiting for.
+    pub transactions_aborted: u64,
+    /// The number of transactions that the current migration is waiting for. This is a gauge.
+    pub blockers: u64,
+    /// The time from freezing buckets until their new owner is recorded in the ring.
+    pub handover_time: Histogram,
 }
 
 /// The state of the local replica of one Raft group.
@@ -99,7 +114,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 23] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 28] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -133,6 +148,23 @@ static UNLABELED_METRICS: [UnlabeledMetric; 23] = [
     counter("governor_steps_total", "Governor steps started on this instance.", |m| {
         m.governor_steps
     }),
+    counter("migration_buckets_total", "Buckets handed over to other replica sets.", |m| {
+        m.migrations.buckets_sent
+    }),
+    counter("migration_rows_total", "Rows sent to other replica sets by migrations.", |m| {
+        m.migrations.rows_sent
+    }),
+    counter("migrations_abandoned_total", "Migrations that ended before their handover.", |m| {
+        m.migrations.abandoned
+    }),
+    counter(
+        "migration_aborted_transactions_total",
+        "Transactions that a migration stopped waiting for.",
+        |m| m.migrations.transactions_aborted,
+    ),
+    gauge("migration_blockers", "Transactions that a migration is waiting for.", |m| {
+        m.migrations.blockers
+    }),
     gauge("groups", "Raft groups this instance is a member of.", |m| m.groups.len() as u64),
     gauge("tables", "Tables in this replica set.", |m| m.tables.len() as u64),
 ];
@@ -161,6 +193,12 @@ pub fn render(metrics: &Metrics) -> String {
         &metrics.commit_time,
     );
     histogram(&mut out, "wal_sync_duration_seconds", "WAL sync latency.", &metrics.wal_sync_time);
+    histogram(
+        &mut out,
+        "migration_handover_duration_seconds",
+        "Time for which a migration made its buckets unavailable.",
+        &metrics.migrations.handover_time,
+    );
     groups(&mut out, &metrics.groups);
     tables(&mut out, &metrics.tables);
     out

@@ -2,16 +2,19 @@
 //! weight.
 //!
 //! ```text
-//!   weights 1, 1, 1   3000 │ 0 │ 0         ──► 1000 │ 1000 │ 1000   in steps, largest surplus first
+//!   weights 1, 1, 1   3000 │ 0 │ 0         ──► 1000 │ 1000 │ 1000   in steps
 //!   weights 1, 1, 0   1000 │ 1000 │ 1000   ──► 1500 │ 1500 │ 0      the third is being drained
 //! ```
 //!
-//! A replica set whose leader is nearly out of memory keeps its buckets but receives no more, and
-//! the others share the rest.
+//! Every replica set with a surplus moves buckets at the same time, one step each. A replica set
+//! whose leader is nearly out of memory keeps its buckets but receives no more, and the others
+//! share the rest.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use basalt_base::GroupId;
+use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
 use super::cluster_view::GovernorView;
@@ -19,8 +22,11 @@ use crate::parameters;
 use crate::topology::ReplicasetState;
 
 /// The target number of bytes moved per rebalancing step, exceeded only if a single bucket is
-/// larger. It is small because the moving rows cannot be read or written during the step.
-const STEP_BYTES: u64 = 1 << 20;
+/// larger. Larger steps need fewer handovers, but more of the copy is repeated after a failure.
+const STEP_BYTES_MAX: u64 = 128 << 20;
+/// The concurrent steps together bring a destination at most its memory limit divided by this
+/// number, because its memory use is checked only between steps.
+const STEP_MEMORY_DIVISOR: u64 = 16;
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     let ring = view.ring;
@@ -29,90 +35,164 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     }
     // The rows of all tiers are placed according to the default tier's bucket map.
     let Some(tier) = ring.tiers.values().find(|tier| tier.is_default) else { return };
-    let mut counts = BucketCounts::new();
+    let mut shares = Shares::new();
     for set in ring.replicasets.values().filter(|set| set.tier == tier.name) {
         let is_ready = set.state == ReplicasetState::Ready
             && (set.is_leaving() || ring.global_copies.contains(&set.id))
             && view.groups.get(&set.id).is_some_and(|status| {
                 status.leader.is_some() && status.schema_version == ring.catalog.schema_version
             });
-        counts.insert(set.id, (is_ready.then_some(set.weight), 0));
+        if is_ready {
+            shares.insert(set.id, Share { weight: set.weight, owned: 0, quota: 0 });
+        }
     }
     let ranges = ring.buckets.iter().filter(|((name, _), _)| *name == tier.name);
     for ((_, first), range) in ranges.clone() {
-        if let Some((_, count)) = counts.get_mut(&range.owner) {
-            *count += u32::from(range.last - first) + 1;
+        if let Some(share) = shares.get_mut(&range.owner) {
+            share.owned += u32::from(range.last - first) + 1;
         }
     }
-    let all = u32::from(tier.bucket_count);
-    // Excluding a full replica set raises the others' shares, which can make another full replica
+    // Excluding a full replica set raises the others' quotas, which can make another full replica
     // set a destination. Repeat until no destination is full.
-    let weights = loop {
-        let weights = total_weight(&counts);
-        // A replica set with weight 0 is never excluded, because it must be drained even if it is
-        // full.
-        let must_exclude = |(set, (weight, count)): &(&GroupId, &(Option<u32>, u32))| {
-            let is_destination = weight.is_some_and(|w| w > 0 && *count < share(all, w, weights));
-            is_destination && is_nearly_full(view, **set)
+    loop {
+        assign_quotas(&mut shares, u32::from(tier.bucket_count));
+        let is_full_destination = |(set, share): &(&GroupId, &Share)| {
+            share.owned < share.quota && is_nearly_full(view, **set)
         };
-        let Some(excluded) = counts.iter().find(must_exclude).map(|(set, _)| *set) else {
-            break weights;
-        };
-        counts.entry(excluded).and_modify(|(weight, _)| *weight = None);
-    };
-    if weights == 0 {
-        return;
+        let Some((&excluded, _)) = shares.iter().find(is_full_destination) else { break };
+        shares.remove(&excluded);
     }
-    let target = |weight: u32| share(all, weight, weights);
-    // A replica set that is unavailable or excluded keeps its buckets.
-    let surplus_of = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
-        weight.map(|weight| (count.saturating_sub(target(weight)), *set))
-    };
-    let deficit_of = |(set, (weight, count)): (&GroupId, &(Option<u32>, u32))| {
-        (target(weight.unwrap_or(0)).saturating_sub(*count), *set)
-    };
-    let Some((surplus, from)) = counts.iter().filter_map(surplus_of).max() else { return };
-    let Some((deficit, to)) = counts.iter().map(deficit_of).max() else { return };
-    let owned = counts.get(&from).map_or(0, |(_, count)| *count);
-    let count = surplus.min(deficit).min(step_buckets(view, from, owned)) as u16;
-    let Some(((_, first), range)) = ranges.rev().find(|(_, range)| range.owner == from) else {
-        return;
-    };
-    if count > 0 {
-        let first = (*first).max(range.last - (count - 1));
+    let transfers = pair_transfers(&shares);
+    for Transfer { from, to, buckets } in transfers.iter().copied() {
+        let Some(((_, first), range)) = ranges.clone().rfind(|(_, range)| range.owner == from)
+        else {
+            continue;
+        };
+        let senders = transfers.iter().filter(|other| other.to == to).count() as u64;
+        let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
+        let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
+        let count = buckets.min(step_buckets(view, from, shares[&from].owned, bytes)) as u16;
+        let first = (*first).max(range.last.saturating_sub(count - 1));
         steps.push(Step::MoveBuckets { from, to, first, last: range.last });
     }
 }
 
-/// The weight and bucket count of each replica set. The weight is `None` if the replica set cannot
-/// take part in rebalancing.
-type BucketCounts = BTreeMap<GroupId, (Option<u32>, u32)>;
-
-fn total_weight(counts: &BucketCounts) -> u32 {
-    counts.values().filter_map(|(weight, _)| *weight).sum()
+/// The weight of a replica set, the number of buckets that it owns, and the number that it should.
+#[derive(Clone, Copy, Debug)]
+struct Share {
+    weight: u32,
+    owned: u32,
+    quota: u32,
 }
 
-/// Returns how many of `all` buckets a replica set with `weight` should own, rounded up. `weights`
-/// is the total weight of the replica sets that share the buckets.
-fn share(all: u32, weight: u32, weights: u32) -> u32 {
-    (all * weight).div_ceil(weights)
+/// The replica sets that can take part in rebalancing. The others keep their buckets.
+type Shares = BTreeMap<GroupId, Share>;
+
+/// Divides `all` buckets among `shares` by the largest remainder method, so that the quotas add up
+/// exactly. A tie goes to a replica set that already has the additional bucket.
+fn assign_quotas(shares: &mut Shares, all: u32) {
+    let weights: u64 = shares.values().map(|share| u64::from(share.weight)).sum();
+    if weights == 0 {
+        return shares.values_mut().for_each(|share| share.quota = share.owned);
+    }
+    let scaled = |share: &Share| u64::from(all) * u64::from(share.weight);
+    shares.values_mut().for_each(|share| share.quota = (scaled(share) / weights) as u32);
+    let left = all - shares.values().map(|share| share.quota).sum::<u32>();
+    let mut ranked: Vec<&mut Share> = shares.values_mut().collect();
+    ranked.sort_by_key(|share| Reverse((scaled(share) % weights, share.owned > share.quota)));
+    ranked.into_iter().take(left as usize).for_each(|share| share.quota += 1);
+}
+
+/// A number of buckets that one replica set should send to another.
+#[derive(Clone, Copy, Debug)]
+struct Transfer {
+    from: GroupId,
+    to: GroupId,
+    buckets: u32,
+}
+
+/// Returns the next transfer of each replica set that has a surplus.
+///
+/// Surpluses and deficits are matched in the order of the replica sets, like two rows of intervals.
+/// A finished step shortens both rows at the same place, so it never changes the destination of
+/// another step, which may still be in progress.
+fn pair_transfers(shares: &Shares) -> Vec<Transfer> {
+    let deficits =
+        shares.iter().map(|(set, share)| (*set, share.quota.saturating_sub(share.owned)));
+    let mut deficits = deficits.filter(|(_, deficit)| *deficit > 0).peekable();
+    let mut transfers: Vec<Transfer> = Vec::new();
+    for (from, share) in shares {
+        let mut surplus = share.owned.saturating_sub(share.quota);
+        while surplus > 0
+            && let Some((to, deficit)) = deficits.peek_mut()
+        {
+            let buckets = surplus.min(*deficit);
+            if transfers.last().is_none_or(|last| last.from != *from) {
+                transfers.push(Transfer { from: *from, to: *to, buckets });
+            }
+            (surplus, *deficit) = (surplus - buckets, *deficit - buckets);
+            deficits.next_if(|(_, deficit)| *deficit == 0);
+        }
+    }
+    transfers
+}
+
+/// Returns the memory use that the leader of a replica set has last reported.
+fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
+    Some(view.instances.get(&view.groups.get(&set)?.leader?)?.memory)
 }
 
 /// Returns whether a replica set's leader is too low on memory to accept more rows.
 pub(super) fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
-    let leader = view.groups.get(&set).and_then(|status| status.leader);
-    leader
-        .and_then(|id| view.instances.get(&id))
-        .is_some_and(|status| status.memory.is_nearly_full())
+    leader_memory(view, set).is_some_and(|memory| memory.is_nearly_full())
 }
 
 /// Returns how many buckets one rebalancing step should move out of the replica set `from`, which
-/// has `owned` buckets. The count targets [`STEP_BYTES`] at the average bucket size, and is between
-/// 1 and `governor_buckets_at_once`.
-fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32) -> u32 {
-    let leader = view.groups.get(&from).and_then(|status| status.leader);
-    let bytes =
-        leader.and_then(|id| view.instances.get(&id)).map_or(0, |status| status.memory.counted);
+/// has `owned` buckets. The count targets `step_bytes` at the average bucket size, and is between 1
+/// and `governor_buckets_at_once`.
+fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32, step_bytes: u64) -> u32 {
+    let bytes = leader_memory(view, from).map_or(0, |memory| memory.counted);
     let per_bucket = (bytes / u64::from(owned.max(1))).max(1);
-    (STEP_BYTES / per_bucket).clamp(1, view.ring.config_number(parameters::BUCKETS_AT_ONCE)) as u32
+    (step_bytes / per_bucket).clamp(1, view.ring.config_number(parameters::BUCKETS_AT_ONCE)) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn equal_weights(owned: &[u32]) -> Shares {
+        let share = |owned: &u32| Share { weight: 1, owned: *owned, quota: 0 };
+        (1..).map(GroupId).zip(owned.iter().map(share)).collect()
+    }
+
+    #[test]
+    fn quotas_add_up_and_differ_by_at_most_one() {
+        for sets in [1, 7, 667, 2_999] {
+            let mut shares = equal_weights(&vec![0; sets]);
+            assign_quotas(&mut shares, 3_000);
+            let floor = 3_000 / sets as u32;
+            assert!(shares.values().all(|share| (floor..=floor + 1).contains(&share.quota)));
+            assert_eq!(shares.values().map(|share| share.quota).sum::<u32>(), 3_000);
+        }
+    }
+
+    #[test]
+    fn remainder_stays_where_it_is() {
+        let mut shares = equal_weights(&[3, 3, 4]);
+        assign_quotas(&mut shares, 10);
+        assert!(pair_transfers(&shares).is_empty());
+    }
+
+    #[test]
+    fn sources_move_in_parallel_and_keep_their_destinations() {
+        let pairs = |owned: &[u32]| {
+            let mut shares = equal_weights(owned);
+            assign_quotas(&mut shares, 3_000);
+            pair_transfers(&shares).iter().map(|t| (t.from.0, t.to.0)).collect::<Vec<_>>()
+        };
+        assert_eq!(pairs(&[1_500, 1_500, 0, 0]), [(1, 3), (2, 4)]);
+        assert_eq!(pairs(&[1_250, 1_500, 250, 0]), [(1, 3), (2, 4)]);
+        assert_eq!(pairs(&[1_500, 1_000, 0, 500]), [(1, 3), (2, 4)]);
+        assert_eq!(pairs(&[1_500, 1_500, 0]), [(1, 3), (2, 3)]);
+    }
 }

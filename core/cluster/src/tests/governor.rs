@@ -81,8 +81,8 @@ impl ModelCluster {
             unchanged_for: self.unchanged_for,
             memory: MemoryUse {
                 counted: self.stored,
-                limit: 1_000,
-                held: if self.full.contains(id) { 840 } else { 0 },
+                limit: 1_000 << 20,
+                held: if self.full.contains(id) { 840 << 20 } else { 0 },
                 resident: 0,
             },
         };
@@ -416,7 +416,7 @@ fn larger_buckets_move_in_smaller_batches() {
     world.settle();
     world.move_buckets(true);
     world.plan().into_iter().for_each(|step| world.execute(step));
-    for (stored, expected) in [(0, 250), (3000 << 18, 4), (3000 << 30, 1)] {
+    for (stored, expected) in [(0, 250), (3000 << 20, 62), (3000 << 30, 1)] {
         world.stored = stored;
         let [Step::MoveBuckets { first, last, .. }] = world.plan()[..] else { panic!("one step") };
         assert_eq!(last - first + 1, expected, "{stored} bytes");

@@ -137,7 +137,10 @@ impl ShardReplica {
         };
         let (emptied, arrived) = self.ledger.change_buckets(&change);
         emptied.into_iter().for_each(|bucket| self.store.drop_bucket(bucket));
-        if let BucketChange::Arrive(MigrationPart { mut rows, .. }) = change {
+        if let BucketChange::Arrive(MigrationPart { cleared, mut rows, .. }) = change {
+            for table in cleared {
+                arrived.iter().for_each(|bucket| self.store.drop_bucket_of(table, *bucket));
+            }
             rows.retain(|row| arrived.contains(&row.bucket));
             self.store.ingest_rows(entry.index, &rows);
             self.budget.spend(rows.len(), 0);
@@ -247,6 +250,13 @@ impl ShardReplica {
         self.uncommitted = UncommittedEntries::default();
         self.last_schema_entry = LogIndex(0);
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
+        // An entry up to `keep` is not speculated again. If it gives up the frozen buckets, they
+        // must stay frozen until it is applied, because this replica could be reelected before
+        // that.
+        if self.last_release <= self.applied || self.last_release > keep {
+            self.last_release = LogIndex(0);
+            self.ledger.thaw();
+        }
         if self.speculated > keep && !basalt_runtime::canary!(KeepSpeculation) {
             basalt_runtime::sometimes!("shard: speculative writes rolled back on step-down");
             if !basalt_runtime::canary!(KeepUncommittedPrepare) {

@@ -32,8 +32,8 @@ impl Transactions {
         }
     }
 
-    /// Returns whether a table lock or an uncommitted schema change forbids outgoing migrations.
-    pub fn forbid_migrations(&self) -> bool {
+    /// Returns whether any transaction has a strong table lock or an uncommitted schema change.
+    pub fn has_schema_locks(&self) -> bool {
         self.open.values().any(|open| open.draft.pins_buckets)
     }
 

@@ -25,17 +25,18 @@
 //! logs and increments the bucket's epoch:
 //!
 //! ```text
-//!   source        Leave ── rows ──────────────── Given            no owner from Leave to Own
-//!                           │                      │
-//!   destination           Arrive … Arrive ────────Own
+//!   source        rows ── rows ── freeze ── rows ── Given         not served from freeze to Own
+//!                  │       │                 │        │
+//!   destination  Arrive  Arrive       Arrive (last)  Own
 //! ```
 //!
 //! The bucket of the global tables is the exception: its migration makes a copy. The source keeps
 //! its rows at `Given`, and serves them again at `Copied`.
 //!
 //! Transaction records take effect when the leader appends them, and are rolled back if it loses
-//! leadership. Bucket changes take effect only when they commit. The source keeps serving a bucket
-//! until then, and sends its rows only after all writes made in the meantime are committed.
+//! leadership. Bucket changes take effect only when they commit. The freeze is not logged: the
+//! leader stops serving the buckets before it sends their last rows, and a new leader serves them
+//! again unless its log has the `Given` entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -83,13 +84,12 @@ pub struct BucketOwnership {
 pub enum OwnershipState {
     /// The replica set has the rows and serves reads and writes.
     Owned,
-    /// The rows are being migrated to `to`, and can be neither read nor written.
-    Leaving { to: GroupId },
     /// The bucket was handed over to replica set `to` in transfer attempt `attempt`, and its local
     /// rows were dropped. The bucket may have migrated again since.
     Given { to: GroupId, attempt: u64 },
     /// The rows are being received from `from` in the given attempt. `next` is the next expected
-    /// part, and `is_complete` means that the last part has arrived.
+    /// part, which is 0 if the rows were discarded. `is_complete` means that the last part has
+    /// arrived.
     Arriving { from: GroupId, attempt: u64, next: u32, is_complete: bool },
     /// The replica set is leaving the cluster and has dropped its copy of the global tables.
     Dropped,
@@ -98,15 +98,13 @@ pub enum OwnershipState {
 /// A step in the migration of buckets from a source to a destination replica set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BucketChange {
-    /// On the source: stops serving the buckets.
-    Leave { buckets: Vec<BucketId>, to: GroupId },
-    /// On the source: cancels the migration and resumes serving the buckets.
-    Stay { buckets: Vec<BucketId> },
     /// On the destination: ingests one part of the rows.
     Arrive(MigrationPart),
+    /// On the destination: drops the rows of an attempt that the source `from` has abandoned.
+    Discard { from: GroupId, attempt: u64 },
     /// On the source: gives up ownership and drops the rows, because the destination has all of
     /// them.
-    Given { buckets: Vec<BucketId>, attempt: u64 },
+    Given { buckets: Vec<BucketId>, to: GroupId, attempt: u64 },
     /// On the destination: starts serving the buckets.
     Own { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
     /// On the source of a copy of the global tables: resumes serving them, because the ring has
@@ -127,10 +125,13 @@ pub struct MigrationPart {
     pub buckets: Vec<(BucketId, u32)>,
     pub part: u32,
     pub is_last: bool,
+    /// The tables whose rows from earlier parts are dropped first, because they are copied again.
+    pub cleared: Vec<TableId>,
+    /// The rows, which replace or delete those of earlier parts.
     pub rows: Vec<RowWrite>,
 }
 
-wire_struct!(MigrationPart { from, attempt, buckets, part, is_last, rows });
+wire_struct!(MigrationPart { from, attempt, buckets, part, is_last, cleared, rows });
 
 type PreparedKey = (TableId, BucketId, Key);
 
@@ -150,8 +151,13 @@ pub struct Ledger {
     /// The buckets whose state has changed since the replica set was created.
     buckets: BTreeMap<BucketId, BucketOwnership>,
     /// The number of buckets in the `buckets` map that this replica set does not serve, because
-    /// they are leaving, given away or still arriving.
+    /// they are given away or still arriving.
     not_owned: usize,
+    /// The owned buckets that the leader has stopped serving in order to hand them over. This field
+    /// is not replicated.
+    frozen: BTreeSet<BucketId>,
+    /// See [`Ledger::revision`].
+    revision: u64,
     /// The previous transaction records replaced by entries that may still be rolled back, in log
     /// order.
     undo: VecDeque<(LogIndex, TransactionId, Option<TwoPhaseRecord>)>,
@@ -160,7 +166,7 @@ pub struct Ledger {
     changes: u64,
     /// The bucket of each recent ownership change, oldest first.
     changed: VecDeque<BucketId>,
-    /// The number of ownership changes in which a bucket was lost.
+    /// See [`Ledger::departures`].
     departures: u64,
     /// See [`Ledger::copied_at`].
     copied_at: LogIndex,
@@ -337,23 +343,38 @@ impl Ledger {
 
     /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
-        match self.buckets.get(&bucket) {
-            Some(BucketOwnership { state: OwnershipState::Leaving { .. }, .. }) => {
-                basalt_runtime::canary!(ServeLeavingBucket)
-            }
-            Some(ownership) => ownership.state == OwnershipState::Owned,
-            None => self.is_initial_owner(),
+        let logged = self.buckets.get(&bucket).map(|held| held.state == OwnershipState::Owned);
+        logged.unwrap_or_else(|| self.is_initial_owner())
+            && (!self.frozen.contains(&bucket) || basalt_runtime::canary!(ServeLeavingBucket))
+    }
+
+    /// Stops serving `buckets` until they are given away or [thawed](Ledger::thaw). Panics unless
+    /// they are owned and no bucket is frozen.
+    pub fn freeze(&mut self, buckets: &BTreeSet<BucketId>) {
+        assert!(self.frozen.is_empty(), "buckets of two handovers are frozen");
+        for bucket in buckets {
+            assert!(
+                self.owns(*bucket),
+                "{bucket:?} is frozen by a replica set that does not own it"
+            );
+            self.record_change(*bucket);
+        }
+        self.frozen.clone_from(buckets);
+        self.departures += 1;
+        self.revision += 1;
+    }
+
+    /// Resumes serving the frozen buckets. No entry that gives them away may still be applied.
+    pub fn thaw(&mut self) {
+        for bucket in std::mem::take(&mut self.frozen) {
+            self.record_change(bucket);
+            self.revision += 1;
         }
     }
 
-    /// Returns whether this replica set owns `bucket` or has received all its rows in a migration.
-    /// While rows are missing, the source still has all of them.
-    pub fn has_rows_of(&self, bucket: BucketId) -> bool {
-        use OwnershipState::{Arriving, Owned};
-        let ownership = self.ownership(bucket);
-        ownership.is_some_and(|ownership| {
-            matches!(ownership.state, Owned | Arriving { is_complete: true, .. })
-        })
+    /// Returns the buckets that are frozen for a handover.
+    pub fn frozen(&self) -> &BTreeSet<BucketId> {
+        &self.frozen
     }
 
     /// Returns the ring index from which the ring lists every copy of the global tables that was
@@ -364,7 +385,7 @@ impl Ledger {
 
     /// Returns whether this replica set owns every bucket.
     pub fn owns_all(&self) -> bool {
-        self.is_initial_owner() && self.not_owned == 0
+        self.is_initial_owner() && self.not_owned == 0 && self.frozen.is_empty()
     }
 
     /// Returns how many of the cluster's `all` buckets this replica set owns, excluding the bucket
@@ -379,7 +400,8 @@ impl Ledger {
             };
         let began_with = if self.is_initial_owner() { usize::from(all) } else { known };
         // Saturate, because `all` is 0 until the ring's state is known.
-        began_with.saturating_sub(not_owned)
+        let frozen = self.frozen.len() - usize::from(self.frozen.contains(&BucketId::GLOBAL));
+        began_with.saturating_sub(not_owned + frozen)
     }
 
     pub fn ownership(&self, bucket: BucketId) -> Option<BucketOwnership> {
@@ -392,20 +414,21 @@ impl Ledger {
         self.buckets.iter().map(|(bucket, ownership)| (*bucket, *ownership))
     }
 
-    /// Returns the buckets that are being migrated to another replica set.
-    pub fn leaving(&self) -> impl Iterator<Item = BucketId> {
-        let leaves = |(_, ownership): &(_, BucketOwnership)| {
-            matches!(ownership.state, OwnershipState::Leaving { .. })
+    /// Returns the source and attempt number of each migration whose rows are staged here.
+    pub fn staged_attempts(&self) -> BTreeSet<(GroupId, u64)> {
+        let staged = |(_, ownership): (BucketId, BucketOwnership)| match ownership.state {
+            OwnershipState::Arriving { from, attempt, next: 1.., .. } => Some((from, attempt)),
+            _ => None,
         };
-        self.ownerships().filter(leaves).map(|(bucket, _)| bucket)
+        self.ownerships().filter_map(staged).collect()
     }
 
     /// Applies a committed bucket change. A stale or duplicate change has no effect. Returns the
     /// buckets whose rows must be dropped, and the buckets for which the change's rows must be
     /// inserted.
-    pub fn change_buckets(&mut self, change: &BucketChange) -> (Vec<BucketId>, Vec<BucketId>) {
-        use OwnershipState::{Arriving, Dropped, Given, Leaving, Owned};
-        let (mut emptied, mut arrived) = (Vec::new(), Vec::new());
+    pub fn change_buckets(&mut self, change: &BucketChange) -> (Vec<BucketId>, BTreeSet<BucketId>) {
+        use OwnershipState::{Arriving, Dropped, Given, Owned};
+        let (mut emptied, mut arrived) = (Vec::new(), BTreeSet::new());
         let known = |ledger: &Ledger, bucket: BucketId| {
             ledger.ownership(bucket).unwrap_or(BucketOwnership {
                 epoch: 0,
@@ -413,33 +436,24 @@ impl Ledger {
             })
         };
         match change {
-            BucketChange::Leave { buckets, to } => {
+            BucketChange::Discard { from, attempt } => {
+                let (from, attempt) = (*from, *attempt);
+                let staged =
+                    self.ownerships().filter(|(_, held)| held.is_from_attempt(from, attempt));
+                for (bucket, ownership) in staged.collect::<Vec<_>>() {
+                    let state = Arriving { from, attempt, next: 0, is_complete: false };
+                    self.transition(bucket, BucketOwnership { state, ..ownership });
+                    if !basalt_runtime::canary!(KeepRowsOfFailedMove) {
+                        emptied.push(bucket);
+                    }
+                }
+            }
+            BucketChange::Given { buckets, to, attempt } => {
                 for bucket in buckets {
                     let ownership = known(self, *bucket);
                     if ownership.state == Owned {
-                        self.transition(
-                            *bucket,
-                            BucketOwnership { state: Leaving { to: *to }, ..ownership },
-                        );
-                    }
-                }
-            }
-            BucketChange::Stay { buckets } => {
-                for bucket in buckets {
-                    let ownership = known(self, *bucket);
-                    if matches!(ownership.state, Leaving { .. }) {
-                        self.transition(*bucket, BucketOwnership { state: Owned, ..ownership });
-                    }
-                }
-            }
-            BucketChange::Given { buckets, attempt } => {
-                for bucket in buckets {
-                    let ownership = known(self, *bucket);
-                    if let Leaving { to } = ownership.state {
-                        self.transition(
-                            *bucket,
-                            BucketOwnership { state: Given { to, attempt: *attempt }, ..ownership },
-                        );
+                        let state = Given { to: *to, attempt: *attempt };
+                        self.transition(*bucket, BucketOwnership { state, ..ownership });
                         emptied.extend(Some(*bucket).filter(|bucket| *bucket != BucketId::GLOBAL));
                     }
                 }
@@ -476,7 +490,7 @@ impl Ledger {
                     let MigrationPart { from, attempt, part, is_last, .. } = *arrival;
                     let state = Arriving { from, attempt, next: part + 1, is_complete: is_last };
                     self.transition(*bucket, BucketOwnership { epoch: *epoch, state });
-                    arrived.push(*bucket);
+                    arrived.insert(*bucket);
                 }
             }
             BucketChange::Own { buckets, from, attempt } => {
@@ -496,13 +510,12 @@ impl Ledger {
     /// Moves `bucket` to the next step of a migration. Panics if the step could give the bucket two
     /// owners or an owner without its rows.
     fn transition(&mut self, bucket: BucketId, new: BucketOwnership) {
-        use OwnershipState::{Arriving, Dropped, Given, Leaving, Owned};
+        use OwnershipState::{Arriving, Dropped, Given, Owned};
         let old = self.ownership(bucket);
         let (state, epoch) = (old.map(|old| old.state), old.map_or(0, |old| old.epoch));
         let is_valid_step = matches!(
             (state, new.state),
-            (Some(Owned), Leaving { .. } | Dropped)
-                | (Some(Leaving { .. }), Owned | Given { .. })
+            (Some(Owned), Given { .. } | Dropped)
                 | (None | Some(Given { .. } | Arriving { .. }), Arriving { .. })
                 | (Some(Arriving { is_complete: true, .. }), Owned)
         );
@@ -525,14 +538,29 @@ impl Ledger {
         let replaced = self.buckets.insert(bucket, ownership);
         self.not_owned -= usize::from(replaced.is_some_and(|h| h.state != OwnershipState::Owned));
         self.not_owned += usize::from(!is_owned);
+        self.frozen.remove(&bucket);
+        let is_partial =
+            matches!(ownership.state, OwnershipState::Arriving { is_complete: false, .. });
+        self.revision += u64::from(!is_partial);
         if is_owned != before {
-            self.changes += 1;
             self.departures += u64::from(before);
-            self.changed.push_back(bucket);
-            if self.changed.len() > CHANGE_HISTORY_MAX {
-                self.changed.pop_front();
-            }
+            self.record_change(bucket);
         }
+    }
+
+    /// Records that this replica set has started or stopped serving `bucket`.
+    fn record_change(&mut self, bucket: BucketId) {
+        self.changes += 1;
+        self.changed.push_back(bucket);
+        if self.changed.len() > CHANGE_HISTORY_MAX {
+            self.changed.pop_front();
+        }
+    }
+
+    /// Returns a counter that increases whenever a bucket changes its owner, is frozen or thawed,
+    /// or has arrived completely.
+    pub fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Returns the number of ownership changes so far, to pass to [`Ledger::changed_since`] later.
@@ -601,35 +629,13 @@ impl BucketOwnership {
 }
 
 impl MigrationPart {
-    /// Creates the part that cancels a migration of `buckets` (each with its new epoch) from the
-    /// replica set `from`. It starts transfer attempt `attempt` without any rows, so the
-    /// destination drops the rows of earlier attempts.
-    pub fn cancellation(
-        from: GroupId,
-        attempt: u64,
-        buckets: Vec<(BucketId, u32)>,
-    ) -> MigrationPart {
-        MigrationPart { from, attempt, buckets, part: 0, is_last: false, rows: Vec::new() }
-    }
-
-    pub fn is_cancellation(&self) -> bool {
-        self.part == 0 && !self.is_last && self.rows.is_empty()
-    }
-
-    /// Returns whether this part replaces an earlier transfer of a bucket: `ownership` shows the
-    /// bucket arriving in `epoch` from the same source, but in an earlier attempt.
-    pub fn supersedes(&self, ownership: BucketOwnership, epoch: u32) -> bool {
-        let is_earlier = matches!(ownership.state, OwnershipState::Arriving { from, attempt, .. }
-            if from == self.from && attempt < self.attempt);
-        is_earlier && ownership.epoch == epoch
-    }
-
     /// Returns whether the destination should accept this part for a bucket that is in the state
     /// `ownership` and is to be owned in `epoch`. The part must be the next one of the current
     /// transfer attempt, or the first one of a newer attempt or epoch.
     fn is_next_part(&self, ownership: BucketOwnership, epoch: u32) -> bool {
         let MigrationPart { from, attempt, part, .. } = *self;
         match ownership.state {
+            OwnershipState::Arriving { next: 0, .. } => part == 0 && epoch >= ownership.epoch,
             OwnershipState::Arriving { next, .. }
                 if ownership.epoch == epoch && ownership.is_from_attempt(from, attempt) =>
             {
@@ -641,9 +647,7 @@ impl MigrationPart {
             OwnershipState::Arriving { .. } | OwnershipState::Given { .. } => {
                 part == 0 && epoch > ownership.epoch
             }
-            OwnershipState::Owned | OwnershipState::Leaving { .. } | OwnershipState::Dropped => {
-                false
-            }
+            OwnershipState::Owned | OwnershipState::Dropped => false,
         }
     }
 }
@@ -703,10 +707,6 @@ impl Wire for BucketOwnership {
         match self.state {
             OwnershipState::Owned => w.u8(1),
             OwnershipState::Dropped => w.u8(20),
-            OwnershipState::Leaving { to } => {
-                w.u8(2);
-                to.write(w);
-            }
             OwnershipState::Given { to, attempt } => {
                 w.u8(3);
                 to.write(w);
@@ -727,7 +727,6 @@ impl Wire for BucketOwnership {
         let state = match r.u8()? {
             1 => OwnershipState::Owned,
             20 => OwnershipState::Dropped,
-            2 => OwnershipState::Leaving { to: Wire::read(r)? },
             3 => OwnershipState::Given { to: Wire::read(r)?, attempt: Wire::read(r)? },
             4 => OwnershipState::Arriving {
                 from: Wire::read(r)?,
@@ -744,27 +743,24 @@ impl Wire for BucketOwnership {
 impl Wire for BucketChange {
     fn write(&self, w: &mut Writer) {
         match self {
-            BucketChange::Leave { buckets, to } => {
+            BucketChange::Discard { from, attempt } => {
                 w.u8(1);
-                buckets.write(w);
-                to.write(w);
+                from.write(w);
+                attempt.write(w);
             }
             BucketChange::Copied { listed_at } => {
                 w.u8(20);
                 listed_at.write(w);
             }
             BucketChange::DropCopy => w.u8(21),
-            BucketChange::Stay { buckets } => {
-                w.u8(2);
-                buckets.write(w);
-            }
             BucketChange::Arrive(arrival) => {
                 w.u8(3);
                 arrival.write(w);
             }
-            BucketChange::Given { buckets, attempt } => {
+            BucketChange::Given { buckets, to, attempt } => {
                 w.u8(4);
                 buckets.write(w);
+                to.write(w);
                 attempt.write(w);
             }
             BucketChange::Own { buckets, from, attempt } => {
@@ -778,12 +774,15 @@ impl Wire for BucketChange {
 
     fn read(r: &mut Reader) -> CodecResult<BucketChange> {
         Ok(match r.u8()? {
-            1 => BucketChange::Leave { buckets: Wire::read(r)?, to: Wire::read(r)? },
-            2 => BucketChange::Stay { buckets: Wire::read(r)? },
+            1 => BucketChange::Discard { from: Wire::read(r)?, attempt: Wire::read(r)? },
             20 => BucketChange::Copied { listed_at: Wire::read(r)? },
             21 => BucketChange::DropCopy,
             3 => BucketChange::Arrive(Wire::read(r)?),
-            4 => BucketChange::Given { buckets: Wire::read(r)?, attempt: Wire::read(r)? },
+            4 => BucketChange::Given {
+                buckets: Wire::read(r)?,
+                to: Wire::read(r)?,
+                attempt: Wire::read(r)?,
+            },
             5 => BucketChange::Own {
                 buckets: Wire::read(r)?,
                 from: Wire::read(r)?,
@@ -823,6 +822,7 @@ mod tests {
             buckets,
             part,
             is_last,
+            cleared: Vec::new(),
             rows: Vec::new(),
         })
     }
@@ -833,7 +833,8 @@ mod tests {
         let (bucket, to) = (BucketId(7), GroupId(2));
         let own = |attempt| BucketChange::Own { buckets: vec![bucket], from: GroupId(1), attempt };
         assert!(source.owns_all() && source.owns(bucket) && destination.owned_count(3000) == 0);
-        source.change_buckets(&BucketChange::Leave { buckets: vec![bucket], to });
+        source.freeze(&[bucket].into());
+        assert_eq!(source.owned_count(3000), 2999);
         assert!(!source.owns(bucket) && !source.owns_all() && source.owns(BucketId(8)));
         destination.change_buckets(&arrival(2, 1, 0, false));
         destination.change_buckets(&arrival(2, 1, 2, true));
@@ -842,16 +843,16 @@ mod tests {
         // The source retries, and parts of its first attempt arrive late.
         assert_eq!(
             destination.change_buckets(&arrival(2, 2, 0, false)),
-            (vec![bucket], vec![bucket])
+            (vec![bucket], [bucket].into())
         );
-        assert_eq!(destination.change_buckets(&arrival(2, 1, 0, false)), (vec![], vec![]));
+        assert_eq!(destination.change_buckets(&arrival(2, 1, 0, false)), (vec![], [].into()));
         destination.change_buckets(&arrival(2, 1, 1, true));
         destination.change_buckets(&own(2));
         assert!(!destination.owns(bucket));
         destination.change_buckets(&arrival(2, 2, 1, true));
-        let given = BucketChange::Given { buckets: vec![bucket], attempt: 2 };
-        assert_eq!(source.change_buckets(&given), (vec![bucket], vec![]));
-        source.change_buckets(&BucketChange::Stay { buckets: vec![bucket] });
+        let given = BucketChange::Given { buckets: vec![bucket], to, attempt: 2 };
+        assert_eq!(source.change_buckets(&given), (vec![bucket], [].into()));
+        source.thaw();
         destination.change_buckets(&own(1));
         assert!(!source.owns(bucket) && !destination.owns(bucket));
         destination.change_buckets(&own(2));
@@ -861,49 +862,60 @@ mod tests {
                 && !destination.owns_all()
         );
         // A stale part must not drop the rows of an owned bucket.
-        assert_eq!(destination.change_buckets(&arrival(2, 3, 0, false)), (vec![], vec![]));
+        assert_eq!(destination.change_buckets(&arrival(2, 3, 0, false)), (vec![], [].into()));
         assert!(destination.owns(bucket));
     }
 
+    #[test]
+    fn only_the_named_attempt_is_discarded_and_cannot_be_owned_afterward() {
+        let (mut ledger, bucket, from) = (Ledger::new(GroupId(2)), BucketId(7), GroupId(1));
+        ledger.change_buckets(&arrival(2, 5, 0, true));
+        assert_eq!(ledger.change_buckets(&BucketChange::Discard { from, attempt: 4 }).0, []);
+        assert_eq!(ledger.staged_attempts(), [(from, 5)].into());
+        assert_eq!(ledger.change_buckets(&BucketChange::Discard { from, attempt: 5 }).0, [bucket]);
+        ledger.change_buckets(&arrival(2, 5, 1, true));
+        ledger.change_buckets(&BucketChange::Own { buckets: vec![bucket], from, attempt: 5 });
+        assert!(!ledger.owns(bucket) && ledger.staged_attempts().is_empty());
+    }
+
     proptest! {
-        /// Checks that rolling back to a log entry restores the ledger as of that entry, and that
-        /// the ledger survives encoding and decoding.
-        #[test]
-        fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
-            let mut ledger = Ledger::new(GroupId(1));
-            let mut retained = ledger.digest();
-            for (at, (operation, number)) in steps.into_iter().enumerate() {
-                let index = LogIndex(at as u64 + 1);
-                let (id, buckets) = (id(number.into()), vec![BucketId(number.into())]);
-                match operation {
-                    0 | 1 if ledger.transaction(id).is_none() => {
-                        let (primary, writes) = (GroupId(1), vec![write(number)]);
-                        ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new() });
+            /// Checks that rolling back to a log entry restores the ledger as of that entry, and that
+            /// the ledger survives encoding and decoding.
+            #[test]
+            fn undo_and_codec_preserve_state(steps in prop::collection::vec((0..9u8, 0..4u8), 0..40), keep in 0..40u64) {
+                let mut ledger = Ledger::new(GroupId(1));
+                let mut retained = ledger.digest();
+                for (at, (operation, number)) in steps.into_iter().enumerate() {
+                    let index = LogIndex(at as u64 + 1);
+                    let (id, buckets) = (id(number.into()), vec![BucketId(number.into())]);
+                    match operation {
+                        0 | 1 if ledger.transaction(id).is_none() => {
+                            let (primary, writes) = (GroupId(1), vec![write(number)]);
+                            ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new() });
+                        }
+                        2 => drop(ledger.end(index, id, true, &[GroupId(2)])),
+                        3 => drop(ledger.end(index, id, false, &[])),
+                        4 => ledger.forget(index, &[id]),
+                        7 if index.0 <= keep => {
+    let given = BucketChange::Given { buckets, to: GroupId(2), attempt: 1 };
+    ledger.change_buckets(&given);
+    }
+                        _ => {}
                     }
-                    2 => drop(ledger.end(index, id, true, &[GroupId(2)])),
-                    3 => drop(ledger.end(index, id, false, &[])),
-                    4 => ledger.forget(index, &[id]),
-                    5 if index.0 <= keep => {
-                        ledger.change_buckets(&BucketChange::Leave { buckets, to: GroupId(2) });
+                    if index.0 == keep {
+                        retained = ledger.digest();
                     }
-                    6 if index.0 <= keep => drop(ledger.change_buckets(&BucketChange::Stay { buckets })),
-                    7 if index.0 <= keep => drop(ledger.change_buckets(&BucketChange::Given { buckets, attempt: 1 })),
-                    _ => {}
                 }
-                if index.0 == keep {
-                    retained = ledger.digest();
+                ledger.committed(LogIndex(0));
+                let mut w = Writer::new();
+                ledger.write(&mut w);
+                let read = Ledger::read(&mut Reader::new(w.into_bytes(), "ledger")).unwrap();
+                prop_assert_eq!(read.digest(), ledger.digest());
+                prop_assert_eq!(read.not_owned, ledger.not_owned);
+                prop_assert_eq!(&read.writers, &ledger.writers);
+                if keep > 0 && keep <= ledger.undo.back().map_or(0, |(at, ..)| at.0) {
+                    prop_assert_eq!(ledger.as_of(LogIndex(keep)).digest(), retained);
                 }
-            }
-            ledger.committed(LogIndex(0));
-            let mut w = Writer::new();
-            ledger.write(&mut w);
-            let read = Ledger::read(&mut Reader::new(w.into_bytes(), "ledger")).unwrap();
-            prop_assert_eq!(read.digest(), ledger.digest());
-            prop_assert_eq!(read.not_owned, ledger.not_owned);
-            prop_assert_eq!(&read.writers, &ledger.writers);
-            if keep > 0 && keep <= ledger.undo.back().map_or(0, |(at, ..)| at.0) {
-                prop_assert_eq!(ledger.as_of(LogIndex(keep)).digest(), retained);
             }
         }
-    }
 }

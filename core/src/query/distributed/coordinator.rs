@@ -39,12 +39,8 @@ use crate::wait::{self, next_turn};
 /// The maximum number of retries after serialization failures before the error is returned to the
 /// client.
 const RETRIES_MAX: u32 = 20;
-/// The number of optimistic attempts before a query takes a global snapshot, or a write pins the
-/// buckets.
+/// The number of optimistic attempts before a query takes a global snapshot.
 const OPTIMISTIC_ATTEMPTS: u32 = 2;
-
-/// The timeout for pinning the buckets of all replica sets.
-const PIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Executes a distributed statement to completion, and commits it if it is an autocommit statement.
 pub async fn run(
@@ -83,6 +79,7 @@ pub async fn run(
                 // After the restart, a new leader may recreate its part without the snapshot.
                 transaction.drop_global_snapshot();
             }
+            transaction.forget_unused_participants();
         }
         let outcome = result?;
         transaction.next_statement();
@@ -98,9 +95,6 @@ pub async fn run(
         transaction.begin_statement();
         let (is_query, is_optimistic) =
             (is_read_only(statement.prepared), attempts < OPTIMISTIC_ATTEMPTS);
-        if !is_query && !is_optimistic {
-            pin_buckets(instance, &transaction).await;
-        }
         // A single query is the same at every isolation level.
         let result = if is_query && !is_optimistic {
             let tables = statement.prepared.access.tables().collect();
@@ -122,6 +116,7 @@ pub async fn run(
             }
         };
         commit::forget(instance, &transaction);
+        let is_moving = done.as_ref().is_err_and(SqlError::is_bucket_not_owned);
         match done {
             done if !statement.side_effects.is_reversible() => return done,
             Err(error) if is_retryable_conflict(&error) && attempts < RETRIES_MAX => attempts += 1,
@@ -130,7 +125,11 @@ pub async fn run(
         interrupt.check()?;
         basalt_runtime::sometimes!("statement: distributed retry after a conflict");
         rows.restart();
-        back_off(instance, attempts).await;
+        match is_moving {
+            // Outwait the handover instead of escalating to a global snapshot.
+            true => wait::pause(instance).await,
+            false => back_off(instance, attempts).await,
+        }
     }
 }
 
@@ -173,11 +172,7 @@ async fn run_in_transaction(
     rows: &mut dyn RowSink,
 ) -> SqlResult<ExecOutcome> {
     let parts = transaction.participants();
-    // A snapshot covers only the replica sets that own buckets, so it could not validate earlier
-    // reads on one that has been drained since.
-    let owns_buckets =
-        |(group, _): &(_, bool)| instance.borrow().bucket_map.groups().contains(group);
-    let may_take_snapshot = may_take_snapshot(&statement) && parts.iter().all(owns_buckets);
+    let may_take_snapshot = may_take_snapshot(&statement);
     // Until the client has seen a row, the transaction can start over after any conflict.
     let may_start_over = may_take_snapshot && parts.is_empty();
     let may_retry = |error: &SqlError| match may_start_over {
@@ -295,18 +290,6 @@ async fn run_on_global_snapshot(
     };
     global_snapshot::take(instance, transaction, routes.groups(), tables, deadline).await?;
     run_once(instance, statement, transaction, interrupt, rows).await
-}
-
-/// Blocks bucket migrations for a few seconds. A statement that writes many rows accesses most
-/// buckets, and could otherwise starve during a rebalance.
-async fn pin_buckets(instance: &InstanceHandle, transaction: &Transaction) {
-    let (routes, deadline) = {
-        let state = instance.borrow();
-        (state.bucket_map.clone(), state.now.mono + PIN_TIMEOUT)
-    };
-    // Ignore failures, because pinning is only an optimization and an unreachable replica set may
-    // be irrelevant to the statement.
-    drop(global_snapshot::pin_buckets(instance, transaction.id(), routes.groups(), deadline).await);
 }
 
 /// Returns whether `error` is a serialization failure or deadlock that a retry with the same plan

@@ -20,7 +20,7 @@ use basalt_plan::fragment::Fragment;
 use basalt_session::Interrupt;
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
-use basalt_shard::transactions::transaction_lost;
+use basalt_shard::transactions::{BucketHold, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
 use bytes::Bytes;
@@ -91,6 +91,7 @@ struct FragmentSnapshot {
     columns: ColumnsRead,
     at: Timestamp,
     _hold: GcPin,
+    _buckets: BucketHold,
     term: Option<Term>,
     /// The table's definition version (`Store::definition_epoch`) when the fragment started.
     table_version: Option<u64>,
@@ -165,6 +166,7 @@ impl State {
             columns,
             at,
             _hold: shard.store.pin(AsOf::ts(at)),
+            _buckets: self.transactions.hold_buckets(progress.id, self.now.mono),
             term: shard.leader_term(),
             table_version: shard.store.definition_epoch(table),
             ownership_changes: shard.ledger.changes(),

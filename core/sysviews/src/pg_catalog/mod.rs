@@ -31,6 +31,7 @@ pub mod functions;
 mod information_schema;
 mod operator_classes;
 mod privilege_views;
+mod rebalance_progress;
 mod relations;
 mod sequences;
 mod server_objects;
@@ -68,6 +69,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&operator_classes::TABLE])
         .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
+        .chain([&rebalance_progress::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain(stubs::tables())

@@ -1,0 +1,213 @@
+//! The rows that the source of a migration sends while it keeps serving the buckets.
+//!
+//! ```text
+//!   scan       the newest rows of each table, in batches
+//!   catch up   the newest version of each key that was written since the copy began
+//! ```
+//!
+//! A destination that applies all batches in order has the same rows as the source at any moment at
+//! which the copy [is complete](BucketCopy::is_complete). The batches may contain uncommitted
+//! writes of the leader, because the entry that gives up the buckets follows them in the same term.
+//!
+//! A table with an uncommitted schema change is left for later. Once its definition has changed, it
+//! is copied again, because a rewrite or `TRUNCATE` replaces its rows without writing to its keys.
+//! Other tables are not affected, so frequent DDL does not keep a long copy from finishing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use basalt_base::{BucketId, CatalogVersion, TableId, Timestamp};
+use basalt_runtime::WorkKind;
+use basalt_storage::{ChangeTracker, Store};
+use basalt_types::RowWrite;
+use bytes::Bytes;
+
+use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
+use crate::schema_change::FENCED;
+
+/// The maximum number of keys that one batch examines, including those without a row to send.
+const KEYS_EXAMINED_MAX: usize = 2 * TURN_ROWS;
+
+/// The progress of copying some buckets.
+#[derive(Debug)]
+pub struct BucketCopy {
+    buckets: BTreeSet<BucketId>,
+    tables: BTreeMap<TableId, TableCopy>,
+    changes: ChangeTracker,
+}
+
+#[derive(Debug)]
+struct TableCopy {
+    /// The definition under which the table is being copied.
+    version: CatalogVersion,
+    scan: ScanProgress,
+    /// Whether the table must wait for the outcome of a schema change.
+    is_deferred: bool,
+    /// Whether the destination may have rows from a scan under an earlier definition.
+    must_clear: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum ScanProgress {
+    NotStarted,
+    After(BucketId, Vec<u8>),
+    Done,
+}
+
+/// One turn's share of a copy.
+#[derive(Debug, Default)]
+pub struct RowBatch {
+    /// The tables whose rows from earlier batches the destination must drop first.
+    pub cleared: Vec<TableId>,
+    pub rows: Vec<RowWrite>,
+    bytes: usize,
+    examined: usize,
+}
+
+impl RowBatch {
+    pub fn is_empty(&self) -> bool {
+        self.cleared.is_empty() && self.rows.is_empty()
+    }
+
+    fn is_full(&self, rows_max: usize) -> bool {
+        self.rows.len() >= rows_max
+            || self.bytes >= TURN_BYTES
+            || self.examined >= KEYS_EXAMINED_MAX
+    }
+
+    fn push(&mut self, table: TableId, bucket: BucketId, key: &[u8], row: Option<&[u8]>) {
+        self.bytes += key.len() + row.map_or(0, <[u8]>::len);
+        let (key, row) = (Bytes::copy_from_slice(key), row.map(Bytes::copy_from_slice));
+        self.rows.push(RowWrite { table, bucket, key, row });
+    }
+}
+
+impl BucketCopy {
+    /// Starts copying `buckets`. The copy is valid only in the current leader term of `shard`.
+    pub fn begin(shard: &mut ShardReplica, buckets: BTreeSet<BucketId>) -> BucketCopy {
+        let changes = shard.store.track_changes(buckets.clone());
+        let mut copy = BucketCopy { buckets, tables: BTreeMap::new(), changes };
+        copy.refresh(shard);
+        copy
+    }
+
+    /// Takes note of the tables that were created, changed or dropped since the last call.
+    pub fn refresh(&mut self, shard: &ShardReplica) {
+        self.tables.retain(|id, _| shard.store.table(*id).is_some());
+        for table in shard.store.tables() {
+            let (version, scan) = (table.version, ScanProgress::NotStarted);
+            let new = TableCopy { version, scan, is_deferred: false, must_clear: false };
+            let copy = self.tables.entry(table.id).or_insert(new);
+            copy.is_deferred = version == FENCED || shard.is_claimed(table.id);
+            if copy.is_deferred || copy.version == version {
+                continue;
+            }
+            copy.version = version;
+            if copy.scan != ScanProgress::NotStarted
+                && !basalt_runtime::canary!(SkipCopyOfRewrittenTable)
+            {
+                basalt_runtime::sometimes!("buckets: a changed table is copied again");
+                (copy.scan, copy.must_clear) = (ScanProgress::NotStarted, true);
+            }
+        }
+    }
+
+    /// Returns whether every table has been scanned under its current definition.
+    pub fn is_scanned(&self) -> bool {
+        self.tables.values().all(|copy| copy.scan == ScanProgress::Done && !copy.is_deferred)
+    }
+
+    /// Returns whether a scan can make progress now.
+    pub fn can_scan(&self) -> bool {
+        self.tables.values().any(|copy| copy.scan != ScanProgress::Done && !copy.is_deferred)
+    }
+
+    /// Returns whether the batches so far contain all current rows.
+    pub fn is_complete(&self) -> bool {
+        self.is_scanned() && self.changes.rows() == 0
+    }
+
+    /// Returns the written keys that have yet to be sent.
+    pub fn backlog(&self) -> &ChangeTracker {
+        &self.changes
+    }
+
+    /// Returns the definition version under which `table` is being copied.
+    pub fn version_of(&self, table: TableId) -> Option<CatalogVersion> {
+        self.tables.get(&table).map(|copy| copy.version)
+    }
+
+    /// Returns the next batch, with at most `rows_max` rows. It can be empty before the copy is
+    /// complete.
+    pub fn next_batch(&mut self, shard: &ShardReplica, rows_max: usize) -> RowBatch {
+        self.refresh(shard);
+        let (store, mut batch) = (&shard.store, RowBatch::default());
+        let source = ScanSource { store, buckets: &self.buckets, changes: &self.changes, rows_max };
+        for (id, copy) in &mut self.tables {
+            if copy.is_deferred || copy.scan == ScanProgress::Done || batch.is_full(rows_max) {
+                continue;
+            }
+            batch.cleared.extend(std::mem::take(&mut copy.must_clear).then_some(*id));
+            copy.scan = source.scan(*id, &copy.scan, &mut batch);
+        }
+        self.add_changes(store, &mut batch, rows_max);
+        store.work().add(WorkKind::Scan, batch.examined);
+        batch
+    }
+
+    /// Fills the rest of `batch` with the newest versions of written keys.
+    fn add_changes(&self, store: &Store, batch: &mut RowBatch, rows_max: usize) {
+        let is_ready = |table| self.tables.get(&table).is_none_or(|copy| !copy.is_deferred);
+        while !batch.is_full(rows_max)
+            && let Some((table, bucket, key)) = self.changes.pop(is_ready)
+        {
+            batch.examined += 1;
+            let newest = store.get(table, bucket, key.as_slice(), Timestamp::MAX);
+            let row = newest.and_then(|seen| seen.row);
+            let is_omitted = row.is_none() && basalt_runtime::canary!(CatchUpOmitsDeletes);
+            if self.tables.contains_key(&table) && !is_omitted {
+                basalt_runtime::sometimes!("buckets: a row is sent after a concurrent write");
+                batch.push(table, bucket, key.as_slice(), row);
+            }
+        }
+    }
+}
+
+/// The rows that a scan reads.
+struct ScanSource<'a> {
+    store: &'a Store,
+    buckets: &'a BTreeSet<BucketId>,
+    changes: &'a ChangeTracker,
+    rows_max: usize,
+}
+
+impl ScanSource<'_> {
+    /// Adds the rows of `table` that follow `from` to `batch` until that is full, and returns the new
+    /// position. Skips the rows in the backlog, so that it overtakes writers that append rows.
+    fn scan(&self, table: TableId, from: &ScanProgress, batch: &mut RowBatch) -> ScanProgress {
+        let ScanSource { store, buckets, changes, rows_max } = *self;
+        let (Some(first), Some(last)) = (buckets.first(), buckets.last()) else {
+            return ScanProgress::Done;
+        };
+        let (first, after) = match from {
+            ScanProgress::After(bucket, key) => (*bucket, Bound::Excluded(key.as_slice())),
+            _ => (*first, Bound::Unbounded),
+        };
+        let stored = store.buckets_from(table, first).take_while(|bucket| bucket <= last);
+        for bucket in stored.filter(|bucket| buckets.contains(bucket)) {
+            let start = if bucket == first { after } else { Bound::Unbounded };
+            for (key, seen) in store.scan(table, bucket, (start, Bound::Unbounded), Timestamp::MAX)
+            {
+                let key = key.to_key();
+                batch.examined += 1;
+                if seen.row.is_some() && !changes.contains(&(table, bucket, key.clone())) {
+                    batch.push(table, bucket, key.as_slice(), seen.row);
+                }
+                if batch.is_full(rows_max) {
+                    return ScanProgress::After(bucket, key.as_slice().to_vec());
+                }
+            }
+        }
+        ScanProgress::Done
+    }
+}

@@ -1,0 +1,137 @@
+//! Finds the transactions and statements that depend on buckets staying in this replica set.
+//!
+//! Read sets, row locks and buffered writes exist only on this leader and do not move with a
+//! bucket. A handover therefore waits for the transactions that have any of them in its buckets.
+
+use std::collections::BTreeSet;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use basalt_base::{BucketId, InstanceId, TransactionId};
+use basalt_runtime::Mono;
+
+use super::{AlsoAffected, BucketHold, BucketUser, OpenTransaction, Transactions};
+use crate::replica::ShardReplica;
+use crate::row_locks::bucket_of;
+use crate::txn::ReadSet;
+
+/// The longest that a transaction can pin the buckets before it has taken its global snapshot.
+const PIN_MAX: Duration = Duration::from_secs(5);
+/// The number of row locks above which a transaction is assumed to have some in every bucket.
+const LOCKS_EXAMINED_MAX: usize = 1_000;
+
+impl Transactions {
+    /// Makes handovers wait until the transaction `id` ends or the pin expires, so that it can take
+    /// a global snapshot.
+    pub fn pin_buckets(&mut self, id: TransactionId, now: Mono) {
+        self.bucket_pins.insert(id, now);
+    }
+
+    /// Drops the bucket pins that have expired.
+    pub fn drop_old_pins(&mut self, now: Mono) {
+        self.bucket_pins.retain(|_, since| now < *since + PIN_MAX);
+    }
+
+    /// Returns whether any transaction reads a global snapshot or is about to take one.
+    pub fn has_pinned_buckets(&self) -> bool {
+        !self.bucket_pins.is_empty() || self.open.values().any(|open| open.is_pinned)
+    }
+
+    /// Makes handovers wait for a statement of the transaction `id` until the guard is dropped.
+    pub fn hold_buckets(&mut self, id: TransactionId, now: Mono) -> BucketHold {
+        let statement = Rc::new((id, now));
+        self.holds.retain(|hold| hold.strong_count() > 0);
+        self.holds.push(Rc::downgrade(&statement));
+        BucketHold { _statement: statement }
+    }
+
+    /// Returns whether the transaction `id` is open on this leader or runs a long statement on it.
+    pub fn is_active(&self, id: TransactionId) -> bool {
+        self.contains(id) || self.holds.iter().filter_map(Weak::upgrade).any(|hold| hold.0 == id)
+    }
+
+    /// Returns whether an open transaction began on this leader less than `age` before `now`.
+    pub fn has_younger_than(&self, age: Duration, now: Mono) -> bool {
+        self.open.values().any(|open| now.since(open.opened_at) < age)
+    }
+
+    /// Returns the users of `buckets`. A transaction can be listed several times.
+    pub fn users_of(
+        &self,
+        shard: &ShardReplica,
+        buckets: &BTreeSet<BucketId>,
+        also: AlsoAffected,
+    ) -> Vec<BucketUser> {
+        let is_affected = |(id, open): &(&TransactionId, &OpenTransaction)| {
+            also == AlsoAffected::All
+                || also == AlsoAffected::Serializable && !open.is_read_committed
+                || open.uses_any(buckets)
+                || self.has_locks_in(**id, buckets)
+        };
+        let open = self.open.iter().filter(is_affected).map(|(id, open)| BucketUser {
+            id: *id,
+            since: Some(open.opened_at),
+            is_abortable: !open.draft.pins_buckets,
+        });
+        let holds = self.holds.iter().filter_map(Weak::upgrade).map(|hold| *hold);
+        let pins = self.bucket_pins.iter().map(|(id, since)| (*id, *since));
+        let running = holds.chain(pins);
+        let running =
+            running.map(|(id, at)| BucketUser { id, since: Some(at), is_abortable: true });
+        let logged = logged_users(shard, buckets);
+        let logged = logged.map(|id| BucketUser { id, since: None, is_abortable: false });
+        let is_ignored = |user: &BucketUser| {
+            basalt_runtime::canary!(SendRowsEarly) && shard.ledger.transaction(user.id).is_some()
+        };
+        open.chain(running).chain(logged).filter(|user| !is_ignored(user)).collect()
+    }
+
+    fn has_locks_in(&self, id: TransactionId, buckets: &BTreeSet<BucketId>) -> bool {
+        let mut locked = self.locks.keys_of(id, u64::MAX).filter_map(bucket_of);
+        self.locks.held_by(id) > LOCKS_EXAMINED_MAX || locked.any(|at| buckets.contains(&at))
+    }
+}
+
+/// Returns the transactions in the log that may still change rows of `buckets`, possibly from
+/// earlier terms.
+fn logged_users<'a>(
+    shard: &'a ShardReplica,
+    buckets: &'a BTreeSet<BucketId>,
+) -> impl Iterator<Item = TransactionId> + 'a {
+    let prepared = shard.ledger.prepared().filter(|(_, prepared)| {
+        prepared.writes.iter().any(|write| buckets.contains(&write.bucket))
+    });
+    let large = shard.store.has_intents().then(|| BucketUser::large_commit(shard).id);
+    prepared.map(|(id, _)| id).chain(shard.drafts().keys().copied()).chain(large)
+}
+
+impl BucketUser {
+    /// Returns the user that stands for the large commit in progress on `shard`. Its ID belongs to
+    /// no instance, and differs from that of the previous large commit.
+    pub fn large_commit(shard: &ShardReplica) -> BucketUser {
+        let number = shard.store.last_resolved_decision().0 + 1;
+        let id = TransactionId { instance: InstanceId(0), number };
+        BucketUser { id, since: None, is_abortable: false }
+    }
+}
+
+impl OpenTransaction {
+    /// Returns whether the transaction has read or written any of `buckets`, or relies on all of
+    /// them.
+    fn uses_any(&self, buckets: &BTreeSet<BucketId>) -> bool {
+        let has_read =
+            |reads: &ReadSet| reads.buckets().is_none_or(|read| !read.is_disjoint(buckets));
+        let has_written = |table| {
+            let first = buckets.first().copied().unwrap_or(BucketId::GLOBAL);
+            self.writes.buckets_from(table, first).any(|bucket| buckets.contains(&bucket))
+        };
+        // Only a replica set that has all rows can check deferred constraints by itself.
+        let has_deferred = !self.deferred_checks.is_empty() || !self.constraint_modes.is_empty();
+        self.is_pinned
+            || self.draft.pins_buckets
+            || has_deferred
+            || has_read(&self.reads)
+            || has_read(&self.latest.reads)
+            || self.writes.tables().any(|table| has_written(table.id))
+    }
+}

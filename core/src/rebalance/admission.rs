@@ -1,0 +1,118 @@
+//! The waits that an outbound migration imposes on statements: the [gate](super::drain) for new
+//! transactions, and the [throttle](super::throttle) for writers.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use basalt_base::{InstanceId, LogIndex, SqlResult, Term, TransactionId};
+use basalt_session::Interrupt;
+use basalt_shard::row_locks::RowWait;
+
+use super::state::Outbound;
+use crate::state::{InstanceHandle, State};
+use crate::txn::deadlocks;
+use crate::wait;
+
+/// The interval at which a waiting statement checks whether it may proceed.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The interval at which lock waits are collected while the gate is closed.
+const LOCK_WAITS_INTERVAL: Duration = Duration::from_millis(3);
+/// The longest that a global snapshot waits for a handover to finish.
+const PIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The node that stands for all handovers in the waits-for graph. No transaction waits for it, so
+/// it is never part of a deadlock.
+const HANDOVERS: TransactionId = TransactionId { instance: InstanceId(0), number: 0 };
+
+impl State {
+    /// Returns the migration that this instance drives as the leader of its source.
+    #[inline]
+    pub fn outbound_migration(&self) -> Option<&Outbound> {
+        self.current_leader_state()?.migration.outbound.as_ref()
+    }
+
+    /// Returns the outbound migration if its gate is closed.
+    #[inline]
+    fn draining_migration(&self) -> Option<&Outbound> {
+        let is_active = |id| self.transactions.is_active(id);
+        self.outbound_migration().filter(|out| out.drain.is_closed(self.now.mono, is_active))
+    }
+
+    /// Returns whether new transactions and long statements must wait for a handover.
+    pub fn is_draining(&self) -> bool {
+        self.draining_migration().is_some()
+    }
+
+    /// Returns whether the transaction `id` must wait before it pins the buckets.
+    pub fn holds_back_pin(&self, id: TransactionId) -> bool {
+        self.draining_migration().is_some_and(|outbound| !outbound.drain.admits(id))
+    }
+
+    /// Returns whether the transaction `id` must wait before it starts to use this replica set.
+    #[inline]
+    pub fn holds_back(&self, id: TransactionId) -> bool {
+        self.holds_back_pin(id) && !self.transactions.contains(id)
+    }
+
+    /// Returns whether writes must wait so that a migration can catch up.
+    pub fn is_throttled(&self) -> bool {
+        self.outbound_migration().is_some_and(|out| out.throttle.delays_writes(self.now.mono))
+    }
+
+    /// Returns the edges of the waits-for graph from a handover whose gate is closed.
+    pub fn handover_wait(&self) -> Option<RowWait> {
+        let blockers = self.draining_migration()?.drain.blockers().to_vec();
+        Some(RowWait { transaction: HANDOVERS, number: 0, blockers })
+    }
+}
+
+/// Waits until the gate is open, which takes a limited time, or until `interrupt` is raised.
+pub async fn wait_for_gate(instance: &InstanceHandle, interrupt: &Interrupt) {
+    while instance.borrow().is_draining() && interrupt.reason().is_none() {
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+}
+
+/// Keeps letting those transactions pass the gate that a handover on any replica set waits for,
+/// directly or through locks. They would otherwise keep each other waiting until the gate opens.
+pub async fn admit_lock_holders(instance: &InstanceHandle, term: Term) -> Infallible {
+    loop {
+        wait::pause_for(instance, LOCK_WAITS_INTERVAL).await;
+        if !instance.borrow().is_draining() {
+            continue;
+        }
+        let graph = deadlocks::collect_graph(instance).await;
+        let (mut awaited, mut unvisited) = (BTreeSet::new(), vec![HANDOVERS]);
+        while let Some(waiter) = unvisited.pop() {
+            let blockers = graph.get(&waiter).into_iter().flatten().copied();
+            unvisited.extend(blockers.filter(|blocker| awaited.insert(*blocker)));
+        }
+        if let Ok(outbound) = instance.borrow_mut().outbound_in(term) {
+            outbound.drain.admit(awaited);
+        }
+    }
+}
+
+/// Waits, with a timeout, for a handover that is imminent or in progress, and then makes later ones
+/// wait for the transaction `id`. Returns a ring index that lists all copies of the global tables
+/// that this replica set has made.
+///
+/// # Errors
+/// The error of `interrupt`.
+pub async fn pin_buckets(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) -> SqlResult<LogIndex> {
+    let deadline = instance.borrow().now.mono + PIN_TIMEOUT;
+    let must_wait = |state: &State| {
+        state.now.mono < deadline && (state.holds_back_pin(id) || state.is_handing_over())
+    };
+    while must_wait(&instance.borrow()) {
+        interrupt.check()?;
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+    let state = &mut *instance.borrow_mut();
+    state.transactions.pin_buckets(id, state.now.mono);
+    Ok(state.shard.as_ref().map_or(LogIndex(0), |shard| shard.ledger.copied_at()))
+}

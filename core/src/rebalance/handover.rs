@@ -1,0 +1,266 @@
+//! The change of a bucket's owner, once the destination has all of its rows.
+//!
+//! The source logs `Given`, the destination then logs `Own`, and the ring finally updates the
+//! bucket map. After `Given` there is no way back, so any leader of the source completes the other
+//! steps. The destination is registered in the ring beforehand, because it may then hold the only
+//! copy of the rows and must not be expelled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, Term};
+use basalt_cluster::RingEntry;
+use basalt_runtime::Mono;
+use basalt_shard::transactions::transaction_lost;
+use basalt_shard::txn::ledger::{BucketChange, OwnershipState};
+
+use super::global_copies::announce;
+use super::state::{MigrationState, Outbound};
+use crate::rpc::client;
+use crate::rpc::message::{ResponseKind, ShardRequest};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The interval for polling a condition that a migration is waiting for.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The timeout for each step of a migration.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval at which a leader looks for unfinished handovers.
+const RESUME_INTERVAL: Duration = Duration::from_millis(200);
+/// The idle time after a migration before its destination is unregistered.
+const UNREGISTER_DELAY: Duration = Duration::from_secs(1);
+
+/// Buckets that the source has given to the replica set `to` in the attempt numbered `attempt`.
+#[derive(Clone, Debug)]
+pub struct Handover {
+    pub to: GroupId,
+    pub attempt: u64,
+    /// The buckets, in ascending order.
+    pub buckets: Vec<BucketId>,
+}
+
+pub fn migration_error(reason: &str) -> SqlError {
+    let message = format!("cannot migrate buckets: {reason}");
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+}
+
+/// Appends a bucket ownership change and waits until it is applied.
+///
+/// # Errors
+/// `40001` if the change was not appended, or if `term` has ended and its outcome is unknown.
+pub async fn apply_bucket_change(
+    instance: &InstanceHandle,
+    term: Term,
+    change: BucketChange,
+) -> SqlResult<()> {
+    let (index, committed) = {
+        let state = &mut *instance.borrow_mut();
+        let now = state.now;
+        let shard = state.shard.as_mut().filter(|shard| shard.leader_term() == Some(term));
+        let shard = shard.filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)?;
+        let index = shard.change_buckets(now, change).map_err(|_| transaction_lost())?;
+        (index, shard.wait_committed(&state.spawner, index))
+    };
+    committed.await;
+    loop {
+        {
+            let state = instance.borrow();
+            let shard = state.shard.as_ref().filter(|shard| shard.leader_term() == Some(term));
+            if shard.ok_or_else(transaction_lost)?.applied >= index {
+                return Ok(());
+            }
+        }
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+}
+
+/// Tells the destination to take ownership, and then records the new owner in the ring.
+pub async fn complete(instance: &InstanceHandle, term: Term, handover: Handover) -> SqlResult<()> {
+    let Handover { to, attempt, buckets } = handover;
+    let (from, deadline) = {
+        let state = instance.borrow();
+        (state.own_group(), state.now.mono + STEP_TIMEOUT)
+    };
+    let request = ShardRequest::TakeOwnership { buckets: buckets.clone(), from, attempt };
+    match client::call_shard(instance, to, request, deadline).await {
+        RpcOutcome::Response(ResponseKind::Done) => {}
+        RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),
+        _ => return Err(migration_error("the new owner is not responding")),
+    }
+    if buckets == [BucketId::GLOBAL] {
+        let listed_at = announce(instance, RingEntry::AddGlobalCopy { set: to }).await?;
+        return apply_bucket_change(instance, term, BucketChange::Copied { listed_at }).await;
+    }
+    for (first, last) in contiguous_ranges(&buckets) {
+        announce(instance, RingEntry::SetBucketOwner { first, last, owner: to }).await?;
+    }
+    // Wait for the local bucket map, because it determines whether this step is repeated.
+    while instance.borrow().now.mono < deadline
+        && buckets.iter().any(|bucket| instance.borrow().bucket_map.owner(*bucket) == from)
+    {
+        wait::pause_for(instance, POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Groups the sorted `buckets` into inclusive ranges of consecutive numbers.
+fn contiguous_ranges(buckets: &[BucketId]) -> Vec<(u16, u16)> {
+    let mut runs: Vec<(u16, u16)> = Vec::new();
+    for bucket in buckets {
+        match runs.last_mut() {
+            Some((_, last)) if *last + 1 == bucket.0 => *last = bucket.0,
+            _ => runs.push((bucket.0, bucket.0)),
+        }
+    }
+    runs
+}
+
+/// Registers `to` in the ring as a destination of this replica set. No handover may be unfinished.
+pub async fn register(instance: &InstanceHandle, term: Term, to: GroupId) -> SqlResult<()> {
+    set_destinations(instance, term, [to].into()).await
+}
+
+/// Replaces the destinations that the ring lists for this replica set.
+async fn set_destinations(
+    instance: &InstanceHandle,
+    term: Term,
+    destinations: BTreeSet<GroupId>,
+) -> SqlResult<()> {
+    let entry = {
+        let state = &mut *instance.borrow_mut();
+        state.migration_in(term)?.registered.clear();
+        let (source, order) = (state.own_group(), state.next_attempt(term)?);
+        let destinations = destinations.iter().copied().collect();
+        RingEntry::SetMigrationDestinations { source, order, destinations }
+    };
+    announce(instance, entry).await?;
+    instance.borrow_mut().migration_in(term)?.registered = destinations;
+    Ok(())
+}
+
+/// Completes unfinished handovers as part of housekeeping, or unregisters the destinations if there
+/// are none.
+pub fn advance(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    let (now, Ok(term)) = (state.now.mono, state.leading_term()) else { return };
+    let is_due = |migration: &mut MigrationState| !migration.is_busy && now >= migration.resume_at;
+    if !state.migration_in(term).is_ok_and(is_due) || !state.knows_all_handovers() {
+        return;
+    }
+    let unfinished = state.unfinished_handovers();
+    let source = state.own_group();
+    let is_registered =
+        state.ring.iter().any(|ring| !ring.state.migration_destinations_of(source).is_empty());
+    let Ok(migration) = state.migration_in(term) else { return };
+    migration.resume_at = now + RESUME_INTERVAL;
+    if unfinished.is_empty() && (!is_registered || now < migration.unregister_at) {
+        return;
+    }
+    migration.is_busy = true;
+    let instance = instance.clone();
+    state.spawner.spawn(async move {
+        let mut done = Ok(());
+        if unfinished.is_empty() {
+            done = set_destinations(&instance, term, BTreeSet::new()).await;
+        }
+        for handover in unfinished {
+            basalt_runtime::sometimes!("buckets: an interrupted handover is resumed");
+            done = done.and(complete(&instance, term, handover).await);
+        }
+        if let Err(error) = done {
+            tracing::debug!(%error, "could not finish bucket handover: will retry");
+        }
+        let state = &mut *instance.borrow_mut();
+        let now = state.now.mono;
+        if let Ok(migration) = state.migration_in(term) {
+            migration.end_task(now);
+        }
+    });
+}
+
+impl MigrationState {
+    /// Records that the task that set [`MigrationState::is_busy`] has ended at `now`.
+    pub fn end_task(&mut self, now: Mono) {
+        assert!(self.is_busy, "two tasks drive the migrations of one term");
+        self.is_busy = false;
+        self.unregister_at = now + UNREGISTER_DELAY;
+    }
+}
+
+impl State {
+    /// Returns the migration state of `term`, or fails with `40001` once that term has ended.
+    pub fn migration_in(&mut self, term: Term) -> SqlResult<&mut MigrationState> {
+        Ok(&mut self.leader_state_in(term).ok_or_else(transaction_lost)?.migration)
+    }
+
+    /// Returns the outbound migration of `term`, or fails with `40001` if there is none.
+    pub fn outbound_in(&mut self, term: Term) -> SqlResult<&mut Outbound> {
+        self.migration_in(term)?.outbound.as_mut().ok_or_else(transaction_lost)
+    }
+
+    /// Returns a new attempt number, which is higher than any earlier one of this replica set
+    /// because it includes the term.
+    pub fn next_attempt(&mut self, term: Term) -> SqlResult<u64> {
+        let migration = self.migration_in(term)?;
+        migration.attempts += 1;
+        assert!(migration.attempts < 1 << 32, "migration attempt number overflows into the term");
+        Ok(term.0 << 32 | migration.attempts)
+    }
+
+    /// Returns whether this instance serves as the leader and has applied all entries of earlier
+    /// terms, so that its ledger shows every handover of an earlier leader.
+    pub fn knows_all_handovers(&self) -> bool {
+        let has_applied =
+            self.shard.iter().any(|shard| shard.leader_term() == Some(shard.applied_term));
+        has_applied && self.is_shard_leader()
+    }
+
+    /// Returns whether buckets are frozen for a handover.
+    pub fn has_frozen_buckets(&self) -> bool {
+        self.shard.as_ref().is_some_and(|shard| !shard.ledger.frozen().is_empty())
+    }
+
+    /// Returns whether buckets are frozen, or given away without the bucket map showing it yet.
+    pub fn is_handing_over(&self) -> bool {
+        self.has_frozen_buckets() || !self.unfinished_handovers().is_empty()
+    }
+
+    fn unfinished_handovers(&self) -> Vec<Handover> {
+        let mut given: BTreeMap<(GroupId, u64), Vec<BucketId>> = BTreeMap::new();
+        for (bucket, ownership) in self.shard.iter().flat_map(|shard| shard.ledger.ownerships()) {
+            if let OwnershipState::Given { to, attempt } = ownership.state
+                && (bucket == BucketId::GLOBAL || self.bucket_map.owner(bucket) == self.own_group())
+            {
+                given.entry((to, attempt)).or_default().push(bucket);
+            }
+        }
+        given
+            .into_iter()
+            .map(|((to, attempt), buckets)| Handover { to, attempt, buckets })
+            .collect()
+    }
+
+    /// Returns whether this replica set will never hand over the rows that it has sent in the
+    /// attempt numbered `attempt`. Returns `false` if that is not certain.
+    pub fn has_abandoned(&self, attempt: u64) -> bool {
+        let mut ownerships = self.shard.iter().flat_map(|shard| shard.ledger.ownerships());
+        let is_given = ownerships.any(|(_, ownership)| {
+            matches!(ownership.state, OwnershipState::Given { attempt: of, .. } if of == attempt)
+        });
+        let is_running = self.outbound_migration().is_some_and(|out| out.attempt == attempt);
+        self.knows_all_handovers() && !is_running && !is_given
+            || is_given && basalt_runtime::canary!(DiscardNeededCopy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consecutive_buckets_form_ranges() {
+        let buckets = [3, 4, 5, 9, 11, 12].map(BucketId);
+        assert_eq!(contiguous_ranges(&buckets), [(3, 5), (9, 9), (11, 12)]);
+    }
+}

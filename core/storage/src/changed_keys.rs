@@ -1,0 +1,133 @@
+//! Tracks the keys that are written in some buckets while those buckets are being copied.
+//!
+//! A copy scans the newest rows in many turns and therefore misses later writes to the keys that it
+//! has passed. The store records each written key once, and the copy sends that key's newest
+//! version again. The memory needed depends on the number of distinct keys, not on the number of
+//! writes, and no old row versions are retained.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+
+use basalt_base::{BucketId, TableId};
+
+use crate::inline_key::Key;
+
+/// The table, bucket and primary key of a written row.
+pub type ChangedKey = (TableId, BucketId, Key);
+
+#[derive(Debug, Default)]
+struct ChangedKeys {
+    buckets: BTreeSet<BucketId>,
+    /// Each key with the size in bytes of its latest write.
+    keys: BTreeMap<ChangedKey, usize>,
+    /// The sum of the sizes in `keys`.
+    row_bytes: usize,
+    /// The memory that `keys` uses, in bytes.
+    memory: u64,
+}
+
+/// Returns the approximate memory that a recorded key uses. B-tree nodes are about half full.
+fn memory_of(key: &Key) -> u64 {
+    2 * size_of::<(ChangedKey, usize)>() as u64 + key.heap_bytes()
+}
+
+/// The written keys that a copy has yet to send. The store stops recording when it is dropped.
+#[derive(Debug)]
+pub struct ChangeTracker(Rc<RefCell<ChangedKeys>>);
+
+impl ChangeTracker {
+    /// Returns the number of recorded keys.
+    pub fn rows(&self) -> usize {
+        self.0.borrow().keys.len()
+    }
+
+    /// Returns the approximate total size of the recorded rows in bytes.
+    pub fn bytes(&self) -> usize {
+        self.0.borrow().row_bytes
+    }
+
+    /// Returns whether `key` is recorded.
+    pub fn contains(&self, key: &ChangedKey) -> bool {
+        self.0.borrow().keys.contains_key(key)
+    }
+
+    /// Removes and returns the first recorded key of a table that `is_wanted` accepts.
+    pub fn pop(&self, is_wanted: impl Fn(TableId) -> bool) -> Option<ChangedKey> {
+        let changed = &mut *self.0.borrow_mut();
+        let mut key = changed.keys.first_key_value()?.0;
+        while !is_wanted(key.0) {
+            let next_table = (TableId(key.0.0.checked_add(1)?), BucketId(0), Key::new(&[]));
+            key = changed.keys.range(next_table..).next()?.0;
+        }
+        let key = key.clone();
+        changed.row_bytes -= changed.keys.remove(&key)?;
+        changed.memory -= memory_of(&key.2);
+        Some(key)
+    }
+
+    /// Stops recording, and frees up to `budget` keys. Returns whether any remain.
+    pub fn free(&self, budget: usize) -> bool {
+        self.0.borrow_mut().buckets.clear();
+        (0..budget).all(|_| self.pop(|_| true).is_some())
+    }
+}
+
+/// The store's end of a [`ChangeTracker`]. It records nothing while there is no tracker.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeRecorder(Weak<RefCell<ChangedKeys>>);
+
+impl ChangeRecorder {
+    /// Starts recording the writes to `buckets`. An earlier tracker receives no more keys.
+    pub fn start(&mut self, buckets: BTreeSet<BucketId>) -> ChangeTracker {
+        let changed = Rc::new(RefCell::new(ChangedKeys { buckets, ..ChangedKeys::default() }));
+        self.0 = Rc::downgrade(&changed);
+        ChangeTracker(changed)
+    }
+
+    /// Records a write to `key` if its bucket is tracked. `row_bytes` returns the size of the row.
+    #[inline]
+    pub fn record(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        row_bytes: impl FnOnce() -> usize,
+    ) {
+        let Some(changed) = self.0.upgrade() else { return };
+        let changed = &mut *changed.borrow_mut();
+        if !changed.buckets.contains(&bucket) || basalt_runtime::canary!(SkipCatchUp) {
+            return;
+        }
+        let (bytes, key) = (key.len() + row_bytes(), Key::new(key));
+        let memory = memory_of(&key);
+        changed.row_bytes += bytes;
+        match changed.keys.insert((table, bucket, key), bytes) {
+            Some(replaced) => changed.row_bytes -= replaced,
+            None => changed.memory += memory,
+        }
+    }
+
+    /// Returns the memory that the recorded keys use, in bytes.
+    pub fn memory(&self) -> u64 {
+        self.0.upgrade().map_or(0, |changed| changed.borrow().memory)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_of_a_tracked_bucket_is_returned_once() {
+        let mut recorder = ChangeRecorder::default();
+        let tracker = recorder.start([BucketId(1)].into());
+        for (table, bucket, bytes) in [(1, 1, 10), (1, 1, 20), (1, 2, 30), (2, 1, 40)] {
+            recorder.record(TableId(table), BucketId(bucket), b"k", || bytes);
+        }
+        assert_eq!((tracker.rows(), tracker.bytes()), (2, 62));
+        let pop = |skipped: u32| tracker.pop(|table| table.0 != skipped).map(|key| key.0.0);
+        assert_eq!([pop(1), pop(1), pop(0), pop(0)], [Some(2), None, Some(1), None]);
+        assert_eq!((tracker.bytes(), recorder.memory()), (0, 0));
+    }
+}

@@ -1,0 +1,118 @@
+//! Checks that a migration hands over exactly the rows that its source had, and that it freezes its
+//! buckets only briefly.
+//!
+//! The first check finds a lost write at once, even if no client would read that row again. The
+//! second measures the time from the freeze until the destination or the source serves the buckets.
+
+use std::collections::BTreeMap;
+
+use basalt_core::base::GroupId;
+use basalt_core::monitor::handover_view::{FinalRows, HandoverView};
+
+use super::disturbances::Period;
+use crate::node::Inspectable;
+
+/// The source's leader at a freeze, with the rows that it had and the time.
+struct Freeze {
+    host: u16,
+    rows: FinalRows,
+    since_ns: u64,
+}
+
+/// The state of the handover checks.
+#[derive(Default)]
+pub struct HandoverCheck {
+    /// The last `ownership_version` observed on each host.
+    versions: BTreeMap<u16, Option<u64>>,
+    /// The freezes whose buckets are not served again yet, by source and attempt.
+    freezes: BTreeMap<(GroupId, u64), Freeze>,
+    /// The periods of the freezes that have ended since the caller last took them.
+    pub ended: Vec<Period>,
+}
+
+impl HandoverCheck {
+    /// Records the freezes that `node`, the instance on `host`, has begun or ended, and checks the
+    /// rows that it has received.
+    pub fn observe(
+        &mut self,
+        now_ns: u64,
+        host: u16,
+        node: &impl Inspectable,
+    ) -> Result<(), String> {
+        let version = node.ownership_version();
+        if self.versions.insert(host, version) == Some(version) {
+            return Ok(());
+        }
+        node.handovers().map_or(Ok(()), |view| self.record(now_ns, host, view))
+    }
+
+    fn record(&mut self, now_ns: u64, host: u16, view: HandoverView) -> Result<(), String> {
+        let is_served = |_: &(GroupId, u64), freeze: &mut Freeze| {
+            (freeze.host == host || freeze.rows.destination == view.group)
+                && view.served.binary_search(&freeze.rows.bucket).is_ok()
+        };
+        let ended = self.freezes.extract_if(.., is_served);
+        self.ended.extend(ended.map(|(_, of)| Period { from_ns: of.since_ns, until_ns: now_ns }));
+        if let Some(rows) = view.frozen {
+            let attempt = (rows.source, rows.attempt);
+            self.freezes.entry(attempt).or_insert(Freeze { host, rows, since_ns: now_ns });
+        }
+        view.received.iter().try_for_each(|received| self.compare(received))
+    }
+
+    /// Compares the tables that have the same definition on both sides. A source that has abandoned
+    /// the attempt may have changed others.
+    fn compare(&self, received: &FinalRows) -> Result<(), String> {
+        let Some(freeze) = self.freezes.get(&(received.source, received.attempt)) else {
+            return Ok(());
+        };
+        let mut tables = freeze.rows.digests.iter();
+        match tables
+            .find(|(table, sent)| received.digests.get(table).is_some_and(|got| got != *sent))
+        {
+            None => Ok(()),
+            Some(((table, _), _)) => Err(format!(
+                "group {} has received other rows of table {table} than group {} has frozen, in \
+                 the buckets from {} on",
+                received.destination, received.source, received.bucket.0
+            )),
+        }
+    }
+
+    /// Returns whether a freeze began at or after `since_ns` and has not ended.
+    pub fn has_freeze_since(&self, since_ns: u64) -> bool {
+        self.freezes.values().any(|freeze| freeze.since_ns >= since_ns)
+    }
+
+    pub fn process_started(&mut self, host: u16) {
+        self.versions.remove(&host);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_core::base::{BucketId, CatalogVersion, TableId};
+
+    use super::*;
+
+    fn rows(version: u64, digest: u64) -> FinalRows {
+        let digests = [((TableId(9), CatalogVersion(version)), digest)].into();
+        let (source, destination) = (GroupId(1), GroupId(2));
+        FinalRows { source, destination, attempt: 1, bucket: BucketId(7), digests }
+    }
+
+    #[test]
+    fn detects_different_rows_and_measures_the_freeze() {
+        let mut check = HandoverCheck::default();
+        let view = |group| HandoverView { group: GroupId(group), ..HandoverView::default() };
+        let received = |rows| HandoverView { received: vec![rows], ..view(2) };
+        check.record(10, 0, HandoverView { frozen: Some(rows(1, 5)), ..view(1) }).unwrap();
+        check.record(11, 1, received(rows(1, 5))).unwrap();
+        check.record(12, 1, received(rows(2, 6))).unwrap();
+        assert!(check.record(13, 1, received(rows(1, 6))).is_err());
+        check.record(14, 2, HandoverView { served: vec![BucketId(7)], ..view(1) }).unwrap();
+        assert!(check.ended.is_empty(), "a follower of the source knows nothing of the freeze");
+        check.record(15, 1, HandoverView { served: vec![BucketId(7)], ..view(2) }).unwrap();
+        assert_eq!(check.ended, [Period { from_ns: 10, until_ns: 15 }]);
+    }
+}
