@@ -29,7 +29,8 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
 use basalt_types::schema::{
-    ColumnDef, ColumnIndex, Distribution, TableDef, TableRef, default_distribution_key,
+    ColumnDef, ColumnIndex, Distribution, RelationKind, TableDef, TableRef,
+    default_distribution_key,
 };
 use basalt_types::{Datum, binary_format};
 use bytes::Bytes;
@@ -294,7 +295,7 @@ impl TableBuilder {
     }
 
     /// Removes the dropped columns from the definition and renumbers all column references,
-    /// including those in other tables' foreign keys.
+    /// including those in other tables' foreign keys and in owned sequences.
     fn renumber_columns(&mut self, resolver: &Resolver<'_>) -> SqlResult<()> {
         let dropped = std::mem::take(&mut self.dropped);
         if dropped.is_empty() {
@@ -354,7 +355,36 @@ impl TableBuilder {
                 .for_each(|key| renumber_all(&mut key.referenced));
             self.alter_related_table(Some(child));
         }
+        self.renumber_sequence_owners(resolver, new_position);
         Ok(())
+    }
+
+    /// Updates the table's owned sequences to refer to the new positions of their columns.
+    fn renumber_sequence_owners(
+        &mut self,
+        resolver: &Resolver<'_>,
+        new_position: impl Fn(ColumnIndex) -> ColumnIndex,
+    ) {
+        for relation in resolver.owned_sequences(self.table.id) {
+            let owner = relation.sequence().and_then(|sequence| sequence.owner);
+            let moves = owner.is_some_and(|owner| new_position(owner.column) != owner.column);
+            if moves && self.related_ops.iter().all(|op| op.relation() != Some(relation.id)) {
+                let version = resolver.version;
+                self.alter_related_table(Some(TableDef { version, ..TableDef::clone(relation) }));
+            }
+        }
+        // The statement's other actions may also have created, altered or restarted sequences.
+        for op in &mut self.related_ops {
+            if let SchemaOp::CreateTable(relation)
+            | SchemaOp::AlterTable(relation)
+            | SchemaOp::Truncate { table: relation, .. } = op
+                && let RelationKind::Sequence(sequence) = &mut Arc::make_mut(relation).kind
+                && let Some(owner) = &mut sequence.owner
+                && owner.table == self.table.id
+            {
+                owner.column = new_position(owner.column);
+            }
+        }
     }
 }
 
