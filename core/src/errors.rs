@@ -11,12 +11,13 @@ pub fn starting() -> SqlError {
 /// Returns the `57P03` error for a statement that timed out waiting for a leader of `group`. The
 /// statement had no effect.
 pub fn no_leader(group: GroupId) -> SqlError {
-    SqlError::new(
-        SqlState::CannotConnectNow,
-        format!("replica set {group} has no leader that can be reached"),
-    )
-    .with_detail("Nothing was done.")
-    .with_hint("Retry when a majority of its instances is up.")
+    let message = match group {
+        GroupId::RING => "could not reach a leader of the ring, which stores the catalog".into(),
+        set => format!("could not reach a leader of replica set {set}"),
+    };
+    SqlError::new(SqlState::CannotConnectNow, message)
+        .with_detail("The statement had no effect.")
+        .with_hint("Retry when a majority of its voters is running. See `basalt status`.")
 }
 
 /// Returns the `08007` error for a request that was sent but may or may not have been executed.

@@ -106,6 +106,12 @@ impl RingState {
         self.instances.values().filter(move |i| i.replicaset == set && i.is_member())
     }
 
+    /// Returns whether more than half of a replica set's members are `Online`.
+    pub fn has_online_majority(&self, set: GroupId) -> bool {
+        let online = self.members(set).filter(|member| member.is_online()).count();
+        2 * online > self.members(set).count()
+    }
+
     pub fn instance_by_name(&self, name: &str) -> Option<&Instance> {
         let named = || self.instances.values().filter(|i| i.name == name);
         named().find(|i| i.is_member()).or_else(|| named().next())

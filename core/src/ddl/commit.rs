@@ -158,10 +158,7 @@ async fn propagate(instance: &InstanceHandle, index: LogIndex) -> Mono {
     let (groups, version) = {
         let state = instance.borrow();
         let Some(ring) = state.ring.as_ref().map(|ring| &ring.state) else { return deadline };
-        let is_up = |group: &&GroupId| {
-            let online = ring.members(**group).filter(|member| member.is_online()).count();
-            2 * online > ring.members(**group).count()
-        };
+        let is_up = |group: &&GroupId| ring.has_online_majority(**group);
         let groups: BTreeSet<GroupId> =
             state.bucket_map.groups().iter().filter(is_up).copied().collect();
         (groups, ring.catalog.schema_version)

@@ -75,19 +75,19 @@ pub async fn unlist_if_dropped(instance: &InstanceHandle) -> SqlResult<()> {
 
 impl State {
     /// Returns the copy that a statement of `transaction` should read: one that the transaction
-    /// already uses, so that it gains no participant, or else the nearest one that is online.
+    /// already uses, so that it gains no participant, or else the nearest one that has a quorum.
     pub fn global_copy_for(&self, transaction: Option<&Transaction>) -> GroupId {
         let (copies, own) = (self.bucket_map.global_copies(), self.own_group());
         let participants = transaction.map(Transaction::participants).unwrap_or_default();
-        let is_online = |group: GroupId| {
-            let ring = self.ring.as_ref().map(|ring| &ring.state);
-            ring.is_some_and(|ring| ring.members(group).any(|member| member.is_online()))
+        let is_available = |group: &GroupId| {
+            let knows_leader = self.shard.as_ref().is_some_and(|s| s.group.leader().is_some());
+            *group == own && knows_leader
+                || self.ring.as_ref().is_some_and(|ring| ring.state.has_online_majority(*group))
         };
         let used = || participants.iter().map(|(group, _)| *group);
-        let candidates = used().filter(|group| *group == own).chain(used()).chain([own]);
-        let mut candidates = candidates.filter(|group| copies.contains(group));
-        let online = || copies.iter().copied().find(|group| is_online(*group));
-        candidates.next().or_else(online).unwrap_or(copies[0])
+        let others = std::iter::once(own).chain(copies.iter().copied()).filter(is_available);
+        let mut candidates = used().filter(|group| *group == own).chain(used()).chain(others);
+        candidates.find(|group| copies.contains(group)).unwrap_or(copies[0])
     }
 
     /// Returns whether a statement with `access` may write to a global table or lock its rows

@@ -168,3 +168,23 @@ fn replica_set_without_a_survivor_is_refused() {
     let refusal = recover(&mut world, 0, None);
     assert!(refusal.contains("default_2 has no surviving replica"), "{refusal}");
 }
+
+#[test]
+fn survivor_without_a_quorum_reads_global_tables_from_another_replica_set() {
+    let mut world = cluster(4, 2);
+    let create = "create table g (id int) distributed globally; insert into g values (7)";
+    world.expect(0, A, &[(create, "INSERT 0 1")]);
+    lose(&mut world, &[3]);
+    world.run(Duration::from_secs(6));
+    world.expect(2, A, &[("select 'n', id from g", "n7")]);
+}
+
+#[test]
+fn schema_change_without_a_ring_leader_names_the_ring() {
+    let mut world = cluster(2, 2);
+    lose(&mut world, &[0]);
+    world.query(1, A, "create table u ()");
+    world.run(Duration::from_secs(11));
+    let message = "could not reach a leader of the ring";
+    assert!(world.received(1, A, message), "{:?}", world.response(1, A));
+}
