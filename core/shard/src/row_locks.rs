@@ -528,7 +528,7 @@ impl RowLocks {
 pub fn deadlock() -> SqlError {
     SqlError::new(SqlState::DeadlockDetected, "deadlock detected")
         .with_detail(
-            "This transaction requested a row lock held by a transaction that is waiting for it.",
+            "This transaction requested a lock held by a transaction that is waiting for it.",
         )
         .with_hint("Retry the transaction.")
 }

@@ -24,8 +24,8 @@ pub enum DraftRequest {
         mode: TableLockMode,
         exempt: Vec<TransactionId>,
     },
-    /// Works toward serving `tables` to the transaction under its own definitions. It is repeated
-    /// until the response is ready.
+    /// Creates the storage and indexes that the transaction's own definitions of `tables` need.
+    /// The coordinator repeats it until the response has [`DraftStatus::is_ready`].
     Install { transaction: TransactionProgress, opened_at: LogIndex, tables: Vec<Installation> },
     /// Stores rewritten rows in private storage, which their `table` field names.
     Fill { transaction: TransactionProgress, writes: Vec<RowWrite> },
@@ -57,13 +57,9 @@ pub struct Installation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SequenceOperation {
     /// Takes up to `count` values, and at least one.
-    Next {
-        count: u64,
-    },
-    Set {
-        last: i64,
-        is_called: bool,
-    },
+    Next { count: u64 },
+    /// Sets the value, as `setval` does.
+    Set { last: i64, is_called: bool },
 }
 
 /// A leader's response to a [`DraftRequest`].
@@ -71,7 +67,7 @@ pub enum SequenceOperation {
 pub struct DraftStatus {
     /// Whether the request is complete on this replica set.
     pub is_ready: bool,
-    /// Whether a requested lock still waits for another table lock, and blocks nobody yet.
+    /// Whether a requested lock still waits for another table lock, and so is not in force yet.
     pub is_queued: bool,
     /// The transactions that were using the table before the lock was requested.
     pub users: Vec<TransactionId>,

@@ -244,7 +244,8 @@ impl Owners<'_> {
     ///
     /// Competing locks queue on the first replica set, so they cannot each win a different one. A
     /// transaction that already uses the table on one replica set may go on to use it on the others,
-    /// as it would under PostgreSQL's single lock. No new user gets in, so the rounds end.
+    /// as it would under PostgreSQL's single lock. No other transaction can start to use it, so
+    /// the rounds end.
     async fn acquire(
         &self,
         pid: i32,
@@ -254,10 +255,11 @@ impl Owners<'_> {
     ) -> SqlResult<Option<CatalogVersion>> {
         let (placement, began) = (Placement::of(table), self.instance.borrow().now.mono);
         let mut deadline = self.instance.borrow().leader_wait_deadline();
-        let (mut exempt, mut is_first) = (Vec::<TransactionId>::new(), false);
+        // `holds_first` is set once the first replica set has granted the lock.
+        let (mut exempt, mut holds_first) = (Vec::<TransactionId>::new(), false);
         loop {
             let all = self.groups(placement);
-            let groups = if is_first { &all[..] } else { &all[..1] };
+            let groups = if holds_first { &all[..] } else { &all[..1] };
             let request = |group| {
                 let (transaction, exempt) = (self.transaction.progress(group), exempt.clone());
                 DraftRequest::Lock { transaction, pid, table: table.id, mode, exempt }
@@ -265,7 +267,7 @@ impl Owners<'_> {
             let statuses = self.round(groups, request).await?;
             let users: BTreeSet<_> = statuses.values().flat_map(|s| s.users.clone()).collect();
             let is_queued = statuses.values().any(|status| status.is_queued);
-            is_first |= !is_queued;
+            holds_first |= !is_queued;
             if is_queued || !users.is_empty() {
                 let waited = self.instance.borrow().now.mono.since(began);
                 match wait {
@@ -307,7 +309,8 @@ impl Owners<'_> {
         })
     }
 
-    /// Completes `tables` on every replica set that can store their rows.
+    /// Installs `tables` on every replica set that can store their rows, and waits until their
+    /// storage and indexes are ready.
     pub async fn send_installations(&self, tables: Vec<Installation>) -> SqlResult<()> {
         let placement =
             |one: &Installation| one.draft.as_deref().map_or(Placement::Global, Placement::of);

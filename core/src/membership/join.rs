@@ -115,9 +115,7 @@ impl std::fmt::Display for JoinProgress {
         for (address, status) in &self.0 {
             write!(f, "; {address} {status}")?;
         }
-        f.write_str(
-            "; pass --peer HOST:PORT of a running member, or omit --peer to bootstrap a new cluster",
-        )
+        f.write_str("; --peer must list a running member of the cluster")
     }
 }
 

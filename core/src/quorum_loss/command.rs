@@ -62,7 +62,7 @@ async fn plan_or_apply(instance: &InstanceHandle, plan_id: Option<String>) -> Sq
 /// Collects the facts of every instance that responds in time.
 ///
 /// # Errors
-/// `57P03` if an instance is running but cannot describe itself yet, so that it is not taken for lost.
+/// `57P03` if an instance is still starting, because it must not be counted as lost.
 async fn survey(instance: &InstanceHandle) -> SqlResult<Survey> {
     let ids: Vec<InstanceId> = {
         let state = instance.borrow();

@@ -88,7 +88,8 @@ impl RecoveryPlan {
                 ));
         }
         if self.groups.is_empty() {
-            return Err(refusal("every Raft group has a leader or a responding quorum".into()));
+            return Err(refusal("every Raft group has a leader or a responding quorum".into())
+                .with_hint("If instances have only just stopped, try again in a few seconds."));
         }
         Ok(())
     }

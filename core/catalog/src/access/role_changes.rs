@@ -43,7 +43,7 @@ impl Editor {
         Ok(())
     }
 
-    /// Returns whether the requester may alter or drop `role`, as `privilege` says.
+    /// Returns whether the requester has `privilege`, which is `ALTER` or `DROP`, on `role`.
     fn may_manage(&self, role: &User, privilege: Privileges) -> bool {
         if self.has_createrole() {
             return true;

@@ -2,7 +2,8 @@
 //!
 //! The change is an ordinary log entry, so restarts, snapshots and new members need no special
 //! case. It is written in the first term of a new *era*, and members ignore messages from earlier
-//! eras. Former voters that return therefore never learn the new term, and cannot outbid it.
+//! eras. Former voters that return therefore never learn the new term, and cannot depose the new
+//! leader by campaigning in a higher one.
 
 use protobuf::Message as _;
 use raft::RawNode;
@@ -26,7 +27,7 @@ pub(super) fn is_forced(change: &ConfChangeV2) -> bool {
 }
 
 /// Starts a new era, and commits the log followed by an entry that replaces the membership with
-/// `members`, whose first one must be a voter.
+/// `members`. The first of them must be a voter.
 pub(super) fn commit(node: &mut RawNode<Log>, members: Vec<ConfChangeSingle>) {
     let mut change = ConfChangeV2::default();
     change.set_changes(members.into());

@@ -493,7 +493,7 @@ fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
 
 fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
     let unsupported = [
-        (create.query.is_some(), "CREATE TABLE AS"),
+        (create.query.is_some(), "CREATE TABLE AS with column types or table options"),
         (create.or_replace, "CREATE OR REPLACE TABLE"),
         (create.like.is_some(), "CREATE TABLE LIKE"),
         (create.partition_by.is_some(), "PARTITION BY"),

@@ -79,8 +79,8 @@ impl Transactions {
         })
     }
 
-    /// Discards what the transaction's final definitions have made obsolete: its writes to storage
-    /// that will be dropped, and the deferred checks that were run before their tables changed.
+    /// Discards the transaction's writes to storage that will be dropped, and the deferred checks
+    /// that were run before their tables changed.
     /// `tables` maps each changed relation to its final storage, or to `None` if it is dropped.
     ///
     /// # Errors

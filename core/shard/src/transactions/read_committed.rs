@@ -120,7 +120,7 @@ impl OpenTransaction {
         Ok(())
     }
 
-    /// Discards what the current statement has read, and its snapshot unless that is global.
+    /// Discards the current statement's read set, and its snapshot unless that is global.
     pub(super) fn forget_statement(&mut self) {
         self.latest.reads = Default::default();
         self.latest.removed_keys.clear();
