@@ -211,6 +211,7 @@ impl State {
 
     pub fn send(&mut self, to: PeerAddr, lane: Lane, body: Body) {
         let msg = Msg { cluster: self.cluster_tag(), body };
+        self.monitor.collector.record_message(&msg);
         let effect = self.route_message(to, lane, msg);
         self.effects.push(effect);
     }

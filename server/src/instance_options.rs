@@ -72,6 +72,10 @@ fn instance_options(
     let advertised = options.advertise.as_ref().unwrap_or(&options.listen);
     let address = advertised.with_port_offset(k)?;
     let pg_listen = options.pg_listen.with_port_offset(k)?;
+    let pg_address = match &options.pg_advertise {
+        Some(advertised) => advertised.with_port_offset(k)?,
+        None => client_address(&pg_listen, &address),
+    };
     let http_listen = options.http_listen.with_port_offset(k)?;
     let data_dir = match several {
         true => options.data_dir.join(k.to_string()),
@@ -112,7 +116,7 @@ fn instance_options(
     };
     let instance = basalt_core::Config {
         address: address.to_string(),
-        pg_address: client_address(&pg_listen, &address).to_string(),
+        pg_address: pg_address.to_string(),
         http_address: client_address(&http_listen, &address).to_string(),
         peers,
         cluster_name: options.cluster_name.clone(),
@@ -224,6 +228,13 @@ mod tests {
         assert_eq!(one.instance.limits.memory, 2 << 30);
         assert!(one.instance.peers.is_empty());
         assert_eq!(one.core, None);
+    }
+
+    #[test]
+    fn clients_are_given_the_advertised_postgres_address() {
+        let all = for_server(&options(&[("cores", "0,1"), ("pg-advertise", "nat:7000")])).unwrap();
+        assert_eq!(all[1].instance.pg_address, "nat:7001");
+        assert_eq!(all[1].reactor.pg_listen.as_deref(), Some("127.0.0.1:4328"));
     }
 
     #[test]

@@ -46,7 +46,7 @@ def pgbench(url, script, seconds, directory):
     return float(found[1])
 
 
-def fill(cluster, sets):
+def fill(cluster):
     """Creates and loads a table, and waits until the buckets are balanced."""
     first = cluster.nodes[0]
     first.admin("ALTER SYSTEM SET governor_move_buckets = true;\n")
@@ -54,15 +54,7 @@ def fill(cluster, sets):
         GRANT READ ON TABLE account TO app;
         GRANT WRITE ON TABLE account TO app;
         INSERT INTO account SELECT g, 100 FROM generate_series(1, {ROWS}) g;\n""")
-    largest_share = (
-        "SELECT max(n) FROM (SELECT sum(bucket_id_end - bucket_id_start + 1) n FROM _pico_bucket "
-        "GROUP BY current_replicaset_name) s"
-    )
-    end = time.monotonic() + 120
-    while int(first.value(largest_share)) > 3000 // sets + 1:
-        if time.monotonic() > end:
-            sys.exit("buckets were not rebalanced")
-        time.sleep(0.5)
+    cluster.wait_balanced()
 
 
 def transfer(one, other):
@@ -86,8 +78,8 @@ def rounds(name, unit, count, measure_one, measure_other):
 
 def compare_replica_sets(args, directory):
     with Cluster(3, 1, binary=BINARY) as three, Cluster(1, 1, binary=BINARY) as one:
-        fill(three, 3)
-        fill(one, 1)
+        fill(three)
+        fill(one)
         time.sleep(2)
         node = three.nodes[0]
         keys = three.keys_by_replica_set("account", range(1, 40))

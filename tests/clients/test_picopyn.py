@@ -1,4 +1,4 @@
-"""picopyn, Picodata's driver: the examples from its README, and instance discovery.
+"""picopyn, Picodata's driver: the examples from its README, instance discovery and routing.
 
 The driver pins its own versions of psycopg and asyncpg, so it runs in a subprocess.
 """
@@ -11,6 +11,7 @@ import sys
 import psycopg
 import pytest
 
+from tests.harness.cluster import Cluster
 from tests.harness.optional_dependencies import install_separately
 from tests.harness.process import run
 
@@ -41,3 +42,10 @@ def test_readme_example(module, url, packages):
 def test_discovery(url, packages):
     program = pathlib.Path(__file__).with_name("picopyn_discovery.py")
     run(sys.executable, program, env={"PYTHONPATH": packages, "URL": url})
+
+
+def test_routing(packages):
+    program = pathlib.Path(__file__).with_name("picopyn_routing.py")
+    with Cluster(3, factor=1) as cluster:
+        cluster.wait_balanced()
+        run(sys.executable, program, env={"PYTHONPATH": packages, "URL": cluster.nodes[0].url()})

@@ -146,6 +146,8 @@ states! {
     InvalidColumnDefinition = "42611",
     InvalidTableDefinition = "42P16",
     InvalidObjectDefinition = "42P17",
+    /// Picodata's code for a prepared statement whose routing metadata is outdated.
+    StatementInvalidated = "42999",
     InsufficientResources = "53000",
     DiskFull = "53100",
     OutOfMemory = "53200",

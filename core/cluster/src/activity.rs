@@ -35,6 +35,7 @@ pub struct Activity {
     pub counts: ActivityCounters,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
+    pub routing: BTreeMap<InstanceId, RoutingCounters>,
     /// The outbound migration of each replica set that has one.
     pub migrations: Vec<MigrationProgress>,
 }
@@ -80,6 +81,22 @@ impl MigrationPhase {
     }
 }
 
+/// The routes that the statements of one instance's clients have taken since it started, and the
+/// messages that it has sent to execute statements. Statements that use no table are not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoutingCounters {
+    pub local_statements: u64,
+    /// The statements that were sent to one other instance as a whole.
+    pub forwarded_statements: u64,
+    /// The statements that this instance coordinated.
+    pub distributed_statements: u64,
+    /// The requests and responses sent to other instances. Replication and background messages are
+    /// not counted.
+    pub request_messages: u64,
+    /// The encoded size of those messages.
+    pub request_bytes: u64,
+}
+
 /// The statement count and latency of one instance over one [`LOAD_PERIOD`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LoadSample {
@@ -121,6 +138,7 @@ pub static EMPTY: Activity = Activity {
     },
     loads: BTreeMap::new(),
     migrations: Vec::new(),
+    routing: BTreeMap::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -287,7 +305,8 @@ wire_struct!(Activity {
     rows,
     counts,
     loads,
-    migrations
+    routing,
+    migrations,
 });
 wire_struct!(MigrationProgress {
     source,
@@ -305,6 +324,13 @@ wire_tags!(MigrationPhase {
     CatchingUp = 2,
     WaitingForTransactions = 3,
     HandingOver = 4,
+});
+wire_struct!(RoutingCounters {
+    local_statements,
+    forwarded_statements,
+    distributed_statements,
+    request_messages,
+    request_bytes,
 });
 wire_struct!(AdvisoryLockStatus { pid, lock, waits_since, blockers });
 wire_struct!(TableLockStatus { transaction, pid, table, mode, waits_since, blockers });
@@ -350,6 +376,7 @@ impl Activity {
         }
         self.loads.extend(other.loads);
         self.migrations.extend(other.migrations);
+        self.routing.extend(other.routing);
         let (sum, more) = (&mut self.counts, other.counts);
         sum.commits += more.commits;
         sum.rollbacks += more.rollbacks;

@@ -12,6 +12,7 @@ use sqlparser::ast;
 
 use super::{LikeClause, Source};
 use crate::access_ast::AccessStmt;
+use crate::forward_option::ForwardMode;
 use crate::identifiers::QualifiedName;
 
 /// A parsed statement and its location in the query text.
@@ -20,6 +21,8 @@ pub struct ParsedStatement {
     pub stmt: Stmt,
     /// The statement's byte range, without the semicolon and surrounding whitespace.
     pub range: Range<usize>,
+    /// The value of `OPTION (FORWARD = …)`, or `None` if the statement has no such clause.
+    pub forward: Option<ForwardMode>,
 }
 
 impl ParsedStatement {

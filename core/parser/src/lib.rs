@@ -23,6 +23,7 @@
 //! | `grammar`, `token_cursor` | Basalt's own grammar and its token cursor |
 //! | `dialect`, `error` | the sqlparser dialect, and conversion of its errors |
 //! | `ddl_options` | Basalt's clauses at the end of a DDL statement |
+//! | `forward_option` | `OPTION (FORWARD = …)` at the end of a query or DML statement |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
 //! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
 //! | `natural_join` | the extent of a natural join in the text |
@@ -47,6 +48,7 @@ mod create_table_like;
 mod ddl_options;
 mod dialect;
 mod error;
+mod forward_option;
 mod grammar;
 pub mod identifiers;
 pub mod insert_overriding;
@@ -66,6 +68,7 @@ pub use ast::*;
 pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};
 pub use error::offset_error_position;
+pub use forward_option::ForwardMode;
 pub use identifiers::{fold, object_name};
 pub use natural_join::{NaturalJoinText, locate_natural_join};
 pub use parameterize::{Parameterized, parameterize};
@@ -137,16 +140,17 @@ pub fn parse_only(text: &str) -> SqlResult<Option<ParsedStatement>> {
 /// Parses the statement at `span` in `text`. Error positions are relative to the whole text.
 pub fn parse_statement_at(text: &str, span: StatementSpan) -> SqlResult<ParsedStatement> {
     let StatementSpan { range, end, has_semicolon } = span;
-    let stmt = parse_statement_text(&text[range.start..end], has_semicolon);
-    let stmt = stmt.map_err(|e| offset_error_position(e, text, range.start))?;
-    Ok(ParsedStatement { stmt, range })
+    let parsed = parse_statement_text(&text[range.start..end], has_semicolon);
+    let (stmt, forward) = parsed.map_err(|e| offset_error_position(e, text, range.start))?;
+    Ok(ParsedStatement { stmt, range, forward })
 }
 
 /// Parses `text` as exactly one statement, which must end with a semicolon if and only if
-/// `has_semicolon` is set.
-fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
+/// `has_semicolon` is set. Also returns the value of its `FORWARD` option.
+fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Option<ForwardMode>)> {
     let source = Source::new(text);
-    let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
+    let mut tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
+    let forward = forward_option::extract(&mut tokens, &source)?;
     let tokens = token_rewrite::rewrite_tokens(tokens);
     let tokens = subscripts::encode_targets(tokens, &source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
@@ -166,10 +170,13 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<Stmt> {
         conflict_target::attach(statement, inference)?;
     }
     if let Some(into) = into {
+        if forward.is_some() {
+            return Err(SqlError::unsupported("the FORWARD option in SELECT INTO"));
+        }
         stmt = select_into::into_create_table_as(stmt, into, cursor.offset())?;
     }
     if cursor.consume_token(&Token::SemiColon) == has_semicolon && cursor.at_end() {
-        return Ok(stmt);
+        return Ok((stmt, forward));
     }
     Err(explain_error(cursor.unexpected()))
 }

@@ -346,25 +346,42 @@ impl StartupParameters {
 
 /// Parses the `options` startup parameter: whitespace-separated settings of the form
 /// `-c name=value`, `-cname=value` or `--name=value`. A backslash escapes the next character.
+///
+/// Picodata's form, `name=value,name=value`, is accepted too. picopyn 3.2.0 appends its own
+/// `pico_*` settings with a comma even to a value in PostgreSQL's form, so they are split off there.
 fn command_line_settings(options: &str) -> SqlResult<Vec<(String, String)>> {
     let mut settings = Vec::new();
-    // Picodata's drivers request features of that server as `pico_a=true,pico_b=true`. Nothing
-    // depends on these options, so they are skipped.
-    if options.split(',').all(|option| option.starts_with("pico_") && option.contains('=')) {
-        return Ok(settings);
-    }
     let mut words = split_words(options).into_iter();
     while let Some(word) = words.next() {
         let setting = match (word.strip_prefix("--"), word.strip_prefix("-c")) {
             (Some(long), _) => long.to_owned(),
             (None, Some("")) => words.next().unwrap_or_default(),
             (None, Some(joined)) => joined.to_owned(),
-            (None, None) => return Err(bad_option(&word)),
+            (None, None) if word.starts_with('-') => return Err(bad_option(&word)),
+            (None, None) => {
+                for setting in word.split(',') {
+                    settings.push(name_and_value(setting)?);
+                }
+                continue;
+            }
         };
-        let Some((name, value)) = setting.split_once('=') else { return Err(bad_option(&setting)) };
-        settings.push((name.replace('-', "_"), value.to_owned()));
+        let (mut own, first) = (setting.as_str(), settings.len());
+        while let Some((rest, last)) = own.rsplit_once(',')
+            && last.starts_with("pico_")
+            && last.contains('=')
+        {
+            settings.push(name_and_value(last)?);
+            own = rest;
+        }
+        settings.push(name_and_value(own)?);
+        settings[first..].reverse();
     }
     Ok(settings)
+}
+
+fn name_and_value(setting: &str) -> SqlResult<(String, String)> {
+    let (name, value) = setting.split_once('=').ok_or_else(|| bad_option(setting))?;
+    Ok((name.replace('-', "_"), value.to_owned()))
 }
 
 fn bad_option(word: &str) -> SqlError {
@@ -418,6 +435,23 @@ mod tests {
     }
 
     const V3_0: i32 = 3 << 16;
+
+    #[test]
+    fn options_may_be_separated_by_commas_as_in_picodata() {
+        let parse = |options: &str| {
+            let settings = command_line_settings(options).map_err(|error| error.state)?;
+            Ok(settings.iter().map(|(name, value)| format!("{name}: {value}")).collect::<Vec<_>>())
+        };
+        for (options, expected) in [
+            ("forward=off,pico_a=true", &["forward: off", "pico_a: true"][..]),
+            ("-c x=5s,pico_a=true,pico_b=1", &["x: 5s", "pico_a: true", "pico_b: 1"]),
+            ("-c search_path=a,pico_b,pico_a=true", &["search_path: a,pico_b", "pico_a: true"]),
+            ("forward=off --my.list=a,b=c", &["forward: off", "my.list: a,b=c"]),
+        ] {
+            assert_eq!(parse(options).unwrap(), expected, "{options}");
+        }
+        assert_eq!(parse("forward=off,oops"), Err(SqlState::SyntaxError));
+    }
 
     #[test]
     fn a_startup_packet_names_user_database_and_settings() {

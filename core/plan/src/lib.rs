@@ -14,6 +14,7 @@
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
+//! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -41,6 +42,7 @@ pub mod logical;
 mod lower;
 pub mod physical;
 pub mod point_query;
+mod routing_key;
 mod row_lock;
 pub mod window;
 
@@ -53,6 +55,7 @@ pub use logical::Logical;
 pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
 pub use point_query::PointPlan;
+pub use routing_key::{KeyParam, RoutingKey};
 pub use row_lock::RowLock;
 
 use std::sync::Arc;
@@ -61,7 +64,7 @@ use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
-use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, SessionStmt};
+use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, SessionStmt};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
 use basalt_types::user_type::DomainDef;
@@ -182,6 +185,10 @@ pub struct TableAccess {
     pub is_volatile: bool,
     /// Whether the statement calls `pg_export_snapshot`, which needs a global snapshot.
     pub exports_snapshot: bool,
+    /// Whether the statement calls `pg_notify`.
+    pub notifies: bool,
+    /// The statement's `FORWARD` option, which overrides the session's setting.
+    pub forward: Option<ForwardMode>,
     /// Whether the statement selects from a sequence as a relation.
     pub reads_sequence: bool,
     /// The name of a materialized view that the statement writes, which only `REFRESH` may do.

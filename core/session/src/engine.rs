@@ -826,6 +826,11 @@ impl Notice {
     pub fn warning(message: SqlError) -> Notice {
         Notice { severity: "WARNING", message }
     }
+
+    /// Creates a message that the client has asked for, which `client_min_messages` never hides.
+    pub fn info(message: String) -> Notice {
+        Notice { severity: "INFO", message: SqlError::new(SqlState::SuccessfulCompletion, message) }
+    }
 }
 
 /// The reason for interrupting a statement or session.

@@ -19,7 +19,7 @@ use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState};
 use crate::query_text;
 use crate::result_rows::{ResultFormats, may_have_text};
-use crate::utility;
+use crate::{statement_metadata, utility};
 
 impl<E: Engine> Session<E> {
     pub(super) async fn parse(&mut self, name: &str, sql: &str, types: Oids<'_>) -> SqlResult<()> {
@@ -45,8 +45,14 @@ impl<E: Engine> Session<E> {
             self.engine.admit_prepared()?;
         }
         let limit = self.client.sessions.limits.statements;
+        let described =
+            prepared.as_ref().filter(|_| self.settings.borrow().routing().sends_metadata);
+        let metadata = described.map(|prepared| statement_metadata::notice(sql, prepared));
         self.statements.insert(name, prepared, limit, self.engine.wall())?;
         self.client.begin_preamble();
+        if let Some(metadata) = &metadata {
+            self.client.notice(metadata);
+        }
         backend::parse_complete(&mut self.client.out.bytes);
         Ok(())
     }

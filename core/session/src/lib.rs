@@ -25,6 +25,7 @@
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
 //! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
 //! | `planning`, `execution`, [`result_rows`] | planning, execution and result encoding |
+//! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
 //! | `identity` | the session user and the current user |
@@ -74,6 +75,7 @@ pub mod session_changes;
 pub mod sessions;
 pub mod settings;
 mod simple_query;
+mod statement_metadata;
 mod temporary_tables;
 #[cfg(test)]
 mod tests;

@@ -11,7 +11,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::engine::{Engine, SessionContext, depends_on_schema};
 use crate::message_loop::Session;
-use crate::temporary_tables;
+use crate::{statement_metadata, temporary_tables};
 
 impl<E: Engine> Session<E> {
     /// Auto-parameterizes `sql`. Returns the plan shared by all statements that differ only in
@@ -82,11 +82,14 @@ impl<E: Engine> Session<E> {
 
     /// Returns the plan of the prepared statement `name`, replanning it if it is stale, or `None`
     /// for an empty statement. Fails with SQLSTATE 0A000 if replanning changes its columns or
-    /// parameters.
+    /// parameters, and under `pico_stmt_invalidation` with 42999 if it changes its routing key.
     pub(super) async fn current_plan(&mut self, name: &str) -> SqlResult<Option<Arc<Prepared>>> {
         let Some(prepared) = self.statements.get_mut(name)?.clone() else { return Ok(None) };
         let new = self.revalidate(&prepared).await?;
         if !Arc::ptr_eq(&prepared, &new) {
+            if self.settings.borrow().routing().invalidates_statements {
+                statement_metadata::check_unchanged(&prepared, &new)?;
+            }
             *self.statements.get_mut(name)? = Some(new.clone());
         }
         Ok(Some(new))

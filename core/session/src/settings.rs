@@ -23,7 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_parser::SetScope;
+use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
@@ -70,6 +70,7 @@ pub struct Settings {
     /// The values of the reported settings as last sent to the client.
     reported: Vec<String>,
     timeouts: Timeouts,
+    routing: RoutingSettings,
     read_only: bool,
     is_read_committed: bool,
     /// Whether the current transaction has run a query, which fixes its isolation level.
@@ -126,6 +127,18 @@ pub struct Timeouts {
     pub idle_session: Option<Duration>,
 }
 
+/// The settings for shard-aware drivers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoutingSettings {
+    pub forward: ForwardMode,
+    /// The value of `pico_query_metadata`.
+    pub sends_metadata: bool,
+    /// The value of `pico_stmt_invalidation`.
+    pub invalidates_statements: bool,
+    /// The value of `routing_notices`.
+    pub sends_notices: bool,
+}
+
 impl Settings {
     pub fn new(login: &LoginInfo<'_>) -> Settings {
         Settings {
@@ -140,6 +153,7 @@ impl Settings {
             allowed_role: None,
             reported: Vec::new(),
             timeouts: Timeouts::default(),
+            routing: RoutingSettings::default(),
             read_only: false,
             is_read_committed: false,
             has_queried: false,
@@ -464,6 +478,11 @@ impl Settings {
         self.timeouts
     }
 
+    /// Returns the settings for shard-aware drivers.
+    pub fn routing(&self) -> RoutingSettings {
+        self.routing
+    }
+
     /// Returns a counter that increases whenever a setting changes.
     pub fn version(&self) -> u64 {
         self.version
@@ -566,6 +585,14 @@ impl Settings {
         let encoding = Encoding::from_name(&self.raw(definitions::position("client_encoding")));
         let encoding = encoding.unwrap_or(Encoding::UTF8);
         let style = value::text_style(|name| self.raw(definitions::position(name)));
+        let is_on = |name: &str| self.raw(definitions::position(name)) == "on";
+        let forward = ForwardMode::from_name(&self.raw(definitions::position("forward")));
+        self.routing = RoutingSettings {
+            forward: forward.unwrap_or_default(),
+            sends_metadata: is_on("pico_query_metadata"),
+            invalidates_statements: is_on("pico_stmt_invalidation"),
+            sends_notices: is_on("routing_notices"),
+        };
         self.version += 1;
         self.timeouts = timeouts;
         self.read_only = read_only;

@@ -89,6 +89,7 @@ impl State {
             counts,
             migrations: self.migration_progress().into_iter().collect(),
             loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
+            routing: [(self.instance_id(), self.monitor.collector.metrics.routing)].into(),
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
             holders: self.transactions.lock_holders(),

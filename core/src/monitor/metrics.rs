@@ -13,6 +13,11 @@ use basalt_cluster::admin::metrics::Metrics;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 
+use crate::rpc::message::{Body, Msg, RequestKind, ResponseKind};
+
+/// The capacity, in bytes, that the buffer for measuring messages keeps between uses.
+const ENCODING_BYTES_KEPT: usize = 512 << 10;
+
 /// The metrics collected since this process started.
 #[derive(Debug, Default)]
 pub struct MetricsCollector {
@@ -29,6 +34,8 @@ pub struct MetricsCollector {
     /// The sequence number and start time of the WAL batch being written.
     batch: (u64, Mono),
     recent: LoadHistory,
+    /// The buffer in which messages are encoded to measure them.
+    encoding: Vec<u8>,
 }
 
 /// The statement load of recent sampling periods, for the cluster page's charts.
@@ -100,6 +107,19 @@ impl MetricsCollector {
         }
     }
 
+    /// Counts an outgoing message if it serves a statement. The size is measured by encoding the
+    /// message, because the host passes messages within one process as values.
+    pub fn record_message(&mut self, msg: &Msg) {
+        if !serves_statement(&msg.body) {
+            return;
+        }
+        msg.encode(&mut self.encoding);
+        self.metrics.routing.request_messages += 1;
+        self.metrics.routing.request_bytes += self.encoding.len() as u64;
+        self.encoding.clear();
+        self.encoding.shrink_to(ENCODING_BYTES_KEPT);
+    }
+
     /// Returns the load of the recent periods, oldest first.
     pub fn loads(&self) -> Vec<LoadSample> {
         self.recent.loads.iter().copied().collect()
@@ -153,6 +173,16 @@ impl MetricsCollector {
     /// Records the sync latency of the WAL batch that has just become durable.
     pub fn record_wal_sync(&mut self, now: Mono) {
         self.metrics.wal_sync_time.observe(now.since(self.batch.1));
+    }
+}
+
+/// Returns whether a message is a request or a response, other than one that collects the counters.
+fn serves_statement(body: &Body) -> bool {
+    match body {
+        Body::Request(request) => !matches!(request.kind, RequestKind::Activity),
+        Body::Response(response) => !matches!(response.kind, ResponseKind::Activity(_)),
+        Body::CancelRequest { .. } => true,
+        _ => false,
     }
 }
 

@@ -5,6 +5,7 @@
 //! statement that touches one replica set runs on its leader, against one snapshot. DDL and
 //! privilege changes go into the transaction's draft of the catalog.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -340,6 +341,7 @@ impl State {
         let commits = writes && result.is_ok() && call.context.transaction.is_none();
         let wait_reason = if commits { WaitReason::Commit } else { WaitReason::Read };
         self.monitor.collector.record_statement(self.now.mono, began, wait, writes);
+        self.record_local_statement(call);
         let barrier = wait.map(|index| self.commit_barrier_at(index, wait_reason));
         Outcome {
             result: result.map(|tag| CommandCompletion { tag: tag.into(), notices: Vec::new() }),
@@ -352,8 +354,8 @@ impl State {
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
     let began = instance.borrow().now.mono;
-    let effects = SideEffects::default();
-    let outcome = match &call.prepared.plan {
+    let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
+    let mut outcome = match &call.prepared.plan {
         Plan::Ddl(..) | Plan::Access(_) => Outcome {
             result: Box::pin(ddl::statement::execute(instance, call)).await,
             barrier: None,
@@ -362,7 +364,7 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
             result: Box::pin(ddl::statement::alter_system(instance, call)).await,
             barrier: None,
         },
-        _ => match run_and_finish(instance, call, &effects, rows).await {
+        _ => match run_and_finish(instance, call, &effects, &remote_route, rows).await {
             ExecutionResult::Local(local_result) => {
                 let mut outcome = instance.borrow_mut().outcome(local_result, call, began);
                 if let Ok(done) = &mut outcome.result {
@@ -375,6 +377,9 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
     };
     let state = &mut *instance.borrow_mut();
     state.monitor.collector.record_statement(state.now.mono, began, None, false);
+    if let Some(route) = remote_route.get() {
+        state.record_remote_statement(call, route, &mut outcome);
+    }
     outcome
 }
 
@@ -419,12 +424,13 @@ async fn run_and_finish(
     instance: &InstanceHandle,
     call: &Call<'_>,
     effects: &SideEffects,
+    remote_route: &Cell<Option<Route>>,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
         return ExecutionResult::Remote(failed(error));
     }
-    let mut ended = execute_on_leader(instance, call, effects, rows).await;
+    let mut ended = execute_on_leader(instance, call, effects, remote_route, rows).await;
     if let ExecutionResult::Local((Err(error), _))
     | ExecutionResult::Remote(Outcome { result: Err(error), .. }) = &mut ended
     {
@@ -458,11 +464,13 @@ async fn run_and_finish(
 const ATTEMPTS_MAX: u32 = 5;
 
 /// Routes a statement and executes it locally, on a remote leader, or as a distributed statement.
-/// Retries across leader changes and bucket migrations until the leader wait timeout expires.
+/// Retries across leader changes and bucket migrations until the leader wait timeout expires. Sets
+/// `remote_route` to the route of the last attempt, or to `None` if that was local.
 async fn execute_on_leader(
     instance: &InstanceHandle,
     call: &Call<'_>,
     effects: &SideEffects,
+    remote_route: &Cell<Option<Route>>,
     rows: &mut RowWriter<'_>,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
@@ -491,6 +499,10 @@ async fn execute_on_leader(
             true => Route::Several,
             false => instance.borrow().route(&statement_of(call, effects)),
         };
+        if let Err(error) = instance.borrow().check_forwarding(call, route) {
+            return failed(error);
+        }
+        remote_route.set(Some(route));
         let Route::One(group) = route else {
             let done = Box::pin(coordinator::run(
                 instance,
@@ -529,7 +541,10 @@ async fn execute_on_leader(
                     rows.restart();
                     continue;
                 }
-                Some(local_result) => return ExecutionResult::Local(local_result),
+                Some(local_result) => {
+                    remote_route.set(None);
+                    return ExecutionResult::Local(local_result);
+                }
                 // Leadership was lost during execution. That time does not count toward the leader
                 // wait timeout.
                 None => {

@@ -104,6 +104,7 @@ impl CatalogFunctions for CallContext<'_> {
         match function.name {
             // Only a volatile function may wait, because others run while rows are borrowed.
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
+            "bucket_id" => self.with_state(|state| state.bucket_id(&self.statement, args)),
             "txid_current" | "pg_current_xact_id" => Ok(Datum::Int8(self.transaction_number())),
             _ => self.call_session_function(function, args),
         }

@@ -15,6 +15,7 @@
 //! only after a conflict, once its [`side_effects`] have been rolled back.
 
 pub mod attempt;
+mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;
 pub mod distributed;
@@ -32,6 +33,7 @@ pub mod random_stream;
 pub mod receipt_source;
 pub mod remote_sequences;
 pub mod route;
+mod route_feedback;
 pub mod scheduler;
 pub mod sequences;
 pub mod shared_resources;

@@ -76,6 +76,7 @@ impl State {
                 let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
                 ring.catalog.check_statement(context.user, &plan.access.required)?;
                 plan.text = key.text.clone();
+                plan.access.forward = parsed.forward;
                 let plan = Arc::new(plan);
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.

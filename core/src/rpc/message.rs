@@ -330,7 +330,7 @@ mod tests {
     use basalt_cluster::activity::Activity;
     use basalt_cluster::activity::{
         ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
-        RequestedRowLock, StatementWait, WaitEvent,
+        RequestedRowLock, RoutingCounters, StatementWait, WaitEvent,
     };
     use basalt_exec::{Pool, RowSink};
     use basalt_runtime::Lane;
@@ -395,6 +395,8 @@ mod tests {
                 sessions_terminated: 5,
             },
             loads: [(InstanceId(2), vec![LoadSample { statements: 9, mean_us: 80, p99_us: 500 }])]
+                .into(),
+            routing: [(InstanceId(2), RoutingCounters { request_bytes: 9, ..Default::default() })]
                 .into(),
         }))
     }

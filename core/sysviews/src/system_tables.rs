@@ -12,7 +12,7 @@ use basalt_cluster::ring::RingState;
 use basalt_cluster::topology::{FailureDomain, IncarnationState, Instance};
 use basalt_runtime::Wall;
 use basalt_types::Datum;
-use basalt_types::SqlType::{Bool, Float8, Int8, Json, Text, TimestampTz};
+use basalt_types::SqlType::{self, Bool, Float8, Int8, Json, Text, TimestampTz};
 use basalt_types::privilege::{AclKind, Privileges, RoleAttribute};
 use basalt_types::schema::{Distribution, Engine, IndexColumn, RelationKind, TableDef};
 use serde_json::{Value, json};
@@ -366,8 +366,21 @@ fn distribution(table: &TableDef) -> Value {
 }
 
 fn format(table: &TableDef) -> Value {
-    let column = |c: &basalt_types::schema::ColumnDef| json!({"name": c.name, "field_type": c.ty.info().sql_name, "is_nullable": c.nullable});
+    let column = |c: &basalt_types::schema::ColumnDef| json!({"name": c.name, "field_type": field_type(c.ty), "is_nullable": c.nullable});
     table.columns.iter().map(column).collect()
+}
+
+/// Returns Picodata's name for a type, from which drivers choose the encoding of a distribution
+/// key. A type that drivers cannot hash keeps its SQL name, which they reject.
+fn field_type(ty: SqlType) -> &'static str {
+    match ty.hashed_as() {
+        Some(Int8) => "integer",
+        Some(Text) => "string",
+        Some(Float8) => "double",
+        Some(SqlType::Numeric) => "decimal",
+        Some(TimestampTz) => "datetime",
+        _ => ty.info().sql_name,
+    }
 }
 
 fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -398,7 +411,7 @@ fn index(
         let column = &table.columns[usize::from(key.column)];
         json!({
             "field": column.name,
-            "type": column.ty.info().sql_name,
+            "type": field_type(column.ty),
             "is_nullable": column.nullable,
             "sort_order": if key.descending { "desc" } else { "asc" },
         })
@@ -440,6 +453,7 @@ fn properties(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     add("system_catalog_version", ring.catalog.version.to_string());
     add("global_schema_version", ring.catalog.schema_version.to_string());
     add("next_schema_version", CatalogVersion(ring.catalog.version.0 + 1).to_string());
+    add("topology_version", ring.applied.0.to_string());
     rows
 }
 

@@ -55,7 +55,7 @@ pub struct VirtualTableContext<'a> {
 }
 
 /// The OIDs of the tables that need activity reports from all instances.
-pub const ACTIVITY_TABLE_OIDS: [u32; 9] = [
+pub const ACTIVITY_TABLE_OIDS: [u32; 10] = [
     PG_STAT_ACTIVITY,
     PG_STAT_PROGRESS_REBALANCE,
     PG_STAT_PROGRESS_COPY,
@@ -65,6 +65,7 @@ pub const ACTIVITY_TABLE_OIDS: [u32; 9] = [
     PG_STAT_DATABASE,
     PG_STAT_ALL_TABLES,
     PG_STAT_USER_TABLES,
+    BASALT_STAT_ROUTING,
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
@@ -75,6 +76,7 @@ pub const PG_LOCKS: u32 = 12_073;
 pub const PG_STAT_DATABASE: u32 = 12_266;
 pub const PG_STAT_ALL_TABLES: u32 = 12_142;
 pub const PG_STAT_USER_TABLES: u32 = 12_161;
+pub const BASALT_STAT_ROUTING: u32 = 15_500;
 
 /// The OIDs of the tables that list the current session's own objects.
 pub const SESSION_TABLE_OIDS: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];

@@ -23,6 +23,20 @@ pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketI
     Ok(hasher.bucket(count))
 }
 
+impl SqlType {
+    /// Returns the type that represents this one for drivers, because equal values of both have the
+    /// same bucket. Returns `None` if only the server can hash the type.
+    pub fn hashed_as(self) -> Option<SqlType> {
+        Some(match self {
+            SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
+            SqlType::Float4 | SqlType::Float8 => SqlType::Float8,
+            SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Bpchar => SqlType::Text,
+            SqlType::Bool | SqlType::Numeric | SqlType::TimestampTz | SqlType::Uuid => self,
+            _ => return None,
+        })
+    }
+}
+
 /// An incremental form of [`bucket_of`], which takes the distribution columns one at a time.
 #[derive(Clone, Debug, Default)]
 pub struct BucketHasher(KeyHasher);

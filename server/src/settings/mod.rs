@@ -48,6 +48,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("advertise", "HOST:PORT", "Address that other instances use to connect to this one. Defaults to the --listen address"),
     setting("peer", "HOST:PORT[,...]", "Comma-separated addresses of instances through which to join a cluster. If this is omitted or lists only this server, an instance with an empty data directory bootstraps a new cluster"),
     Setting { default: Some("127.0.0.1:4327"), ..setting("pg-listen", "HOST:PORT", "Address to listen on for PostgreSQL clients") },
+    setting("pg-advertise", "HOST:PORT", "Address at which PostgreSQL clients reach this instance, which shard-aware drivers read from the cluster. Set it behind NAT or in a container. Defaults to the --pg-listen address, with a wildcard host replaced by that of --advertise"),
     Setting { default: Some("127.0.0.1:5327"), ..setting("http-listen", "HOST:PORT", "Address to listen on for HTTP: the web UI, /metrics and health checks") },
     Setting { path: Some("cluster.init_replication_factor"), default: Some("1"), ..setting("init-replication-factor", "N", "Number of replicas of each row, from 1 to 9. Used only by the instance that bootstraps the cluster") },
     setting("failure-domain", "JSON|K=V,...", "Location of this instance as KEY=VALUE pairs or a JSON object, for example dc=east,rack=r1. The members of a replica set are placed in different failure domains. Keys are case-insensitive. Empty by default"),

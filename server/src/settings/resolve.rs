@@ -19,6 +19,7 @@ pub struct ServerOptions {
     pub advertise: Option<HostPort>,
     pub peers: Vec<HostPort>,
     pub pg_listen: HostPort,
+    pub pg_advertise: Option<HostPort>,
     pub http_listen: HostPort,
     pub init_replication_factor: u8,
     /// The instance's location, with uppercase keys.
@@ -66,6 +67,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         advertise: read(values, "advertise", HostPort::parse)?,
         peers: read(values, "peer", parse::peers)?.unwrap_or_default(),
         pg_listen: required("pg-listen")?,
+        pg_advertise: read(values, "pg-advertise", HostPort::parse)?,
         http_listen: required("http-listen")?,
         init_replication_factor: read(values, "init-replication-factor", replication_factor)?
             .ok_or_else(|| missing("init-replication-factor"))?,
@@ -97,6 +99,9 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
     }
     if options.advertise.as_ref().is_some_and(HostPort::is_wildcard) {
         bail!("--advertise must be an address that other instances can reach");
+    }
+    if options.pg_advertise.as_ref().is_some_and(|at| at.is_wildcard() || at.port == 0) {
+        bail!("--pg-advertise must be an address that clients can reach");
     }
     Ok(options)
 }
@@ -160,6 +165,8 @@ mod tests {
         let error = resolve("listen", "0.0.0.0:3301").unwrap_err().to_string();
         assert!(error.contains("--advertise"), "{error}");
         assert!(resolve("advertise", "[::]:1").is_err());
+        assert!(resolve("pg-advertise", "0.0.0.0:1").is_err());
+        assert!(resolve("pg-advertise", "db1:0").is_err());
         assert!(resolve("pg-listen", "0.0.0.0:4327").is_ok());
     }
 

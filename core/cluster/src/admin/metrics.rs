@@ -13,6 +13,8 @@ use basalt_base::histogram::{BOUNDS_US, Histogram};
 use basalt_base::{GroupId, SqlState};
 use basalt_runtime::memory::MemoryUse;
 
+use crate::activity::RoutingCounters;
+
 /// The metrics of one instance. Counters increase monotonically until the process restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
@@ -47,6 +49,7 @@ pub struct Metrics {
 
     pub messages_sent: u64,
     pub messages_received: u64,
+    pub routing: RoutingCounters,
 
     /// The metrics of each Raft group of which this instance is a member. The ring is group 0.
     pub groups: BTreeMap<GroupId, GroupMetrics>,
@@ -114,7 +117,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 28] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 33] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -129,6 +132,15 @@ static UNLABELED_METRICS: [UnlabeledMetric; 28] = [
     counter("connections_opened_total", "Client connections accepted.", |m| m.connections_opened),
     counter("connections_refused_total", "Client connections rejected.", |m| m.connections_refused),
     counter("statements_total", "Statements completed.", |m| m.statements),
+    counter("statements_local_total", "Statements on tables that ran on this instance.", |m| {
+        m.routing.local_statements
+    }),
+    counter("statements_forwarded_total", "Statements forwarded to another instance.", |m| {
+        m.routing.forwarded_statements
+    }),
+    counter("statements_distributed_total", "Distributed statements coordinated.", |m| {
+        m.routing.distributed_statements
+    }),
     gauge("transactions", "Open transactions on the shard led by this instance.", |m| {
         m.transactions
     }),
@@ -144,6 +156,14 @@ static UNLABELED_METRICS: [UnlabeledMetric; 28] = [
     counter("messages_sent_total", "Messages sent to other instances.", |m| m.messages_sent),
     counter("messages_received_total", "Messages received from other instances.", |m| {
         m.messages_received
+    }),
+    counter(
+        "request_messages_sent_total",
+        "Requests and responses sent to other instances.",
+        |m| m.routing.request_messages,
+    ),
+    counter("request_sent_bytes_total", "Size of the requests and responses sent.", |m| {
+        m.routing.request_bytes
     }),
     counter("governor_steps_total", "Governor steps started on this instance.", |m| {
         m.governor_steps

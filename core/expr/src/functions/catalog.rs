@@ -7,7 +7,7 @@
 
 use basalt_types::SqlType;
 
-use crate::function::Function;
+use crate::function::{ANY, Function};
 
 const TEXT: SqlType = SqlType::Text;
 const NAME: SqlType = SqlType::Name;
@@ -153,5 +153,6 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(4098, "regrolein", &[TEXT], REGROLE),
     Function::catalog(4092, "regroleout", &[OID], REGROLE),
     Function::catalog(16_340, "_pico_bucket", &[TEXT], SqlType::Json),
+    Function::catalog(16_341, "bucket_id", &[REGCLASS, ANY], INT4).non_strict().variadic(),
     Function::catalog(6121, "pg_relation_is_publishable", &[OID], BOOL),
 ];

@@ -162,6 +162,7 @@ impl Binder<'_> {
         }
         self.access.may_wait |= WAITING_FUNCTIONS.iter().any(|start| name.name.starts_with(start));
         self.access.exports_snapshot |= name.name == "pg_export_snapshot";
+        self.access.notifies |= name.name == "pg_notify";
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),

@@ -199,6 +199,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Enum(&["off", "on", "regress"]),
         "Not used by the planner.",
     ),
+    row(
+        "forward",
+        "on",
+        SettingKind::Enum(&["on", "ro_to_rw", "off"]),
+        "Whether a statement may involve any instances, one replica set, or only this instance.",
+    ),
     row("from_collapse_limit", "8", int(1, i32::MAX as i64), "Not used by the planner."),
     row("geqo", "on", SettingKind::Bool, "Not used by the planner."),
     row(
@@ -266,6 +272,18 @@ static COMMON_SETTINGS: &[Setting] = &[
         "How new passwords are stored.",
     ),
     row(
+        "pico_query_metadata",
+        "off",
+        SettingKind::Bool,
+        "Sends drivers the distribution key of each statement that they prepare.",
+    ),
+    row(
+        "pico_stmt_invalidation",
+        "off",
+        SettingKind::Bool,
+        "Rejects a prepared statement whose distribution key has changed.",
+    ),
+    row(
         "plan_cache_mode",
         "auto",
         SettingKind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]),
@@ -279,6 +297,12 @@ static COMMON_SETTINGS: &[Setting] = &[
     ),
     row("random_page_cost", "4", SettingKind::Float, "Not used by the planner."),
     row("role", "none", SettingKind::Text, "The current role."),
+    row(
+        "routing_notices",
+        "off",
+        SettingKind::Bool,
+        "Sends a notice for each statement that is forwarded or distributed.",
+    ),
     row("row_security", "on", SettingKind::Bool, "Row security; there are no policies."),
     row(
         "search_path",

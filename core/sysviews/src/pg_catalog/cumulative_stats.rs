@@ -6,12 +6,12 @@
 use basalt_base::TableId;
 use basalt_catalog::ddl::namespaces::DATABASE;
 use basalt_types::Datum;
-use basalt_types::SqlType::{Float8, Int4, Int8, Name, Oid, TimestampTz};
+use basalt_types::SqlType::{Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
 
 use super::{DATABASE_OID, table};
 use crate::virtual_table::{
-    PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, VirtualColumn, VirtualTable,
-    VirtualTableContext, bigint, int, no_rows, text, user_tables,
+    BASALT_STAT_ROUTING, PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, VirtualColumn,
+    VirtualTable, VirtualTableContext, bigint, int, no_rows, text, user_tables,
 };
 
 const TABLE_STAT_COLUMNS: &[VirtualColumn] = &[
@@ -55,7 +55,7 @@ const TABLE_IO_COLUMNS: &[VirtualColumn] = &[
 /// The position of `n_live_tup` in [`TABLE_STAT_COLUMNS`].
 const LIVE_ROWS_POSITION: usize = 11;
 
-pub(super) static TABLES: [VirtualTable; 7] = [
+pub(super) static TABLES: [VirtualTable; 8] = [
     table(
         PG_STAT_DATABASE,
         "pg_stat_database",
@@ -98,7 +98,35 @@ pub(super) static TABLES: [VirtualTable; 7] = [
     table(12_170, "pg_statio_all_tables", TABLE_IO_COLUMNS, blocks),
     table(12_175, "pg_statio_sys_tables", TABLE_IO_COLUMNS, no_rows),
     table(12_179, "pg_statio_user_tables", TABLE_IO_COLUMNS, blocks),
+    table(
+        BASALT_STAT_ROUTING,
+        "basalt_stat_routing",
+        &[
+            ("instance_name", Text),
+            ("local_statements", Int8),
+            ("forwarded_statements", Int8),
+            ("distributed_statements", Int8),
+            ("request_messages", Int8),
+            ("request_bytes", Int8),
+        ],
+        routing,
+    ),
 ];
+
+/// Returns one row for each instance that has reported its counters.
+fn routing(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let rows = view.activity.routing.iter().filter_map(|(id, counters)| {
+        Some(vec![
+            text(view.ring.instances.get(id)?.name.as_str()),
+            bigint(counters.local_statements),
+            bigint(counters.forwarded_statements),
+            bigint(counters.distributed_statements),
+            bigint(counters.request_messages),
+            bigint(counters.request_bytes),
+        ])
+    });
+    rows.collect()
+}
 
 fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let counts = &view.activity.counts;

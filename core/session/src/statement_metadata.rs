@@ -1,0 +1,35 @@
+//! The metadata that shard-aware drivers request for their prepared statements, in the format of
+//! Picodata's protocol extension. `docs/drivers.md` specifies it.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_plan::{KeyParam, Prepared};
+use serde_json::json;
+
+use crate::engine::Notice;
+
+/// Returns the notice that describes `prepared`. `sql` must be the exact text of the `Parse`
+/// message, because drivers match the notice to their statement by it.
+pub(super) fn notice(sql: &str, prepared: &Prepared) -> Notice {
+    let key = prepared.routing_key();
+    let pair = |param: &KeyParam| json!([param.index + 1, param.ty.info().oid]);
+    let pairs: Vec<_> = key.iter().flat_map(|key| &key.params).map(pair).collect();
+    let message = json!({
+        "query": sql,
+        "tier": key.map(|key| key.tier),
+        "dk_meta": pairs,
+        "read_only": prepared.is_repeatable_query(),
+    });
+    Notice::info(message.to_string())
+}
+
+/// Fails with SQLSTATE 42999 if the plan `new` has another routing key than the plan `old` of the
+/// same statement. Other schema changes leave the driver's metadata valid, and picopyn would pass
+/// the error on to the application.
+pub(super) fn check_unchanged(old: &Prepared, new: &Prepared) -> SqlResult<()> {
+    if old.routing_key() == new.routing_key() {
+        return Ok(());
+    }
+    let message = "the distribution key of the prepared statement has changed";
+    Err(SqlError::new(SqlState::StatementInvalidated, message)
+        .with_hint("Prepare the statement again."))
+}
