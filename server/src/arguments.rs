@@ -42,6 +42,9 @@ pub enum Command {
     Recover(RecoverArguments),
     /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),
+    /// Run a benchmark against a Basalt cluster or PostgreSQL
+    #[command(subcommand)]
+    Bench(basalt_bench::Arguments),
     /// Print the default configuration
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -11,6 +11,7 @@
 
 mod allocator;
 mod arguments;
+mod bench;
 mod demo;
 mod instance_options;
 mod logging;
@@ -65,6 +66,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
         Command::Demo(arguments) => demo::run(&arguments),
+        Command::Bench(arguments) => bench::run(&arguments),
         Command::Version => {
             print_stdout(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));
             Ok(ExitCode::SUCCESS)

@@ -16,6 +16,7 @@ mod copy_header;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;
+mod drivers;
 mod exported_snapshots;
 mod failover;
 mod forwarding;

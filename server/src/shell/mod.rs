@@ -34,11 +34,12 @@ use crate::arguments::{AdminArguments, ShellArguments, SqlArguments};
 use crate::{format_error_chain, print_stderr, print_stdout, write_stdout};
 use connection::PasswordRequired;
 pub use connection::{Connection, random_token};
-pub use connection_settings::Target;
+pub use connection_settings::{Address, SslMode, Target};
 use format::Format;
 use input::{Buffer, Input, Item, Line, Terminal};
 pub use input::{TerminalGuard, is_foreground_terminal};
 use meta_commands::Meta;
+pub use transport::tls_config;
 
 /// Runs `basalt sql`: connects to the given URL, prompting for a password if necessary, and runs
 /// the SQL shell. Returns the process's exit status.

@@ -82,7 +82,8 @@ fn request_tls(stream: &mut TcpStream) -> Result<bool> {
     }
 }
 
-fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
+/// Returns the TLS configuration that verifies servers as `ssl_mode` demands.
+pub fn tls_config(ssl_mode: &SslMode) -> Result<ClientConfig> {
     #[expect(deprecated, reason = "the provider with post-quantum key exchange is slow to build")]
     let provider = Arc::new(crypto::ring::default_provider());
     let algorithms = provider.signature_verification_algorithms;

@@ -3,11 +3,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic in a test helper should fail the test")]
 
+mod bench;
+mod client_failover;
+mod client_routing;
+mod client_transactions;
 mod cluster;
 mod command_line;
 mod demo;
 mod nested_definitions;
 mod process;
+mod process_cluster;
 mod recording;
 mod retries;
 mod shell;

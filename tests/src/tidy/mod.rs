@@ -70,6 +70,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "logging",
             "peer_failover",
             "shell",
+            "bench",
             "reload",
             "secret",
             "tls",
