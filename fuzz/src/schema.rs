@@ -62,6 +62,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         primary_key_id: IndexId(id + 1),
         distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
         has_default_distribution_key: true,
+        global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,
         indexes: Vec::new(),
@@ -86,6 +87,7 @@ fn accounts() -> TableRef {
         unique,
         is_constraint: false,
         is_partial: false,
+        nulls_not_distinct: false,
         include: Vec::new(),
         method: IndexMethod::Tree,
     };

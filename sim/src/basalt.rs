@@ -7,6 +7,7 @@ use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::monitor::handover_view::HandoverView;
+use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::rpc::message::{Body, Request, RequestKind, ResponseKind, ShardRequest};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
@@ -266,6 +267,10 @@ impl<W> Inspectable for Basalt<W> {
 
     fn check_stores(&self) -> Result<(), String> {
         self.instance.check_stores()
+    }
+
+    fn audit_global_indexes(&self) -> Option<IndexAudit> {
+        self.instance.audit_global_indexes()
     }
 
     fn resources(&self, out: &mut Vec<(&'static str, u64, u64)>) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::monitor::handover_view::HandoverView;
+use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
@@ -255,6 +256,11 @@ pub trait Inspectable {
     /// Returns a description of the inconsistency.
     fn check_stores(&self) -> Result<(), String> {
         Ok(())
+    }
+
+    /// Returns this node's part of the audit of global indexes, or `None` if it has none.
+    fn audit_global_indexes(&self) -> Option<IndexAudit> {
+        None
     }
 
     /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so

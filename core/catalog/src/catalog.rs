@@ -86,6 +86,10 @@ impl Catalog {
     /// Applies a resolved schema change to the catalog, without its effects on rows.
     pub fn apply(&mut self, op: &SchemaOp) {
         for op in op.ops() {
+            // The definition of an index table is part of that of its table.
+            if op.new_definition().is_some_and(|table| table.indexed_table().is_some()) {
+                continue;
+            }
             self.update_acls(op);
             match op {
                 SchemaOp::CreateTable(_)
@@ -128,9 +132,9 @@ impl Catalog {
         self.tables.put(table.clone());
     }
 
-    /// Returns the table with this ID if it exists and is operable.
+    /// Returns the table with this ID, which may be an index table, if it exists and is operable.
     pub fn by_id(&self, id: TableId) -> Option<&TableRef> {
-        self.tables.get(id).filter(|t| t.operable)
+        self.tables.get(id).or_else(|| self.tables.index_tables().get(&id)).filter(|t| t.operable)
     }
 
     /// Returns the role that `member` assumes with `SET ROLE name`. Fails with 22023 if the role
@@ -154,6 +158,7 @@ pub fn relation_kind_name(table: &TableDef) -> &'static str {
         RelationKind::Sequence(_) => "sequence",
         RelationKind::View(_) => "view",
         RelationKind::MaterializedView { .. } => "materialized view",
+        RelationKind::IndexTable { .. } => "index",
     }
 }
 

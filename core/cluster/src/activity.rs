@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
+use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 /// The activity report of one instance, or the merged reports of several.
@@ -29,9 +30,9 @@ pub struct Activity {
     pub table_locks: Vec<TableLockStatus>,
     /// The advisory locks that are held or awaited. Only the ring leader reports them.
     pub advisory: Vec<AdvisoryLockStatus>,
-    /// The row count of each table on the shards that the reporting instances lead, including
+    /// The row counts of each table on the shards that the reporting instances lead, including
     /// deleted rows that are not yet garbage collected.
-    pub rows: BTreeMap<TableId, u64>,
+    pub rows: BTreeMap<TableId, BucketUsage>,
     pub counts: ActivityCounters,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
@@ -372,7 +373,7 @@ impl Activity {
         self.table_locks.extend(other.table_locks);
         self.advisory.extend(other.advisory);
         for (table, rows) in other.rows {
-            *self.rows.entry(table).or_default() += rows;
+            self.rows.entry(table).or_default().add(rows);
         }
         self.loads.extend(other.loads);
         self.migrations.extend(other.migrations);

@@ -6,7 +6,7 @@
 //! | check | lock | held on |
 //! |---|---|---|
 //! | the parent row exists | `FOR KEY SHARE` on that row | the row's replica set |
-//! | no row has this unique value | the value, exclusively | every replica set |
+//! | no row has this unique value | the lock of the write that adds the value, or its entry in a global index | that write's replica set |
 //! | no row references this removed key | the lock of the write that removes it | the parent's replica set |
 //!
 //! In the last case, another transaction may have added a child between the statement's snapshot
@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 
-use basalt_base::{BucketId, IndexId, SqlResult, TableId};
+use basalt_base::{BucketId, SqlResult, TableId};
 use basalt_plan::is_hashable;
 use basalt_types::Datum;
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -28,7 +28,7 @@ pub const UNIQUE_VALUES: BucketId = BucketId(u16::MAX);
 /// [`reference`] or [`any_reference`].
 pub const REMOVED_KEYS: BucketId = BucketId(u16::MAX - 1);
 
-/// A parent row, or a value in one of the pseudo-buckets.
+/// A parent row, or a key in one of the pseudo-buckets.
 pub type ConstraintLock = (TableId, BucketId, Vec<u8>);
 
 /// The constraint locks of a statement. All transactions acquire them in this order.
@@ -45,11 +45,6 @@ pub(crate) fn merge(locks: &mut ConstraintLocks, mut other: ConstraintLocks) {
         std::mem::swap(locks, &mut other);
     }
     locks.extend(other);
-}
-
-/// Returns the lock on the encoded `values` of a unique index.
-pub(crate) fn unique_value(table: TableId, index: IndexId, values: &[u8]) -> ConstraintLock {
-    (table, UNIQUE_VALUES, [&index.0.to_be_bytes(), values].concat())
 }
 
 /// Returns the entry for a removed key, which had `values` in the `referenced` columns of `parent`

@@ -48,8 +48,11 @@ impl Constraint {
                 let predicate: Vec<ColumnIndex> = index.predicate().into_iter().collect();
                 let in_index = self::names(&self.table, &predicate, "c");
                 let names = names(&self.table, &columns, "c").join(", ");
-                let conditions =
-                    not_null_conditions(&self.table, &columns, "c").into_iter().chain(in_index);
+                let conditions = match index.nulls_not_distinct {
+                    true => vec!["true".to_owned()],
+                    false => not_null_conditions(&self.table, &columns, "c"),
+                };
+                let conditions = conditions.into_iter().chain(in_index);
                 let conditions = conditions.collect::<Vec<String>>().join(" AND ");
                 let sql = format!(
                     "SELECT {names} FROM {table} c WHERE {conditions} GROUP BY {names} HAVING count(*) > 1 LIMIT 1"

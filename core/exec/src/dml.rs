@@ -177,7 +177,7 @@ impl<'p> DmlExec<'p> {
             let own_writes = context.own_writes.map(|own| OwnWrites { current, ..own });
             return next_batch(source, &ExecContext { own_writes, ..*context });
         }
-        lookahead.get_or_insert_default().next(source, context, |batch| match kind {
+        let next = lookahead.get_or_insert_default().next(source, context, |batch| match kind {
             DmlKind::Insert(plan) => {
                 batch.iter().for_each(|row| changes.announce_insert(row, arbiter(plan), context));
             }
@@ -189,7 +189,14 @@ impl<'p> DmlExec<'p> {
                 steps.extend(MergeStep::choose_ahead(plan, batch, changes, context));
             }
             DmlKind::Delete(_) => {}
-        })
+        });
+        // Without ON CONFLICT, the first conflict ends the statement.
+        if let (Poll::Ready(Ok(Some(batch))), DmlKind::Insert(plan)) = (&next, kind)
+            && !matches!(plan.on_conflict, OnConflict::Error)
+        {
+            changes.announce_conflicts(batch, arbiter(plan), context);
+        }
+        next
     }
 }
 
@@ -219,7 +226,7 @@ fn insert_or_resolve(
     changes.complete_row(&mut row, context)?;
     let location = changes.locate(&row, context)?;
     let Some(conflict) = conflict(plan, &location, &row, changes, context)? else {
-        changes.put(location, &row, context)?;
+        changes.put(location, None, &row, context)?;
         return Ok(Some(row));
     };
     match &plan.on_conflict {
@@ -288,7 +295,7 @@ fn update_conflicting(
     let new_location = changes.locate(&new, context)?;
     let moved = new_location != location;
     if moved {
-        changes.delete(location.clone(), context)?;
+        changes.delete(location.clone(), &both[..width], context)?;
         changes.record_move(location, new_location.clone());
     }
     let conflict = if moved {
@@ -299,7 +306,7 @@ fn update_conflicting(
     if let Some(conflict) = conflict {
         return Err(changes.unique_violation(&conflict, &new, context));
     }
-    changes.put(new_location, &new, context)?;
+    changes.put(new_location, (!moved).then_some(&both[..width]), &new, context)?;
     Ok(Some(new))
 }
 
@@ -357,7 +364,7 @@ fn update_in_place(
     }
     let mut new = apply_assignments(&row, width, &plan.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    changes.put(location, &new, context)?;
+    changes.put(location, Some(&row[..width]), &new, context)?;
     send_returning(
         plan.returning.as_deref(),
         &returning_input(plan.returning.is_some(), &row, &new),
@@ -385,7 +392,7 @@ fn remove_for_update(
     let mut new = apply_assignments(&row, width, &plan.assignments, context)?;
     changes.complete_row(&mut new, context)?;
     let location = changes.locate(&new, context)?;
-    changes.delete(old_location.clone(), context)?;
+    changes.delete(old_location.clone(), &row[..width], context)?;
     context.memory.reserve_row(&row)?;
     context.memory.reserve_row(&new)?;
     let returned = returning_input(plan.returning.is_some(), &row, &new);
@@ -494,7 +501,7 @@ fn reinsert(
     if location != old_location {
         changes.record_move(old_location.clone(), location.clone());
     }
-    changes.put(location.clone(), new, context)
+    changes.put(location.clone(), None, new, context)
 }
 
 /// Records the deletion of a row in `changes` and sends its RETURNING row to `sink`. Returns
@@ -506,11 +513,12 @@ fn delete_row(
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
-    let location = changes.locate(&row[..plan.table.columns.len()], context)?;
+    let old = &row[..plan.table.columns.len()];
+    let location = changes.locate(old, context)?;
     if changes.is_changed(&location) {
         return Ok(false);
     }
-    changes.delete(location, context)?;
+    changes.delete(location, old, context)?;
     send_returning(plan.returning.as_deref(), &row, context, sink)?;
     Ok(true)
 }

@@ -641,7 +641,7 @@ impl<'p> FkEnforcer<'p> {
                 return Err(self.still_referenced(key, &row));
             }
             (FkAction::Cascade, None) => {
-                self.changes[key.child].delete(location.clone(), context)?;
+                self.changes[key.child].delete(location.clone(), &row, context)?;
                 self.cascaded.push_back((key.child, location));
                 return Ok(());
             }

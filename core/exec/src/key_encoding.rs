@@ -86,20 +86,28 @@ pub fn bucket<'v>(
     }
 }
 
-/// Encodes the indexed columns of a row, without the primary key suffix. Returns `None` if the row
-/// cannot conflict with another, because a column is NULL or the row is outside a partial index.
+/// Returns whether `row` can conflict with another in the unique `index`. It cannot if it is outside
+/// a partial index, or if a key column is NULL and NULLs are distinct.
+pub fn has_unique_key(index: &IndexDef, row: &[Datum]) -> bool {
+    let value = |column: ColumnIndex| &row[usize::from(column)];
+    let has_null = || index.declared_columns().iter().any(|key| value(key.column).is_null());
+    index.predicate().is_none_or(|column| *value(column) == Datum::Bool(true))
+        && (index.nulls_not_distinct || !has_null())
+}
+
+/// Encodes the indexed columns of a row, without the primary key suffix. Returns `None` unless the
+/// row [has a unique key](has_unique_key).
 pub fn unique_prefix(
     table: &TableDef,
     index: &IndexDef,
     row: &[Datum],
 ) -> SqlResult<Option<Vec<u8>>> {
+    if !has_unique_key(index, row) {
+        return Ok(None);
+    }
     let mut key = Vec::with_capacity(16 * index.columns.len());
     for column in &index.columns {
         let at = usize::from(column.column);
-        let is_outside = index.is_partial && key.is_empty() && row[at] == Datum::Bool(false);
-        if row[at].is_null() || is_outside {
-            return Ok(None);
-        }
         memcomparable::encode(table.columns[at].ty, &row[at], column.order(), &mut key)?;
     }
     Ok(Some(key))

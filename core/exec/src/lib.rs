@@ -29,6 +29,7 @@
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
 //! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
+//! | [`global_index`] | lookups in global unique indexes, and their maintenance |
 //! | `own_writes` | a statement's changes, as its volatile functions see them |
 //! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
@@ -61,6 +62,7 @@ mod exchange;
 mod external_sort;
 mod foreign_key;
 mod foreign_key_values;
+pub mod global_index;
 mod hash_table;
 mod join;
 pub mod key_encoding;
@@ -92,6 +94,7 @@ pub use constraint_locks::ConstraintLocks;
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
 pub use memory::{Memory, Pool};
 pub use own_writes::OwnWrites;
+pub use prefetch::announce_inserted_nextval;
 pub use sink::{NullSink, RowSink};
 pub use storage_reader::{
     FirstRows, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,

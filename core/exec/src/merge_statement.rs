@@ -69,8 +69,8 @@ impl<'p> MergeStep<'p> {
         match self.action {
             MergeAction::Nothing => return Ok(false),
             MergeAction::Delete => {
-                let (location, _) = target_row(plan, row, changes, context)?;
-                changes.delete(location, context)?;
+                let (location, old) = target_row(plan, row, changes, context)?;
+                changes.delete(location, &old, context)?;
             }
             MergeAction::Update(assignments) => {
                 let (location, old) = target_row(plan, row, changes, context)?;
@@ -88,7 +88,7 @@ impl<'p> MergeStep<'p> {
                 if let Some(conflict) = changes.conflict(&location, &new, context)? {
                     return Err(changes.unique_violation(&conflict, &new, context));
                 }
-                changes.put(location, &new, context)?;
+                changes.put(location, None, &new, context)?;
             }
         }
         Ok(true)

@@ -10,16 +10,17 @@
 //!
 //! Announcements are hints. A missing or wrong one costs time, but never changes a result.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
 
 use basalt_base::{BucketId, SqlResult};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
-use basalt_plan::Physical;
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::physical::{Access, TableScan};
+use basalt_plan::{Physical, Plan};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -42,7 +43,17 @@ pub fn announce<T>(
     probe: impl FnOnce(&ExecContext<'_>) -> SqlResult<T>,
 ) {
     if context.reader.is_remote() {
-        drop(probe(&ExecContext { reader: &Announcer(context.reader), ..*context }));
+        let announcer = Announcer { reader: context.reader, reads_entries: Cell::new(false) };
+        drop(probe(&ExecContext { reader: &announcer, ..*context }));
+    }
+}
+
+/// Announces the reads that `probe` makes of the rows that global indexes point to, if the reader is
+/// remote. This waits for the index entries, so they should have been announced together first.
+pub fn announce_indexed_rows(context: &ExecContext<'_>, probe: impl FnOnce(&ExecContext<'_>)) {
+    if context.reader.is_remote() {
+        let announcer = Announcer { reader: context.reader, reads_entries: Cell::new(true) };
+        probe(&ExecContext { reader: &announcer, ..*context });
     }
 }
 
@@ -63,20 +74,31 @@ pub fn announce_subplan<'r>(
     if scans.is_empty() {
         return;
     }
+    let uses_global_index = scans.iter().any(|scan| scan.access.uses_global_index());
+    let mut bound = Vec::new();
     for row in rows {
         let Ok(params) = bind_arguments(arguments, row, context) else { return };
         scans.iter().for_each(|scan| announce_scan(scan, &params, context));
+        bound.extend(uses_global_index.then_some(params));
     }
+    scans.retain(|scan| scan.access.uses_global_index());
+    announce_indexed_rows(context, |context| {
+        for params in &bound {
+            scans.iter().for_each(|scan| drop(read_scan(scan, params, context)));
+        }
+    });
 }
 
 /// Announces the keys or ranges that `scan` reads with the parameters `params`.
 pub fn announce_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) {
+    announce(context, |context| read_scan(scan, params, context));
+}
+
+fn read_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
     let eval = EvalContext { params, ..context.eval };
     // The scan is charged to the statement's slice when it runs.
     let slice = &Slice::unlimited();
-    announce(&ExecContext { eval, slice, ..*context }, |context| {
-        TableScanExec::new(scan, false).skip_rows(context)
-    });
+    TableScanExec::new(scan, false).skip_rows(&ExecContext { eval, slice, ..*context })
 }
 
 /// Appends the scans of `plan` that look up keys by equality to `scans`.
@@ -99,16 +121,36 @@ pub fn announce_nextval<'e>(
     rows: usize,
     context: &ExecContext<'_>,
 ) -> bool {
+    announce_calls(exprs, rows, &context.eval)
+}
+
+/// Announces the `nextval` calls that `plan` is certain to make if it is an `INSERT … VALUES`. Returns
+/// whether there are any.
+pub fn announce_inserted_nextval(plan: &Plan, eval: &EvalContext<'_>) -> bool {
+    let Plan::Insert(insert) = plan else { return false };
+    let (exprs, input) = match &insert.source {
+        Physical::Project { input, exprs } => (exprs.as_slice(), &**input),
+        source => (&[][..], source),
+    };
+    let Physical::Values { rows } = input else { return false };
+    announce_calls(rows.iter().flatten(), 1, eval) | announce_calls(exprs, rows.len(), eval)
+}
+
+fn announce_calls<'e>(
+    exprs: impl IntoIterator<Item = &'e Expr>,
+    rows: usize,
+    eval: &EvalContext<'_>,
+) -> bool {
     let announce_one = |expr: &Expr| match expr {
         Expr::Call { function, args } if function.name.starts_with("nextval") => {
             let fixed = args.first().filter(|arg| arg.is_row_independent() && !arg.is_volatile());
-            let sequence = fixed.and_then(|arg| arg.eval(&NoRow, &context.eval).ok());
-            let known = context.eval.catalog.zip(sequence);
+            let sequence = fixed.and_then(|arg| arg.eval(&NoRow, eval).ok());
+            let known = eval.catalog.zip(sequence);
             known.map(|(functions, sequence)| functions.expect_nextval(&sequence, rows)).is_some()
         }
         // Other nodes, such as CASE, may skip their operands, which would leave values unused.
-        Expr::Call { args, .. } => announce_nextval(args, rows, context),
-        Expr::Cast { input, .. } => announce_nextval([&**input], rows, context),
+        Expr::Call { args, .. } => announce_calls(args, rows, eval),
+        Expr::Cast { input, .. } => announce_calls([&**input], rows, eval),
         _ => false,
     };
     exprs.into_iter().map(announce_one).filter(|has_calls| *has_calls).count() > 0
@@ -171,15 +213,26 @@ impl Lookahead {
 }
 
 /// A reader that announces each read to a remote reader, and finds nothing.
-struct Announcer<'a>(&'a dyn Reader);
+struct Announcer<'a> {
+    reader: &'a dyn Reader,
+    /// Whether entries of global indexes are read instead of announced. A failed read clears it, and
+    /// is reported when the statement repeats it.
+    reads_entries: Cell<bool>,
+}
 
 impl Reader for Announcer<'_> {
     fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.0.bucket_count(table)
+        self.reader.bucket_count(table)
     }
 
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
-        self.0.prefetch(table, Prefetch::Row(bucket, key));
+        if self.reads_entries.get() && table.indexed_table().is_some() {
+            return self
+                .reader
+                .get(table, bucket, key)
+                .inspect_err(|_| self.reads_entries.set(false));
+        }
+        self.reader.prefetch(table, Prefetch::Row(bucket, key));
         Ok(None)
     }
 
@@ -189,7 +242,7 @@ impl Reader for Announcer<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
-        self.0.prefetch(table, Prefetch::UnvalidatedRow(bucket, key));
+        self.reader.prefetch(table, Prefetch::UnvalidatedRow(bucket, key));
         Ok(None)
     }
 
@@ -200,18 +253,22 @@ impl Reader for Announcer<'_> {
         _: usize,
         _: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        self.0.prefetch(request.table, Prefetch::Range(request, position));
+        self.reader.prefetch(request.table, Prefetch::Range(request, position));
         position.done = true;
         Ok(0)
     }
 
     fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        self.0.prefetch(table, Prefetch::Lock(bucket, key));
+        self.reader.prefetch(table, Prefetch::Lock(bucket, key));
         Ok(false)
     }
 
+    fn spans_replica_sets(&self) -> bool {
+        self.reader.spans_replica_sets()
+    }
+
     fn supports_filters(&self) -> bool {
-        self.0.supports_filters()
+        self.reader.supports_filters()
     }
 
     fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

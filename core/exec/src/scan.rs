@@ -4,21 +4,22 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::access_path;
 use basalt_plan::logical::Series;
 use basalt_plan::physical::{Access, BoundExpr, Buckets, RangeExprs, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
-use basalt_types::schema::{ColumnIndex, TableDef};
+use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
 use super::operator::{BATCH_ROWS, DeferredError, Operator, Row, project};
+use crate::global_index::IndexTable;
 use crate::key_encoding::{self, KeyCoercion, ValueBound, coerce_key};
 use crate::storage_reader::{
-    FirstRows, KeyRange, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, KeyRange, Prefetch, RowCounter, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
 use crate::vectorized::{self, Batch, RowCopies, ScannedRows};
 use crate::vectorized_plan::BatchOutput;
@@ -86,9 +87,13 @@ enum ScanStep<T> {
     Copied,
 }
 
-/// A key range to scan, preceded by the encoded values of the leading key columns that equality
-/// conditions fix for it.
-type PrefixedRange = (Vec<u8>, KeyRange);
+/// A key range to scan.
+struct PrefixedRange {
+    source: ScanSource,
+    /// The encoded values of the leading key columns that equality conditions fix for the range.
+    prefix: Vec<u8>,
+    range: KeyRange,
+}
 
 /// The state of a scan that feeds a top-N sort (`ORDER BY … LIMIT`) on the key columns that follow
 /// those fixed by equality conditions. The sort keeps the best N rows and uses the last of them to
@@ -296,7 +301,8 @@ impl<'p> TableScanExec<'p> {
             ScanState::Range { request, prefix, position, others } => {
                 if position.done {
                     let Some(next) = others.next() else { return Ok(false) };
-                    (*prefix, request.range) = next;
+                    (request.source, *prefix, request.range) =
+                        (next.source, next.prefix, next.range);
                     let backwards = position.backwards;
                     *position = ScanPosition { backwards, ..ScanPosition::default() };
                 }
@@ -430,40 +436,40 @@ fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult
 /// Evaluates the access path's expressions to get the keys or key ranges to scan.
 fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
-    let empty_scan = ScanState::Keys { keys: Vec::new(), at: 0 };
-    let (source, ranges) = match &plan.access {
+    let ranges = match &plan.access {
         Access::Get { keys } => {
-            let keys = point_keys(table, keys, context)?;
-            return Ok(ScanState::Keys { keys, at: 0 });
+            return Ok(ScanState::Keys { keys: point_keys(table, keys, context)?, at: 0 });
         }
-        Access::Full => (ScanSource::AllBuckets, vec![(Vec::new(), KeyRange::default())]),
+        Access::Full => {
+            let (source, prefix) = (ScanSource::AllBuckets, Vec::new());
+            vec![PrefixedRange { source, prefix, range: KeyRange::default() }]
+        }
         Access::KeyRange { range, buckets } => {
-            let columns: Vec<(SqlType, KeyOrder)> = table
-                .primary_key
-                .iter()
-                .map(|c| (table.columns[usize::from(*c)].ty, KeyOrder::ASCENDING))
-                .collect();
-            let source = match buckets {
-                Buckets::All => ScanSource::AllBuckets,
-                Buckets::One(values) => match bucket_of(table, values, context)? {
-                    Some(bucket) => ScanSource::Bucket(bucket),
-                    None => return Ok(empty_scan),
-                },
-            };
-            (source, key_ranges(&columns, range, context)?)
+            let ascending = |&column| IndexColumn { column, descending: false, nulls_first: false };
+            let columns: Vec<IndexColumn> = table.primary_key.iter().map(ascending).collect();
+            ScannedKey { table, index: None, columns: &columns }.ranges(range, buckets, context)?
         }
-        Access::Index { index, range } => {
+        Access::Index { index, range, buckets } => {
             let def = &table.indexes[*index];
-            let columns: Vec<(SqlType, KeyOrder)> = def
-                .columns
-                .iter()
-                .map(|c| (table.columns[usize::from(c.column)].ty, c.order()))
-                .collect();
-            (ScanSource::Index(def.id), key_ranges(&columns, range, context)?)
+            let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
+            if uses_global_index(plan, context)
+                && let Some(hidden) =
+                    IndexTable::of(table, def, || context.reader.bucket_count(table))
+            {
+                let keys = key.fixed_values(range, context)?;
+                let declared = keys.iter().map(|key| &key[usize::from(def.is_partial)..]);
+                return Ok(ScanState::Keys {
+                    keys: find_rows(table, hidden, declared, context)?,
+                    at: 0,
+                });
+            }
+            key.ranges(range, buckets, context)?
         }
     };
     let mut others = ranges.into_iter();
-    let Some((prefix, range)) = others.next() else { return Ok(empty_scan) };
+    let Some(PrefixedRange { source, prefix, range }) = others.next() else {
+        return Ok(ScanState::Keys { keys: Vec::new(), at: 0 });
+    };
     let filter = plan.filter.as_ref().filter(|_| context.reader.supports_filters());
     let filter =
         filter.and_then(|filter| exchange::portable_filter(filter, context)).map(|f| f.to_bytes());
@@ -475,6 +481,36 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         filter,
     };
     Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
+}
+
+/// Returns whether `plan` finds its rows through a global index. The local index is cheaper if it has
+/// all rows. It is also needed to skip validation, and to see the running statement's new keys.
+fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
+    plan.access.uses_global_index()
+        && !plan.skips_locked
+        && !plan.sees_own_writes
+        && context.reader.spans_replica_sets()
+}
+
+/// Returns the locations of the rows of `table` that have any of `keys` in the global index `hidden`.
+fn find_rows<'k>(
+    table: &TableDef,
+    hidden: IndexTable<'_>,
+    keys: impl Iterator<Item = &'k [Datum]>,
+    context: &ExecContext<'_>,
+) -> SqlResult<Vec<RowLocation>> {
+    let entries = keys.map(|key| hidden.locate(key.iter())).collect::<SqlResult<BTreeSet<_>>>()?;
+    for (bucket, key) in &entries {
+        context.reader.prefetch(hidden.definition(), Prefetch::Row(*bucket, key));
+    }
+    context.slice.charge_rows(entries.len());
+    let mut rows = BTreeSet::new();
+    for entry in &entries {
+        rows.extend(hidden.find(entry, context)?);
+    }
+    rows.iter()
+        .for_each(|(bucket, key)| context.reader.prefetch(table, Prefetch::Row(*bucket, key)));
+    Ok(rows.into_iter().collect())
 }
 
 fn value(expr: &Expr, context: &ExecContext<'_>) -> SqlResult<Datum> {
@@ -554,48 +590,108 @@ fn bucket_of(
     key_encoding::bucket(table, || context.reader.bucket_count(table), of).map(Some)
 }
 
-/// Evaluates the bound expressions in `range` to sorted ranges of encoded keys, each paired with
-/// the key prefix that equality conditions fix. `columns` gives the type and sort order of each key
-/// column. The result is empty if no key can match.
-fn key_ranges(
-    columns: &[(SqlType, KeyOrder)],
-    range: &RangeExprs,
-    context: &ExecContext<'_>,
-) -> SqlResult<Vec<PrefixedRange>> {
-    let mut prefix = Vec::new();
-    for (expr, (ty, order)) in range.equal.iter().zip(columns) {
-        match coerce_key(value(expr, context)?, *ty) {
-            KeyCoercion::Exact(value) => memcomparable::encode(*ty, &value, *order, &mut prefix)?,
-            _ => return Ok(Vec::new()),
-        }
+/// The primary key or secondary index that a scan reads.
+struct ScannedKey<'a> {
+    table: &'a TableDef,
+    /// The index, or `None` for the primary key.
+    index: Option<IndexId>,
+    columns: &'a [IndexColumn],
+}
+
+impl ScannedKey<'_> {
+    /// Returns the type and sort order of the key column at position `at`.
+    fn column(&self, at: usize) -> SqlResult<(SqlType, KeyOrder)> {
+        let key = self.columns.get(at);
+        let key =
+            key.ok_or_else(|| SqlError::internal("key range has more columns than the key"))?;
+        Ok((self.table.columns[usize::from(key.column)].ty, key.order()))
     }
-    let next = columns.get(range.equal.len());
-    let next = next.ok_or_else(|| SqlError::internal("key range has more columns than the key"));
-    if !range.in_list.is_empty() {
-        let (ty, order) = next?;
-        let mut keys = Vec::new();
-        for expr in &range.in_list {
-            for value in candidate_values(expr, *ty, context)? {
-                let mut key = prefix.clone();
-                memcomparable::encode(*ty, &value, *order, &mut key)?;
-                keys.push(key);
+
+    /// Evaluates the equalities and the IN list of `range`, and returns each combination of values
+    /// for the leading key columns that a key can have.
+    fn fixed_values(
+        &self,
+        range: &RangeExprs,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Vec<Vec<Datum>>> {
+        let mut equal = Vec::with_capacity(range.fixed_columns());
+        for (at, expr) in range.equal.iter().enumerate() {
+            match coerce_key(value(expr, context)?, self.column(at)?.0) {
+                KeyCoercion::Exact(value) => equal.push(value),
+                _ => return Ok(Vec::new()),
             }
         }
-        keys.sort_unstable();
-        keys.dedup();
-        return Ok(keys
-            .into_iter()
-            .map(|key| (key.clone(), key_encoding::prefix_range(key)))
-            .collect());
+        if range.in_list.is_empty() {
+            return Ok(vec![equal]);
+        }
+        let ((ty, _), mut all) = (self.column(equal.len())?, Vec::new());
+        for expr in &range.in_list {
+            let values = candidate_values(expr, ty, context)?.into_iter();
+            all.extend(values.map(|value| equal.iter().cloned().chain([value]).collect()));
+        }
+        Ok(all)
     }
-    if range.lower.is_none() && range.upper.is_none() && !range.is_not_null {
-        return Ok(vec![(prefix.clone(), key_encoding::prefix_range(prefix))]);
+
+    /// Evaluates `range` to sorted ranges of encoded keys in `buckets`. The result is empty if no key
+    /// can match.
+    fn ranges(
+        &self,
+        range: &RangeExprs,
+        buckets: &Buckets,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Vec<PrefixedRange>> {
+        let common_bucket = match buckets {
+            Buckets::One(values) => match bucket_of(self.table, values, context)? {
+                None => return Ok(Vec::new()),
+                bucket => bucket,
+            },
+            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex => None,
+        };
+        let mut ranges = Vec::new();
+        for values in self.fixed_values(range, context)? {
+            let bucket = match buckets {
+                Buckets::PerValue => Some(self.bucket_of_prefix(&values, context)?),
+                _ => common_bucket,
+            };
+            let mut prefix = Vec::new();
+            for (at, value) in values.iter().enumerate() {
+                let (ty, order) = self.column(at)?;
+                memcomparable::encode(ty, value, order, &mut prefix)?;
+            }
+            let source = ScanSource::new(self.index, bucket);
+            let bounded = self.range_after(&prefix, range, context)?;
+            ranges.extend(bounded.map(|range| PrefixedRange { source, prefix, range }));
+        }
+        ranges.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix));
+        ranges.dedup_by(|a, b| a.prefix == b.prefix);
+        Ok(ranges)
     }
-    let (ty, order) = next?;
-    let lower = eval_bound(range.lower.as_ref(), context)?;
-    let upper = eval_bound(range.upper.as_ref(), context)?;
-    let range = key_encoding::bounded_range(&prefix, *ty, *order, lower, upper)?;
-    Ok(range.into_iter().map(|range| (prefix.clone(), range)).collect())
+
+    /// Returns the bucket of the rows whose leading key columns have `values`.
+    fn bucket_of_prefix(&self, values: &[Datum], context: &ExecContext<'_>) -> SqlResult<BucketId> {
+        let of = |column: ColumnIndex| {
+            let at = self.columns.iter().position(|key| key.column == column);
+            &values[at.expect("the range fixes the distribution columns")]
+        };
+        key_encoding::bucket(self.table, || context.reader.bucket_count(self.table), of)
+    }
+
+    /// Returns the keys that start with `prefix` and whose next column is within the bounds of
+    /// `range`, or `None` if there are none.
+    fn range_after(
+        &self,
+        prefix: &[u8],
+        range: &RangeExprs,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<KeyRange>> {
+        if range.lower.is_none() && range.upper.is_none() && !range.is_not_null {
+            return Ok(Some(key_encoding::prefix_range(prefix.to_vec())));
+        }
+        let (ty, order) = self.column(range.equal.len())?;
+        let lower = eval_bound(range.lower.as_ref(), context)?;
+        let upper = eval_bound(range.upper.as_ref(), context)?;
+        key_encoding::bounded_range(prefix, ty, order, lower, upper)
+    }
 }
 
 /// Evaluates `expr` into candidate values for a key column of type `ty`. An array yields its

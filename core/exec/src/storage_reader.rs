@@ -139,8 +139,8 @@ pub trait Reader {
         Err(SqlError::internal("this reader does not support row locks"))
     }
 
-    /// Returns whether the rows may be on several replica sets, in which case a new unique value
-    /// must be locked on all of them.
+    /// Returns whether the rows may be on several replica sets, in which case a lookup by a unique
+    /// key uses its global index instead of the local indexes of all of them.
     fn spans_replica_sets(&self) -> bool {
         false
     }
@@ -210,7 +210,32 @@ pub enum ScanSource {
     /// All buckets that the reader covers, in ascending order.
     AllBuckets,
     Bucket(BucketId),
+    /// A secondary index, in all buckets that the reader covers.
     Index(IndexId),
+    /// A secondary index, of which only the rows in one bucket are needed. The scan may also return
+    /// rows of other buckets.
+    IndexInBucket(IndexId, BucketId),
+}
+
+impl ScanSource {
+    /// Returns the one bucket that the scan needs, or `None` if it needs all buckets.
+    pub fn bucket(self) -> Option<BucketId> {
+        match self {
+            ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => Some(bucket),
+            ScanSource::AllBuckets | ScanSource::Index(_) => None,
+        }
+    }
+
+    /// Returns the source that reads `index`, or the primary key for `None`, in `bucket`, or in all
+    /// buckets for `None`.
+    pub fn new(index: Option<IndexId>, bucket: Option<BucketId>) -> ScanSource {
+        match (index, bucket) {
+            (None, None) => ScanSource::AllBuckets,
+            (None, Some(bucket)) => ScanSource::Bucket(bucket),
+            (Some(index), None) => ScanSource::Index(index),
+            (Some(index), Some(bucket)) => ScanSource::IndexInBucket(index, bucket),
+        }
+    }
 }
 
 /// A half-open range of encoded keys, `start..end`. An `end` of `None` is unbounded.

@@ -19,7 +19,8 @@ use bytes::Bytes;
 
 use super::operator::Row;
 use super::{CommandTag, ExecContext, ExecOutcome, Slice};
-use crate::constraint_locks::{self, ConstraintLock, ConstraintLocks};
+use crate::constraint_locks::{ConstraintLock, ConstraintLocks};
+use crate::global_index::{EntryChanges, IndexTable};
 use crate::key_encoding::{bucket, check_length, prefix_range, primary_key, unique_prefix};
 use crate::storage_reader::{ScanPosition, ScanRequest, ScanSource};
 use crate::{constraint_errors, prefetch};
@@ -43,6 +44,7 @@ pub struct WriteSet<'a> {
     /// For each index of the table, the unique keys of the rows written so far and their locations.
     /// Empty for non-unique indexes.
     uniques: Vec<BTreeMap<Vec<u8>, RowLocation>>,
+    global_entries: EntryChanges,
     /// The old and new locations of rows whose primary key changed.
     moved: BTreeMap<RowLocation, RowLocation>,
     /// The inverse of `moved`, from new location to old.
@@ -62,7 +64,11 @@ impl WriteSet<'_> {
             let row = (self.rows.pop_first(), self.writes.pop());
             let moved = (self.moved.pop_first(), self.origins.pop_first());
             let lock = self.locks.get_mut().pop_first();
-            unique.is_some() || lock.is_some() || row != (None, None) || moved != (None, None)
+            self.global_entries.free_one()
+                || unique.is_some()
+                || lock.is_some()
+                || row != (None, None)
+                || moved != (None, None)
         })
     }
 }
@@ -91,6 +97,7 @@ impl<'a> WriteSet<'a> {
             checks,
             rows: BTreeMap::new(),
             uniques,
+            global_entries: EntryChanges::default(),
             moved: BTreeMap::new(),
             origins: BTreeMap::new(),
             writes: Vec::new(),
@@ -159,18 +166,40 @@ impl<'a> WriteSet<'a> {
     /// Announces the reads that will check the keys of the new `row`, whose generated columns need
     /// not be computed yet. `arbiter` is the key, if any, that is also checked before the others.
     pub fn announce_insert(&self, row: &Row, arbiter: Option<Arbiter>, context: &ExecContext<'_>) {
-        prefetch::announce(context, |context| {
-            let mut row = row.clone();
-            self.generate_columns(&mut row, context)?;
-            if self.table.primary_key.iter().any(|column| row[usize::from(*column)].is_null()) {
-                return Ok(None);
-            }
-            let location = self.locate(&row, context)?;
-            if let Some(arbiter) = arbiter {
-                self.conflict_in(arbiter, &location, &row, context)?;
-            }
-            self.conflict(&location, &row, context)
-        });
+        prefetch::announce(context, |context| self.check_insert(row, arbiter, context));
+    }
+
+    /// Announces the reads of the existing rows that the new `rows` conflict with in global indexes.
+    /// The rows must have been [announced](WriteSet::announce_insert).
+    pub fn announce_conflicts(
+        &self,
+        rows: &[Row],
+        arbiter: Option<Arbiter>,
+        context: &ExecContext<'_>,
+    ) {
+        if self.table.has_global_indexes() {
+            prefetch::announce_indexed_rows(context, |context| {
+                rows.iter().for_each(|row| drop(self.check_insert(row, arbiter, context)));
+            });
+        }
+    }
+
+    fn check_insert(
+        &self,
+        row: &Row,
+        arbiter: Option<Arbiter>,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<Conflict>> {
+        let mut row = row.clone();
+        self.generate_columns(&mut row, context)?;
+        if self.table.primary_key.iter().any(|column| row[usize::from(*column)].is_null()) {
+            return Ok(None);
+        }
+        let location = self.locate(&row, context)?;
+        if let Some(arbiter) = arbiter {
+            self.conflict_in(arbiter, &location, &row, context)?;
+        }
+        self.conflict(&location, &row, context)
     }
 
     /// Records that a row's primary key changed, moving it from `from` to `to`.
@@ -231,15 +260,45 @@ impl<'a> WriteSet<'a> {
                 };
                 exists.then_some(location)
             }
-            Arbiter::Index(at) => {
-                self.conflict_in_index(at, None, row, None, context)?.map(|found| found.location)
-            }
+            Arbiter::Index(at) => self.locate_in_index(at, row, context)?,
         };
         let Some(location) = found else { return Ok(false) };
         if !self.is_changed(&location) && !basalt_runtime::canary!(SkipParentLock) {
             self.require_lock((self.table.id, location.0, location.1));
         }
         Ok(true)
+    }
+
+    /// Returns the location of the row that has the same key as `row` in the unique index at position
+    /// `at`, with this statement's changes applied.
+    fn locate_in_index(
+        &self,
+        at: usize,
+        row: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<RowLocation>> {
+        let index = &self.table.indexes[at];
+        // The entry of a global index is proof enough, so a remote row need not be fetched.
+        let Some(hidden) = self.index_table(index, context).filter(|_| context.reader.is_remote())
+        else {
+            return Ok(self
+                .conflict_in_index(at, None, row, None, context)?
+                .map(|row| row.location));
+        };
+        let Some(key) = unique_prefix(self.table, index, row)? else { return Ok(None) };
+        if let Some(own) = self.uniques[at].get(&key).filter(|own| self.has_written(own)) {
+            return Ok(Some(own.clone()));
+        }
+        let stored = hidden.find(&hidden.locate_key_of(row)?, context)?;
+        Ok(stored.filter(|location| !self.is_changed(location)))
+    }
+
+    fn index_table(
+        &self,
+        index: &'a IndexDef,
+        context: &ExecContext<'_>,
+    ) -> Option<IndexTable<'a>> {
+        IndexTable::of(self.table, index, || context.reader.bucket_count(self.table))
     }
 
     /// Records a lock in this table that a constraint check relies on.
@@ -263,17 +322,18 @@ impl<'a> WriteSet<'a> {
     ) -> SqlResult<RowLocation> {
         self.complete_row(&mut new, context)?;
         let new_location = self.locate(&new, context)?;
-        let conflict = if new_location == location {
+        let is_in_place = new_location == location;
+        let conflict = if is_in_place {
             self.unique_conflict(&location, &new, Some(old), context)?
         } else {
-            self.delete(location.clone(), context)?;
+            self.delete(location.clone(), old, context)?;
             self.record_move(location, new_location.clone());
             self.conflict(&new_location, &new, context)?
         };
         if let Some(conflict) = conflict {
             return Err(self.unique_violation(&conflict, &new, context));
         }
-        self.put(new_location.clone(), &new, context)?;
+        self.put(new_location.clone(), is_in_place.then_some(old), &new, context)?;
         Ok(new_location)
     }
 
@@ -287,16 +347,25 @@ impl<'a> WriteSet<'a> {
         matches!(self.rows.get(location), Some(Some(_)))
     }
 
-    pub fn delete(&mut self, location: RowLocation, context: &ExecContext<'_>) -> SqlResult<()> {
+    /// Buffers the deletion of the row at `location`, which is currently `old`.
+    pub fn delete(
+        &mut self,
+        location: RowLocation,
+        old: &[Datum],
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        self.global_entries.record(self.table, Some(old), None, context)?;
         context.memory.reserve_key(&location.1)?;
         self.rows.insert(location, None);
         Ok(())
     }
 
-    /// Buffers an insert or an in-place update. The caller must have checked for unique conflicts.
+    /// Buffers an insert, or an in-place update of the row `old`. The caller must have checked for
+    /// unique conflicts.
     pub fn put(
         &mut self,
         location: RowLocation,
+        old: Option<&[Datum]>,
         row: &[Datum],
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
@@ -312,7 +381,7 @@ impl<'a> WriteSet<'a> {
             }
         }
         self.rows.insert(location, Some(bytes.into()));
-        Ok(())
+        self.global_entries.record(self.table, old, Some(row), context)
     }
 
     /// Returns the first row that conflicts with inserting `row` at `location`, checking the
@@ -394,17 +463,14 @@ impl<'a> WriteSet<'a> {
         if unchanged {
             return Ok(None);
         }
-        // The write itself locks the value on its own replica set, which suffices if equal values
-        // are always in the same bucket.
-        let is_indexed = |column: &ColumnIndex| index.columns.iter().any(|c| c.column == *column);
-        let is_global = context.reader.spans_replica_sets()
-            && !self.table.distribution_columns().iter().all(is_indexed);
-        let lock = is_global.then(|| constraint_locks::unique_value(self.table.id, index.id, &key));
-        let found = self.probe(at, index, key, except, context)?;
-        if let (None, Some(lock)) = (&found, lock) {
-            self.require_lock(lock);
-        }
-        Ok(found)
+        let Some(hidden) = self.index_table(index, context) else {
+            return self.probe(at, row, key, except, context);
+        };
+        let stored = hidden.find(&hidden.locate_key_of(row)?, context)?;
+        let other = stored.filter(|other| Some(other) != except && !self.is_changed(other));
+        // If the entry is outdated and its row is gone, the statement fails validation.
+        let found = other.map_or(Ok(None), |other| self.row_at(&other, context))?;
+        Ok(found.map(|found| Conflict { arbiter: Arbiter::Index(at), ..found }))
     }
 
     /// Returns the current row at `location`, if any, as a primary key conflict.
@@ -430,18 +496,23 @@ impl<'a> WriteSet<'a> {
         }))
     }
 
-    /// Searches the snapshot for a row with the encoded `key` in the unique `index`, which is at
-    /// position `at` among the table's indexes. Ignores the row at `except`, and rows that the
-    /// statement has changed, whose new keys are checked separately.
+    /// Searches the snapshot for a row with the encoded `key`, which `row` has in the local unique
+    /// index at position `at`. Ignores the row at `except`, and rows that the statement has changed,
+    /// whose new keys are checked separately.
     fn probe(
         &self,
         at: usize,
-        index: &IndexDef,
+        row: &[Datum],
         key: Vec<u8>,
         except: Option<&RowLocation>,
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<Conflict>> {
-        let source = ScanSource::Index(index.id);
+        let (table, index) = (self.table, &self.table.indexes[at]);
+        let is_confined =
+            !table.distribution_columns().is_empty() && table.is_distribution_key_in(index);
+        let count = || context.reader.bucket_count(table);
+        let bucket = is_confined.then(|| bucket(table, count, |column| &row[usize::from(column)]));
+        let source = ScanSource::new(Some(index.id), bucket.transpose()?);
         let request = ScanRequest {
             table: self.table,
             source,
@@ -492,6 +563,8 @@ impl<'a> WriteSet<'a> {
         for _ in 0..CHANGES_PER_STEP {
             if let Some(((bucket, key), row)) = self.rows.pop_first() {
                 self.writes.push(RowWrite { table, bucket, key: key.into(), row });
+            } else if self.global_entries.drain_one(self.table, &mut self.writes) {
+                continue;
             } else if let Some(keys) = self.uniques.last_mut() {
                 if keys.pop_first().is_none() {
                     self.uniques.pop();

@@ -72,6 +72,12 @@ pub enum Definition {
         if_exists: bool,
         to: String,
     },
+    /// An `ALTER TABLE` that changes the table's distribution.
+    SetDistribution {
+        name: QualifiedName,
+        if_exists: bool,
+        change: DistributionChange,
+    },
     /// `ALTER TABLE … ALTER column ADD GENERATED … AS IDENTITY (SEQUENCE NAME …)`.
     AddIdentity {
         name: QualifiedName,
@@ -389,6 +395,16 @@ pub enum RoleName {
 pub enum DistributedClause {
     Globally,
     By { columns: Vec<ast::Ident>, tier: Option<String> },
+}
+
+/// The way in which `ALTER TABLE` specifies a new distribution.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DistributionChange {
+    Clause(DistributedClause),
+    /// `SET (…)`, with storage parameters.
+    Set(Vec<ast::SqlOption>),
+    /// `RESET (…)`, with the names of storage parameters.
+    Reset(Vec<String>),
 }
 
 /// The options that can follow any DDL statement: `WAIT APPLIED …` and

@@ -69,7 +69,8 @@ fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
     }
 }
 
-fn distributed(cursor: &mut Cursor<'_>) -> SqlResult<DistributedClause> {
+/// Parses the rest of a distribution clause, after the keyword `DISTRIBUTED`.
+pub fn distributed(cursor: &mut Cursor<'_>) -> SqlResult<DistributedClause> {
     if cursor.consume_keyword("GLOBALLY") {
         return Ok(DistributedClause::Globally);
     }

@@ -6,6 +6,7 @@ mod alter_system;
 mod comment;
 mod copy;
 mod create_table_as;
+mod distribution;
 mod do_block;
 mod function;
 mod prepare_cursor;
@@ -50,6 +51,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     let mut definition = schema::parse(cursor)?;
     for parse in [
         sequence::parse,
+        distribution::parse,
         view::parse,
         create_table_as::parse,
         user_type::parse,

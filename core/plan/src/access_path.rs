@@ -6,11 +6,12 @@
 //!
 //! 1. Point lookups ([`Access::Get`]), if every primary key column has an equality. At most one may
 //!    have a list of values.
-//! 2. A primary key range in one bucket, if the distribution columns have equalities and the
-//!    leading key column is bounded.
-//! 3. The secondary index with the best [`score`]. A unique index with equalities on all columns
-//!    scores double.
-//! 4. A primary key range in every bucket, then a scan of one bucket, then a full scan.
+//! 2. The primary key range or secondary index with the best [`score`]. A unique index with
+//!    equalities on all columns scores double. The primary key wins a tie only if its range is
+//!    confined to known buckets and the index enforces no other condition.
+//! 3. A scan of one bucket, then a full scan.
+//!
+//! A range of either kind reads only the [`Buckets`] that the conditions allow.
 
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::operator::OperatorAction;
@@ -67,15 +68,26 @@ const ALL_BUCKETS_COST: f64 = 1_000.0;
 /// Returns `None` if the chosen access path is a full scan or has no equality on its first key
 /// column.
 pub fn lookup_cost(table: &TableDef, conditions: &[Expr]) -> Option<f64> {
-    let (range, cost) = match choose(table, conditions).access {
-        Access::Get { .. } => return Some(1.0),
-        Access::Index { range, .. } => (range, 1.0),
-        Access::KeyRange { range, buckets } => {
-            (range, if buckets.is_one() { 1.0 } else { ALL_BUCKETS_COST })
-        }
-        Access::Full => return None,
-    };
-    (!range.equal.is_empty()).then_some(cost)
+    choose(table, conditions).lookup_cost()
+}
+
+impl AccessPath {
+    /// Returns the cost of this path as [`lookup_cost`] defines it.
+    pub fn lookup_cost(&self) -> Option<f64> {
+        let (range, cost) = match &self.access {
+            Access::Get { .. } => return Some(1.0),
+            Access::KeyRange { range, buckets: Buckets::All } => (range, ALL_BUCKETS_COST),
+            Access::KeyRange { range, .. } | Access::Index { range, .. } => (range, 1.0),
+            Access::Full => return None,
+        };
+        (!range.equal.is_empty()).then_some(cost)
+    }
+}
+
+/// Returns whether `conditions` confine the rows of a sharded `table` to one bucket.
+pub fn is_in_one_bucket(table: &TableDef, conditions: &[Expr]) -> bool {
+    !table.distribution_columns().is_empty()
+        && one_bucket(table, &SargableConditions::new(table, conditions).bounds).is_some()
 }
 
 /// Replaces indexed expressions in `conditions` with the hidden columns that store them, so that
@@ -142,36 +154,60 @@ fn choose_by(table: &TableDef, conditions: &[Expr]) -> AccessPath {
     if let Some(path) = point_lookup_path(table, &sargable) {
         return path;
     }
-    let bucket = one_bucket(table, &sargable.bounds);
-    let (mut key, mut key_enforced) = range(&sargable, &table.primary_key);
-    if bucket.is_none() && !fits_all_buckets(table, &key) {
-        (key, key_enforced) =
+    let (mut key, mut enforced) = range(&sargable, &table.primary_key);
+    let buckets = buckets_of_range(table, &sargable, &table.primary_key, &key);
+    if buckets == Buckets::All && !fits_all_buckets(table, &key) {
+        (key, enforced) =
             range(&SargableConditions { lists: Vec::new(), ..sargable }, &table.primary_key);
     }
-    let key_bounded = !key_enforced.is_empty();
-    if let (Some(bucket), true) = (&bucket, key_bounded) {
-        let buckets = bucket.clone();
-        return AccessPath {
-            access: Access::KeyRange { range: key, buckets },
-            enforced: key_enforced,
-        };
+    if let Some((path, found)) = best_index(table, conditions) {
+        let enforces_more = path.enforced.iter().any(|at| !enforced.contains(at));
+        // A primary key range that is not confined must be searched in every bucket.
+        let wins_tie = enforces_more || buckets == Buckets::All;
+        if found > score(&key) || found == score(&key) && wins_tie {
+            return path;
+        }
     }
-    let index = best_index(table, conditions);
-    match index {
-        // The index wins ties, because a primary key range must be searched in every bucket.
-        Some((path, found)) if found >= score(&key) || !key_bounded => path,
-        _ if key_bounded => AccessPath {
-            access: Access::KeyRange { range: key, buckets: Buckets::All },
-            enforced: key_enforced,
-        },
-        _ => match bucket {
-            Some(buckets) if !table.distribution_columns().is_empty() => AccessPath {
-                access: Access::KeyRange { range: RangeExprs::default(), buckets },
-                enforced: Vec::new(),
-            },
-            _ => AccessPath { access: Access::Full, enforced: Vec::new() },
-        },
-    }
+    let is_full = buckets == Buckets::All || table.distribution_columns().is_empty();
+    let access = match enforced.is_empty() && is_full {
+        true => Access::Full,
+        false => Access::KeyRange { range: key, buckets },
+    };
+    AccessPath { access, enforced }
+}
+
+/// Returns the buckets that can have rows in `range`, which is a range of a key on `columns`, given
+/// the `sargable` conditions.
+fn buckets_of_range(
+    table: &TableDef,
+    sargable: &SargableConditions<'_>,
+    columns: &[ColumnIndex],
+    range: &RangeExprs,
+) -> Buckets {
+    let fixed = &columns[..range.fixed_columns()];
+    let is_fixed = table.distribution_columns().iter().all(|column| fixed.contains(column));
+    let others = if is_fixed { Buckets::PerValue } else { Buckets::All };
+    one_bucket(table, &sargable.bounds).unwrap_or(others)
+}
+
+/// Returns the access to `range` of the index at position `index` of `table`. For a partial index,
+/// the range includes the predicate column.
+fn index_access(
+    table: &TableDef,
+    sargable: &SargableConditions<'_>,
+    index: usize,
+    range: RangeExprs,
+) -> Access {
+    let def = &table.indexes[index];
+    let columns: Vec<ColumnIndex> = def.columns.iter().map(|key| key.column).collect();
+    let is_global_key =
+        range.fixed_columns() == columns.len() && table.global_index(def.id).is_some();
+    let buckets = match buckets_of_range(table, sargable, &columns, &range) {
+        _ if table.distribution_columns().is_empty() => Buckets::All,
+        Buckets::All if is_global_key => Buckets::FromGlobalIndex,
+        buckets => buckets,
+    };
+    Access::Index { index, range, buckets }
 }
 
 /// Returns a path that scans the non-partial index at position `index` of `table`, for a query that
@@ -180,7 +216,8 @@ fn choose_by(table: &TableDef, conditions: &[Expr]) -> AccessPath {
 /// becomes one.
 pub fn ordered_index_path(table: &TableDef, index: usize, conditions: &[Expr]) -> AccessPath {
     let columns = indexed_columns(table, &table.indexes[index]);
-    let (mut range, mut enforced) = range(&SargableConditions::new(table, conditions), &columns);
+    let sargable = SargableConditions::new(table, conditions);
+    let (mut range, mut enforced) = range(&sargable, &columns);
     let next = columns.get(range.equal.len()).map(|column| usize::from(*column));
     let is_not_null_test = |condition: &Expr| match condition {
         Expr::IsNull { input, negated: true } => {
@@ -193,7 +230,7 @@ pub fn ordered_index_path(table: &TableDef, index: usize, conditions: &[Expr]) -
         range.is_not_null = !not_null.is_empty();
         enforced.extend(not_null);
     }
-    AccessPath { access: Access::Index { index, range }, enforced }
+    AccessPath { access: index_access(table, &sargable, index, range), enforced }
 }
 
 /// Scores the selectivity of a range: two points per equality column, and one for a bound or list
@@ -216,7 +253,7 @@ pub fn matching_key_order(
         Access::Get { .. } => return None,
         Access::Full => primary.collect(),
         Access::KeyRange { range, .. } => primary.skip(range.fixed_columns()).collect(),
-        Access::Index { index, range } => {
+        Access::Index { index, range, .. } => {
             let indexed = table.indexes[*index].columns.iter().map(|c| (c.column, c.order()));
             indexed.chain(primary).skip(range.fixed_columns()).collect()
         }
@@ -305,7 +342,7 @@ fn as_column_bound<'c>(
 
 /// Returns whether a value of type `value` can be coerced to a key of type `column`, or recognized
 /// as out of range.
-fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
+pub fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
     let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
     memcomparable::is_orderable(column)
@@ -467,7 +504,8 @@ fn best_index(table: &TableDef, conditions: &[Expr]) -> Option<(AccessPath, usiz
             continue;
         }
         if best.as_ref().is_none_or(|(_, best)| score > *best) {
-            best = Some((AccessPath { access: Access::Index { index, range }, enforced }, score));
+            let access = index_access(table, &sargable, index, range);
+            best = Some((AccessPath { access, enforced }, score));
         }
     }
     best

@@ -115,6 +115,12 @@ pub trait Catalog {
     /// Returns the size in bytes of a table's rows and indexes, or `None` if this instance does not
     /// store the table.
     fn table_bytes(&self, id: TableId) -> Option<u64>;
+    /// Estimates the number of distinct distribution keys among the rows that
+    /// [`Catalog::table_bytes`] counts. Returns `None` if it is unknown, or too large to tell.
+    fn distribution_key_count(&self, id: TableId) -> Option<u64> {
+        let _ = id;
+        None
+    }
     /// Returns whether data is distributed over more than one replica set.
     fn is_distributed(&self) -> bool;
 }

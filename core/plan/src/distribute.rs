@@ -142,10 +142,9 @@ impl FragmentPlanner {
     fn is_distributable(&self, scan: &TableScan) -> bool {
         let range = match &scan.access {
             Access::Full => None,
-            Access::KeyRange { range, buckets: Buckets::All } | Access::Index { range, .. } => {
-                Some(range)
-            }
-            Access::Get { .. } | Access::KeyRange { .. } => return false,
+            Access::KeyRange { range, buckets: Buckets::All }
+            | Access::Index { range, buckets: Buckets::All, .. } => Some(range),
+            Access::Get { .. } | Access::KeyRange { .. } | Access::Index { .. } => return false,
         };
         let limits = range.iter().flat_map(|range| range.lower.iter().chain(&range.upper));
         let of_range = range.iter().flat_map(|range| range.equal.iter().chain(&range.in_list));

@@ -185,14 +185,13 @@ impl TableScan {
     fn exprs_mut(&mut self) -> Vec<&mut Expr> {
         let of_access = match &mut self.access {
             Access::Get { keys } => keys.iter_mut().flatten().collect(),
-            Access::KeyRange { range, buckets } => {
+            Access::KeyRange { range, buckets } | Access::Index { range, buckets, .. } => {
                 let mut exprs = range.exprs_mut();
                 if let Buckets::One(values) = buckets {
                     exprs.extend(values);
                 }
                 exprs
             }
-            Access::Index { range, .. } => range.exprs_mut(),
             Access::Full => Vec::new(),
         };
         of_access.into_iter().chain(&mut self.filter).collect()
@@ -303,7 +302,7 @@ fn write_access(access: &Access, w: &mut Writer) {
             w.u8(2);
             write_range(range, w);
         }
-        Access::Index { index, range } => {
+        Access::Index { index, range, .. } => {
             w.u8(3);
             w.varint(*index as u64);
             write_range(range, w);
@@ -316,7 +315,7 @@ fn read_access(r: &mut Reader) -> CodecResult<Access> {
     Ok(match r.u8()? {
         1 => Access::Full,
         2 => Access::KeyRange { range: read_range(r)?, buckets: Buckets::All },
-        3 => Access::Index { index: r.varint_as()?, range: read_range(r)? },
+        3 => Access::Index { index: r.varint_as()?, range: read_range(r)?, buckets: Buckets::All },
         tag => return r.unknown_tag(tag),
     })
 }

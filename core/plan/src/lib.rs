@@ -155,12 +155,13 @@ pub struct ResultColumn {
 /// locking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableAccess {
-    /// All relations that are read, directly, through views or for foreign key checks, without
-    /// duplicates.
+    /// All relations that are read, directly, through views, for foreign key checks or as global
+    /// indexes, without duplicates.
     pub reads: Vec<TableId>,
     /// The relations that the statement itself names and reads.
     pub direct_reads: Vec<TableId>,
-    /// All tables that are written, including through views and referential actions.
+    /// All tables that are written, including through views and referential actions, and their
+    /// index tables.
     pub writes: Vec<TableId>,
     /// The relations that the statement itself names and writes.
     pub direct_writes: Vec<TableId>,

@@ -10,8 +10,8 @@ use basalt_types::{SqlType, memcomparable};
 
 use super::logical::{Join, JoinKind, Logical, Mark, Scan, SetKind, SortKey};
 use super::physical::{
-    AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop,
-    Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
+    AggregatePhase, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop, Physical,
+    PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
 use crate::access_path;
@@ -345,12 +345,5 @@ impl JoinKind {
             JoinKind::Semi => "Semi ",
             JoinKind::Anti => "Anti ",
         }
-    }
-}
-
-impl Buckets {
-    /// Returns whether the scan is confined to one bucket.
-    pub fn is_one(&self) -> bool {
-        matches!(self, Buckets::One(_))
     }
 }

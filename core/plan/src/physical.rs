@@ -128,8 +128,16 @@ pub enum Access {
     Index {
         index: usize,
         range: RangeExprs,
+        buckets: Buckets,
     },
     Full,
+}
+
+impl Access {
+    /// Returns whether the rows can be found through a global unique index.
+    pub fn uses_global_index(&self) -> bool {
+        matches!(self, Access::Index { buckets: Buckets::FromGlobalIndex, .. })
+    }
 }
 
 /// The buckets that a scan must read.
@@ -138,6 +146,11 @@ pub enum Buckets {
     All,
     /// The single bucket for these values of the distribution columns.
     One(Vec<Expr>),
+    /// One bucket for each value of the range's IN list. The range fixes every distribution column.
+    PerValue,
+    /// The buckets that a global unique index points to. The range fixes all of its columns. A scan
+    /// of the local index in all buckets finds the same rows.
+    FromGlobalIndex,
 }
 
 /// The expressions that define key ranges: an equality prefix, then bounds or a list of values for

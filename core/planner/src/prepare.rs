@@ -115,6 +115,13 @@ fn plan_statement(
     Ok(planner.statement(bound, prepared))
 }
 
+fn uses_global_index(plan: &Physical) -> bool {
+    match plan {
+        Physical::Scan(scan) => scan.access.uses_global_index(),
+        plan => plan.inputs().into_iter().any(uses_global_index),
+    }
+}
+
 /// The planning steps after binding, once the number of parameters is known: renumbering, CTE
 /// inlining, optimization and lowering.
 struct Planner<'a> {
@@ -205,7 +212,28 @@ impl<'a> Planner<'a> {
         let read = prepared.access.reads.iter().filter(|_| by_size);
         let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
         prepared.planned_bytes = read.filter_map(bytes).collect();
+        self.add_index_tables(&mut prepared);
         prepared
+    }
+
+    /// Adds the hidden tables of the global indexes that `prepared` may use to its accessed tables.
+    fn add_index_tables(&self, prepared: &mut Prepared) {
+        let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan);
+        let mut sources = plans.chain([&prepared.plan]).filter_map(Plan::source);
+        // Constraint checks look up keys too.
+        if prepared.access.writes.is_empty() && !sources.any(uses_global_index) {
+            return;
+        }
+        let access = &mut prepared.access;
+        let tables: Vec<_> = access.tables().filter_map(|id| self.catalog.table(id)).collect();
+        for table in &tables {
+            for hidden in table.index_tables() {
+                access.read_indirectly(hidden.id);
+                if access.writes.contains(&table.id) {
+                    access.write_indirectly(hidden.id);
+                }
+            }
+        }
     }
 
     /// Returns whether the table has an expression index or partial index whose definition contains

@@ -165,7 +165,11 @@ canaries! {
     HandOverWithoutDrain => "acks",
     /// The destination of a migration discards its copy although the source still relies on it.
     DiscardNeededCopy => "liveness answers acks",
-    /// An index lookup, including a uniqueness check, searches only one replica set.
+    /// The entry of a global unique index stays when its row is deleted or changes its key.
+    KeepGlobalIndexEntry => "replicas sql",
+    /// A new global unique index gets no entries for the rows that exist already.
+    SkipGlobalIndexFill => "replicas sql",
+    /// A scan of a local secondary index searches only one replica set.
     LocalIndexOnly => "sql serializability",
     /// A replica set serves a read for a bucket that it does not own, routed by a stale bucket map.
     ServeForeignBucket => "acks linearizability serializability invariants sql",

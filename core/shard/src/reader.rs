@@ -291,10 +291,10 @@ impl Reader for StoreReader<'_> {
     ) -> SqlResult<usize> {
         let shard = self.shard(request.table)?;
         let (store, ledger) = (&shard.store, &shard.ledger);
-        let bucket = match request.source {
-            _ if request.table.is_global() => Some(BucketId::GLOBAL),
-            ScanSource::Bucket(bucket) => Some(bucket),
-            ScanSource::AllBuckets | ScanSource::Index(_) => None,
+        let bucket = if request.table.is_global() {
+            Some(BucketId::GLOBAL)
+        } else {
+            request.source.bucket()
         };
         let has_all = bucket.map_or_else(|| ledger.owns_all(), |bucket| ledger.owns(bucket));
         let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
@@ -327,15 +327,16 @@ impl Reader for StoreReader<'_> {
                     batch.add_bucket(store, table, bucket, range)
                 })
             }
-            ScanSource::Index(index) => {
+            ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
                 let range = rest(resume);
                 let hits = in_direction(
                     store.index_scan(table, index, range, self.snapshot_ts),
                     backwards,
                 );
+                let owns_all = ledger.owns_all();
                 // The entries of buckets that are still arriving count against the batch limit,
                 // because there can be many of them in a row.
-                let hits = hits.map(|hit| match has_all || ledger.owns(hit.bucket) {
+                let hits = hits.map(|hit| match owns_all || ledger.owns(hit.bucket) {
                     true => hit,
                     false => IndexHit { seen: HIDDEN, ..hit },
                 });
@@ -375,6 +376,10 @@ impl Reader for StoreReader<'_> {
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
         self.shard.is_none_or(|shard| shard.ledger.owns(bucket))
+    }
+
+    fn spans_replica_sets(&self) -> bool {
+        self.coverage == BucketCoverage::All && self.shard.is_some_and(|own| !own.ledger.owns_all())
     }
 
     fn locks_rows(&self) -> bool {
@@ -455,7 +460,7 @@ impl StoreReader<'_> {
         let table = request.table.id;
         let by_key = ReadSource { table, index: None, columns: self.columns_of(table) };
         let source = match request.source {
-            ScanSource::Index(id) => {
+            ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
                 let index = request.table.indexes.iter().find(|index| index.id == id);
                 let indexed = index.map_or(ColumnSet::ALL, |index| {
                     ColumnSet::new(index.columns.iter().map(|indexed| indexed.column))

@@ -66,6 +66,7 @@ use basalt_storage::{AsOf, GcPin, Store};
 use basalt_types::RowWrite;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
+use itertools::Itertools;
 
 use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
@@ -604,7 +605,13 @@ impl Transactions {
         let holding = self.open.iter().filter(|(id, _)| self.locks.held_by(**id) > 0);
         let holder = |(id, open): (&TransactionId, &OpenTransaction)| LockHolder {
             transaction: *id,
-            tables: open.writes.tables().map(|table| table.id).collect(),
+            tables: open
+                .writes
+                .tables()
+                .map(|t| t.indexed_table().unwrap_or(t.id))
+                .sorted()
+                .dedup()
+                .collect(),
         };
         holding.map(holder).collect()
     }

@@ -1,5 +1,5 @@
 //! The work that a schema change does on existing rows: checking them, rewriting them, and
-//! validating new keys.
+//! indexing and validating new keys.
 //!
 //! The coordinator reads the rows inside the changing transaction, so it sees that transaction's own
 //! writes and evaluates expressions with its session's settings. Rewritten rows go straight into
@@ -8,18 +8,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, TableId, Timestamp};
+use basalt_base::{BucketId, GroupId, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{BackfillSpec, SchemaOp};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_exec::global_index::IndexTable;
 use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
 use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
+use basalt_plan::layout_of;
 use basalt_session::{Call, SessionContext};
 use basalt_shard::reader::StoreReader;
-use basalt_types::schema::{ColumnIndex, ForeignKeyDef, TableDef, TableRef};
-use basalt_types::{Datum, RowWrite};
+use basalt_types::bucket::BucketUsage;
+use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
+use basalt_types::{Datum, RowRef, RowWrite};
 use bytes::Bytes;
 
 use super::message::{DraftRequest, Installation};
@@ -35,8 +38,16 @@ use crate::rpc::message::{
 use crate::state::State;
 use crate::wait;
 
+/// The result of checking or rewriting the rows of a table.
+pub struct Backfilled {
+    /// The final state of the sequences that filled new columns.
+    pub sequences: Vec<SequenceColumn>,
+    /// The warning that a new distribution key leaves the rows skewed, if it does.
+    pub warning: Option<SqlError>,
+}
+
 /// Checks the rows of the table `old` against `spec`, or rewrites them into its copy. `ops` are all
-/// changes of the statement. Returns the final state of the sequences that filled new columns.
+/// changes of the statement.
 ///
 /// # Errors
 /// The first error that a row causes, such as a failed cast or a violated constraint.
@@ -46,7 +57,7 @@ pub async fn run(
     old: &TableRef,
     spec: &BackfillSpec,
     ops: &[SchemaOp],
-) -> SqlResult<Vec<SequenceColumn>> {
+) -> SqlResult<Backfilled> {
     let id = spec.copy.unwrap_or(old.id);
     let into = Arc::new(TableDef { id, ..TableDef::clone(&spec.table) });
     if spec.copy.is_some() {
@@ -55,25 +66,103 @@ pub async fn run(
     }
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().now.wall.since_2000();
-    let mut groups = owners.groups(Placement::of(old));
-    if old.is_global() {
+    let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
+    let convert = |rows: &[Bytes]| {
+        let writes = owners.instance.borrow().convert_rows(call, time, &mut rewrite, rows);
+        let writes = writes.inspect_err(|_| {
+            basalt_runtime::sometimes!("schema: existing rows violate the change");
+        })?;
+        writes.iter().for_each(|write| *bucket_rows.entry(write.bucket).or_default() += 1);
+        Ok(writes)
+    };
+    fill_from(owners, old, convert).await?;
+    let warning = skew_warning(old, &spec.table, BucketUsage::of(bucket_rows.into_values()));
+    Ok(Backfilled { sequences: rewrite.sequence_columns, warning })
+}
+
+/// Reads `table` one page at a time, and stores the rows that `convert` derives from each page in
+/// private storage.
+async fn fill_from(
+    owners: Owners<'_>,
+    table: &TableDef,
+    mut convert: impl FnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
+) -> SqlResult<()> {
+    let mut groups = owners.groups(Placement::of(table));
+    if table.is_global() {
         groups.truncate(1);
     }
     for group in groups {
         let mut page = LookupResult::default();
         while !page.done {
             owners.transaction.next_attempt();
-            page = read_page(owners, group, old, page.after).await?;
+            page = read_page(owners, group, table, page.after).await?;
             wait::next_turn(owners.instance).await;
-            let writes =
-                owners.instance.borrow().convert_rows(call, time, &mut rewrite, &page.rows);
-            let writes = writes.inspect_err(|_| {
-                basalt_runtime::sometimes!("schema: existing rows violate the change");
-            });
-            fill(owners, writes?).await?;
+            fill(owners, convert(&page.rows)?).await?;
         }
     }
-    Ok(rewrite.sequence_columns)
+    Ok(())
+}
+
+/// Returns the warning for a rewrite from `old` to `new` that has changed the distribution key and
+/// left the rows as skewed as `usage` shows, or `None` if it has not.
+fn skew_warning(old: &TableDef, new: &TableDef, usage: BucketUsage) -> Option<SqlError> {
+    let key = |table: &TableDef| -> Vec<u32> {
+        table.distribution_columns().iter().map(|column| table.column_id(*column)).collect()
+    };
+    if !usage.is_skewed() || key(new).is_empty() || key(new) == key(old) {
+        return None;
+    }
+    let message = format!("the rows of table \"{}\" are distributed unevenly", new.name);
+    let detail = format!(
+        "One bucket has {}% of the rows, and only {} buckets have any.",
+        usage.largest_bucket_percent(),
+        usage.buckets
+    );
+    let hint = "Use ALTER TABLE ... DISTRIBUTED BY to choose a key with more distinct values.";
+    Some(SqlError::new(SqlState::Warning, message).with_detail(detail).with_hint(hint))
+}
+
+/// Gives the empty index table of the global `index` of `table` an entry for each existing row. Both
+/// tables must be installed.
+///
+/// # Errors
+/// `23505` if two rows have the same key.
+pub async fn fill_global_index(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    table: &TableRef,
+    index: &IndexDef,
+) -> SqlResult<()> {
+    let count = owners.with_draft(|_, ring| ring.bucket_count(table))?;
+    let hidden = IndexTable::of(table, index, || count);
+    let Some(hidden) = hidden.filter(|_| !basalt_runtime::canary!(SkipGlobalIndexFill)) else {
+        return Ok(());
+    };
+    basalt_runtime::sometimes!("schema: a global index is filled");
+    let storage =
+        owners.with_draft(|draft, _| draft.relations()[&hidden.definition().id].storage)?;
+    let layout = layout_of(table);
+    let convert = |rows: &[Bytes]| {
+        owners.instance.borrow().charge_rows(rows.len());
+        let mut writes = Vec::with_capacity(rows.len());
+        for row in rows {
+            let entry = hidden.entry_for(&RowRef::new(&layout, row)?.datums()?)?;
+            writes.extend(entry.map(|entry| RowWrite { table: storage, ..entry }));
+        }
+        Ok(writes)
+    };
+    match fill_from(owners, table, convert).await {
+        Err(error) if error.state == SqlState::UniqueViolation => {
+            if basalt_runtime::canary!(BuildUniqueBlindly) {
+                return Ok(());
+            }
+            // The replica set knows only the index table, so the query must describe the violation.
+            let key =
+                Constraint { table: table.clone(), kind: ConstraintKind::Unique(index.clone()) };
+            validate_key(owners, call, &key).await.and(Err(error))
+        }
+        filled => filled,
+    }
 }
 
 fn plan_rewrite(
@@ -106,7 +195,7 @@ async fn read_page(
     owners: Owners<'_>,
     group: GroupId,
     table: &TableDef,
-    after: Option<(basalt_base::BucketId, Vec<u8>)>,
+    after: Option<(BucketId, Vec<u8>)>,
 ) -> SqlResult<LookupResult> {
     let (source, range) = (ScanSource::AllBuckets, KeyRange::default());
     let kind = LookupKind::Range { source, range, filter: None, after, first_rows: None };
@@ -191,7 +280,9 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     };
     let is_converted = |columns: &[ColumnIndex]| columns.iter().any(|at| converted.contains(at));
     let mut keys = Vec::new();
-    for index in table.indexes.iter().filter(|index| index.unique) {
+    // Filling a global index checks its key.
+    let is_local = |index: &IndexDef| table.global_index(index.id).is_none();
+    for index in table.indexes.iter().filter(|index| index.unique && is_local(index)) {
         let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
         if (has_new_values || !old.has_index(index.id))
             && !basalt_runtime::canary!(BuildUniqueBlindly)

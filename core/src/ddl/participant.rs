@@ -128,14 +128,19 @@ impl State {
             false => self.begin_statement(progress, std::iter::empty()).map(|_| true)?,
         };
         let shard = self.led_shard()?;
+        // A writer of the table may have reached only an index table on this replica set.
+        let hidden = shard.store.table(table).into_iter().flat_map(|table| table.index_tables());
+        let covered: Vec<TableId> = hidden.map(|hidden| hidden.id).chain([table]).collect();
         let mut blockers = self.transactions.table_locks.conflicting_lockers(request);
         blockers.extend(shard.fenced_by(table));
         status.is_queued = !blockers.is_empty();
         if !status.is_queued {
-            let mut users: BTreeSet<_> =
-                self.transactions.implicit_holders(id, table, mode).collect();
-            // A transaction that an earlier leader prepared is not among the open ones.
-            users.extend(shard.ledger.writer_to(table).filter(|_| mode.blocks_writes()));
+            let mut users = BTreeSet::new();
+            for table in &covered {
+                users.extend(self.transactions.implicit_holders(id, *table, mode));
+                // A transaction that an earlier leader prepared is not among the open ones.
+                users.extend(shard.ledger.writer_to(*table).filter(|_| mode.blocks_writes()));
+            }
             status.users = users.into_iter().collect();
             blockers.clone_from(&status.users);
             self.transactions.table_locks.lock(request, progress, [exempt, &blockers].concat());
@@ -145,7 +150,8 @@ impl State {
             return self.transactions.table_locks.wait(request, blockers, self.now).map(|()| false);
         }
         self.transactions.table_locks.stop_waiting(id);
-        Ok(is_at_rest && !(mode.blocks_writes() && self.is_table_locked(table)))
+        let has_large_commit = covered.iter().any(|table| self.is_table_locked(*table));
+        Ok(is_at_rest && !(mode.blocks_writes() && has_large_commit))
     }
 
     /// Takes one step toward serving `tables` to the transaction, and returns whether none is left.

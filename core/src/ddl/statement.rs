@@ -104,7 +104,10 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
             broadcast::wait_applied_option(instance, call.interrupt, options.wait, deadline).await,
         );
     }
-    let notices = messages.into_iter().map(|message| Notice { severity: "NOTICE", message });
+    let notices = messages.into_iter().map(|message| match message.state {
+        SqlState::Warning => Notice::warning(message),
+        _ => Notice { severity: "NOTICE", message },
+    });
     let warnings =
         warnings.into_iter().map(|text| Notice::warning(SqlError::new(SqlState::Warning, text)));
     let tag = Tag { command: ddl.tag, rows: None };
@@ -205,8 +208,8 @@ async fn apply(
         let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {
-            execute_resolved(owners, call, &resolution).await?;
-            return Ok(resolution.notices);
+            let warnings = execute_resolved(owners, call, &resolution).await?;
+            return Ok([resolution.notices, warnings].concat());
         }
         for (table, mode) in missing {
             owners.lock_for_change(call.context, &table, mode).await?;
@@ -252,7 +255,9 @@ fn required_locks(
 ) -> Vec<(TableRef, TableLockMode)> {
     let mut locks: BTreeMap<TableId, (TableRef, TableLockMode)> = BTreeMap::new();
     let mut require = |id: TableId, mode: TableLockMode| {
-        if let Some(table) = draft.base().catalog.by_id(id).filter(|table| table.has_storage()) {
+        // The locks of a table also cover its index tables.
+        let is_locked = |table: &&TableRef| table.has_storage() && table.indexed_table().is_none();
+        if let Some(table) = draft.base().catalog.by_id(id).filter(is_locked) {
             let (_, strongest) = locks.entry(id).or_insert((table.clone(), mode));
             *strongest = mode.max(*strongest);
         }
@@ -288,6 +293,7 @@ fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
         return TableLockMode::Redefine;
     };
     let mut rest = TableDef { version: old.version, indexes: old.indexes.clone(), ..new.clone() };
+    rest.global_indexes.clone_from(&old.global_indexes);
     rest.constraints.referenced_by.clone_from(&old.constraints.referenced_by);
     if rest != *old {
         TableLockMode::Redefine
@@ -300,11 +306,12 @@ fn lock_mode(old: &TableDef, new: &TableDef) -> TableLockMode {
 }
 
 /// Adds `resolution` to the draft, whose tables are locked, and does its work on existing rows.
+/// Returns the warnings of that work.
 async fn execute_resolved(
     owners: Owners<'_>,
     call: &Call<'_>,
     resolution: &Resolution,
-) -> SqlResult<()> {
+) -> SqlResult<Vec<SqlError>> {
     let Owners { instance, transaction, interrupt } = owners;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
     let ops = resolution.ops();
@@ -323,11 +330,13 @@ async fn execute_resolved(
     checked.map_err(pending_checks_error)?;
     owners.check_deferred_keys(stored.keys().copied().collect()).await?;
     let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
+    let mut warnings = Vec::new();
     for op in ops {
         match (op, old(op)) {
             (SchemaOp::Backfill(spec), Some(old)) => {
                 let filled = backfill::run(owners, call, old, spec, ops).await?;
-                sequences.extend(filled.iter().map(|column| (column.sequence.id, column.state)));
+                sequences.extend(filled.sequences.iter().map(|of| (of.sequence.id, of.state)));
+                warnings.extend(filled.warning);
             }
             // Store the row of a restarted sequence, so that the transaction can read it.
             (SchemaOp::Truncate { table, .. }, _) => {
@@ -346,9 +355,34 @@ async fn execute_resolved(
     for (sequence, SequenceValue { last, is_called }) in sequences {
         owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;
     }
+    // Fill the global indexes first, because the validation of foreign keys may use them.
+    let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
+    fill_global_indexes(owners, call, tables, ops).await?;
     for op in ops {
         for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
             backfill::validate_key(owners, call, &key).await?;
+        }
+    }
+    Ok(warnings)
+}
+
+/// Fills the index tables of `tables` to which the statement's `ops` have given empty storage.
+async fn fill_global_indexes(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    tables: impl Iterator<Item = &TableRef>,
+    ops: &[SchemaOp],
+) -> SqlResult<()> {
+    let is_emptied = |id: TableId| {
+        ops.iter().any(|op| matches!(op, SchemaOp::Truncate { table, .. } if table.id == id))
+    };
+    for table in tables.filter(|table| table.has_global_indexes() && !is_emptied(table.id)) {
+        for index in &table.indexes {
+            let hidden = table.global_index(index.id).map(|global| global.table().id);
+            if let Some(hidden) = hidden.filter(|hidden| is_emptied(*hidden)) {
+                owners.install([hidden]).await?;
+                backfill::fill_global_index(owners, call, table, index).await?;
+            }
         }
     }
     Ok(())

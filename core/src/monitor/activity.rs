@@ -64,6 +64,10 @@ impl State {
     /// Returns this instance's sessions, waits, locks and counters.
     pub fn activity(&self) -> Activity {
         let mut wanted = self.transactions.locks.wanted_locks();
+        for lock in wanted.values_mut() {
+            let stored = self.shard.as_ref().and_then(|shard| shard.store.table(lock.table));
+            lock.table = stored.and_then(|table| table.indexed_table()).unwrap_or(lock.table);
+        }
         let wait = |(pid, waiting): (&i32, &SessionWait)| StatementWait {
             pid: *pid,
             event: waiting.event,
@@ -85,7 +89,7 @@ impl State {
             led.into_iter().flat_map(|shard| shard.store.tables().map(move |t| (shard, t)));
         let advisory_table = self.ring_leader_term().and_then(|term| self.advisory.table.get(term));
         Activity {
-            rows: tables.map(|(shard, t)| (t.id, shard.store.table_keys(t.id))).collect(),
+            rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
             counts,
             migrations: self.migration_progress().into_iter().collect(),
             loads: [(self.instance_id(), self.monitor.collector.loads())].into(),

@@ -41,9 +41,12 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
     let is_member = instance.borrow().ring.is_some();
     if is_member && body.ends_with('}') {
         let (activity, _) = activity::collect_from_all(&instance).await;
-        let now = instance.borrow().now.wall.since_2000();
-        body.pop();
-        body.push_str(&format!(",\"activity\":{}}}", activity_json(&activity, now)));
+        let state = instance.borrow();
+        if let Some(ring) = &state.ring {
+            let json = activity_json(&activity, &ring.state.catalog, state.now.wall.since_2000());
+            body.pop();
+            body.push_str(&format!(",\"activity\":{json}}}"));
+        }
     }
     instance.borrow_mut().effects.push(Effect::Inspected { request, body });
 }
@@ -191,8 +194,9 @@ impl State {
         }
         if let Some(shard) = &self.shard {
             metrics.groups.insert(shard.group.id(), group_metrics(&shard.group, shard.applied));
-            for table in shard.store.tables() {
-                let bytes = shard.store.table_bytes(table.id);
+            for table in shard.store.tables().filter(|table| table.indexed_table().is_none()) {
+                let stored = table.index_tables().chain([table]);
+                let bytes = stored.map(|stored| shard.store.table_bytes(stored.id)).sum();
                 let rows = shard.store.table_keys(table.id);
                 let name = match &*table.schema {
                     PUBLIC_SCHEMA => table.name.clone(),

@@ -7,6 +7,7 @@
 
 pub(crate) mod activity;
 pub mod handover_view;
+pub mod index_audit;
 pub(crate) mod inspect;
 pub(crate) mod metrics;
 pub(crate) mod signals;

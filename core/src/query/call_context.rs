@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use basalt_base::{LogIndex, SqlError, SqlResult};
+use basalt_base::{LogIndex, SqlError, SqlResult, TableId};
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
 use basalt_session::Transaction;
@@ -38,11 +38,19 @@ pub struct CallContext<'a> {
     pub observed: Cell<LogIndex>,
     /// Whether a call was refused because of `mode`, which makes the execution's result void.
     pub was_stopped: Cell<bool>,
+    /// The sequence for whose next value a dry run was stopped. The user may take values from it.
+    pub missing_sequence: Cell<Option<TableId>>,
 }
 
 impl<'a> CallContext<'a> {
     pub fn new(mode: CallMode<'a>, statement: Statement<'a>) -> CallContext<'a> {
-        CallContext { mode, statement, observed: Cell::default(), was_stopped: Cell::new(false) }
+        CallContext {
+            mode,
+            statement,
+            observed: Cell::default(),
+            was_stopped: Cell::new(false),
+            missing_sequence: Cell::new(None),
+        }
     }
 
     /// Calls `read` with the instance's state, which it must not keep across a wait.
@@ -120,7 +128,8 @@ impl<'a> CallContext<'a> {
         })
     }
 
-    fn stop(&self) -> SqlError {
+    /// Refuses a call because of the mode, and returns the error that ends the execution.
+    pub fn stop(&self) -> SqlError {
         self.was_stopped.set(true);
         SqlError::internal("function with side effects called in a context that forbids them")
     }

@@ -17,6 +17,8 @@ pub struct CatalogView<'a> {
     pub ring: &'a RingState,
     /// The local store, used for table size estimates.
     pub store: Option<&'a Store>,
+    /// The number of buckets that the local store owns.
+    pub owned_buckets: usize,
     pub is_distributed: bool,
     /// The name of the session user.
     pub session_user: &'a str,
@@ -87,6 +89,12 @@ impl Catalog for CatalogView<'_> {
 
     fn table_bytes(&self, id: TableId) -> Option<u64> {
         self.store.map(|store| store.table_bytes(id))
+    }
+
+    fn distribution_key_count(&self, id: TableId) -> Option<u64> {
+        // While most buckets are empty, few keys share one.
+        let used = self.store?.bucket_count(id);
+        (used > 0 && 2 * used < self.owned_buckets).then_some(used as u64)
     }
 
     fn is_distributed(&self) -> bool {

@@ -34,7 +34,7 @@ use super::route::Route;
 use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
-use super::{forward, local, login};
+use super::{forward, local, login, sequence_prefetch};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
@@ -477,6 +477,13 @@ async fn execute_on_leader(
     if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {
         let owners = Owners { instance, transaction, interrupt: call.interrupt };
         if let Err(error) = Box::pin(ddl::statement::prepare_for(owners, call.prepared)).await {
+            return failed(error);
+        }
+    }
+    if call.prepared.access.uses_sequences {
+        let prefetch =
+            sequence_prefetch::run(instance, statement_of(call, effects), call.interrupt);
+        if let Err(error) = Box::pin(prefetch).await {
             return failed(error);
         }
     }

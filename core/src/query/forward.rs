@@ -82,6 +82,7 @@ pub fn build_request(
             .uses_sequences
             .then(|| call.context.sequences.borrow().clone()),
         random_seed: effects.random.seed(),
+        sequence_values: effects.sequence_values.borrow().clone(),
     };
     Ok(RequestKind::Statement { group, statement })
 }
@@ -106,6 +107,7 @@ pub async fn run_forwarded(
 ) -> ResponseKind {
     let side_effects = SideEffects::default();
     side_effects.random.start(forwarded.random_seed);
+    side_effects.sequence_values.borrow_mut().clone_from(&forwarded.sequence_values);
     let response = run_until_committed(instance, forwarded, id, &side_effects, interrupt).await;
     let will_be_retried = match &response {
         ResponseKind::NotLeader(_) => true,

@@ -375,6 +375,14 @@ impl State {
             Ok(logged) => attempt.observed = attempt.observed.max(logged.unwrap_or_default()),
             Err(LeadershipLost) => return Poll::Ready(AttemptOutcome::LeadershipLost),
         }
+        // A statement removes the entries of global indexes without reading them, so no read has
+        // found out whether their buckets are local.
+        let advanced = advanced.map(|result| match result {
+            Ok(outcome) if !outcome.writes.is_empty() && !self.owns_all_of(&outcome.writes) => {
+                Err(SqlError::bucket_not_owned())
+            }
+            result => result,
+        });
         match advanced {
             Poll::Pending if self.yields_to_handover(attempt) => {
                 Poll::Ready(AttemptOutcome::HeldBack)

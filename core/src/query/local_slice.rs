@@ -194,7 +194,7 @@ impl Reader for LocalReader<'_, '_> {
     fn prefetch(&self, _: &TableDef, _: Prefetch<'_>) {}
 
     fn spans_replica_sets(&self) -> bool {
-        false
+        self.with_store(&[], |reader| reader.spans_replica_sets()).unwrap_or(false)
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {

@@ -35,6 +35,7 @@ pub mod remote_sequences;
 pub mod route;
 mod route_feedback;
 pub mod scheduler;
+pub mod sequence_prefetch;
 pub mod sequences;
 pub mod shared_resources;
 pub mod side_effects;

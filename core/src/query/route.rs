@@ -6,14 +6,14 @@
 //! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
 //! an empty database that records the buckets accessed. The result is a lower bound, because real
 //! rows can lead to further buckets, and because the dry run stops at the first function call that
-//! has a side effect.
+//! has a side effect. `nextval` has none if its values were [taken](super::sequence_prefetch) before.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use basalt_base::{BucketId, GroupId, SqlResult};
+use basalt_base::{BucketId, GroupId, SqlResult, TableId};
 use basalt_exec::{
-    Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource, Slice,
+    Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_types::Datum;
@@ -85,11 +85,7 @@ impl State {
             // deferred checks.
             return Route::Several;
         }
-        if self.needs_all_copies(&prepared.access) {
-            return Route::Several;
-        }
-        if prepared.access.uses_sequences {
-            // A sequence value may determine a row's bucket.
+        if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
             return Route::Several;
         }
         predict()
@@ -135,10 +131,16 @@ impl State {
         statement: &Statement<'_>,
     ) -> SqlResult<(BTreeSet<BucketId>, bool)> {
         let recorder = self.dry_run_routing(statement)?;
-        // A sequence value may determine a row's bucket.
-        let scans_all_buckets =
-            recorder.scans_all_buckets.get() || statement.prepared.access.uses_sequences;
+        let scans_all_buckets = recorder.scans_all_buckets.get()
+            || recorder.missing_sequence.is_some()
+            || lacks_sequence_values(statement);
         Ok((recorder.buckets.into_inner(), scans_all_buckets))
+    }
+
+    /// Returns the first sequence from which a dry run of the statement needs a value that has not
+    /// been taken yet.
+    pub fn first_missing_sequence(&self, statement: &Statement<'_>) -> Option<TableId> {
+        self.dry_run_routing(statement).ok()?.missing_sequence
     }
 
     fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
@@ -151,6 +153,7 @@ impl State {
             nearest,
             buckets: RefCell::default(),
             scans_all_buckets: Cell::new(false),
+            missing_sequence: None,
         };
         let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
         let mut execution = Execution::new(statement.prepared, statement.params, memory)?;
@@ -159,11 +162,27 @@ impl State {
         if statement.prepared.access.is_volatile {
             statement.side_effects.random.start_from(&self.query.resources.rng);
         }
-        CallContext::new(CallMode::DryRun(self), *statement).evaluate(time, &slice, |eval| {
+        // Each execution must start with the first of the prefetched sequence values.
+        let rewind_sequences = || {
+            if statement.prepared.access.uses_sequences {
+                statement.side_effects.current().remote_sequences.clear();
+            }
+        };
+        rewind_sequences();
+        let calls = CallContext::new(CallMode::DryRun(self), *statement);
+        calls.evaluate(time, &slice, |eval| {
             let _ = execution.advance(&recorder, eval, &slice, &mut NullSink);
         });
-        Ok(recorder)
+        rewind_sequences();
+        Ok(BucketRecorder { missing_sequence: calls.missing_sequence.get(), ..recorder })
     }
+}
+
+/// Returns whether the statement uses sequences without having taken their values, any of which may
+/// determine a row's bucket.
+fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
+    statement.prepared.access.uses_sequences
+        && statement.side_effects.sequence_values.borrow().is_empty()
 }
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.
@@ -174,6 +193,8 @@ struct BucketRecorder<'a> {
     nearest: Option<GroupId>,
     buckets: RefCell<BTreeSet<BucketId>>,
     scans_all_buckets: Cell<bool>,
+    /// The sequence for whose next value the dry run was stopped.
+    missing_sequence: Option<TableId>,
 }
 
 impl Reader for BucketRecorder<'_> {
@@ -193,10 +214,10 @@ impl Reader for BucketRecorder<'_> {
         _: usize,
         _: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
-        let bucket = match request.source {
-            _ if request.table.is_global() => Some(BucketId::GLOBAL),
-            ScanSource::Bucket(bucket) => Some(bucket),
-            ScanSource::AllBuckets | ScanSource::Index(_) => None,
+        let bucket = if request.table.is_global() {
+            Some(BucketId::GLOBAL)
+        } else {
+            request.source.bucket()
         };
         self.buckets.borrow_mut().extend(bucket);
         self.scans_all_buckets.set(self.scans_all_buckets.get() || bucket.is_none());
@@ -206,6 +227,10 @@ impl Reader for BucketRecorder<'_> {
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {
         self.nearest.is_none_or(|group| self.map.owner(bucket) == group)
+    }
+
+    fn spans_replica_sets(&self) -> bool {
+        true
     }
 
     fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

@@ -129,15 +129,19 @@ impl CallContext<'_> {
     fn next(&self, sequence: &Datum, operation: SequenceOperation) -> SqlResult<i64> {
         let id = self.sequence_id(sequence)?;
         self.check_may_write("nextval")?;
-        self.begin_reversible_call()?;
-        let value = match self.mode {
-            CallMode::Distributed(fiber, _) => {
-                self.with_state(|state| self.sequence(state, id, operation).map(drop))?;
-                self.next_remote(fiber, id)?
+        let table = self.with_state(|state| self.sequence(state, id, operation))?;
+        let effects = self.statement.side_effects;
+        let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
+        let prefetched = is_prefetched.then(|| effects.next_prefetched(id)).flatten();
+        let value = match (self.mode, prefetched) {
+            (CallMode::DryRun(_), Some(value)) => return Ok(value),
+            (CallMode::DryRun(_), None) => {
+                self.missing_sequence.set(Some(id));
+                return Err(self.stop());
             }
-            _ => self.with_state(|state| {
-                self.next_local(state, &*self.sequence(state, id, operation)?)
-            })?,
+            (_, Some(value)) => value,
+            (CallMode::Distributed(fiber, _), None) => self.next_remote(fiber, id)?,
+            (_, None) => self.with_state(|state| self.next_local(state, &table))?,
         };
         let statement = &self.statement;
         statement.side_effects.change_sequences(statement.context).record_nextval(id, value);
@@ -187,8 +191,9 @@ impl CallContext<'_> {
             if is_remote { Ok(()) } else { self.local_sequence(state, table).map(drop) }
         })?;
         let fiber = self.begin_irreversible_call()?;
+        // Values that were fetched earlier do not follow the new value.
+        effects.sequence_values.borrow_mut().remove(&id);
         if is_remote {
-            // Values that were fetched earlier do not follow the new value.
             effects.current().remote_sequences.remove(&id);
             fiber.wait(remote_sequences::set_value(fiber.host, context, id, value))?;
         } else {

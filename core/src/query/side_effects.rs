@@ -35,6 +35,9 @@ pub struct SideEffects {
     /// The effects of the current attempt. Most statements have none.
     attempt: RefCell<Option<Box<AttemptEffects>>>,
     is_irreversible: Cell<bool>,
+    /// The values that were taken from each sequence before the statement was routed. Every attempt
+    /// returns them from its first calls of `nextval`.
+    pub sequence_values: RefCell<BTreeMap<TableId, Vec<i64>>>,
     /// The ID that `txid_current()` returned in an autocommit statement.
     pub transaction_number: Cell<Option<i64>>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
@@ -62,9 +65,11 @@ pub struct AttemptEffects {
     activity: Option<Rc<ActivitySnapshot>>,
 }
 
-/// A distributed statement's use of one sequence.
+/// A statement's use of one sequence that may be on another replica set.
 #[derive(Debug, Default)]
 pub struct RemoteSequence {
+    /// The number of [`SideEffects::sequence_values`] that `nextval` has returned.
+    pub prefetched_used: usize,
     /// The values that were fetched but not yet returned by `nextval`, in order.
     pub fetched: VecDeque<i64>,
     /// The number of announced `nextval` calls for which no value has been fetched.
@@ -92,6 +97,16 @@ impl SideEffects {
         let sequences = context.sequences.borrow_mut();
         self.current().saved_sequences.get_or_insert_with(|| sequences.clone());
         sequences
+    }
+
+    /// Returns the next of the [`SideEffects::sequence_values`] of `sequence` that the current attempt
+    /// has not used, if any.
+    pub fn next_prefetched(&self, sequence: TableId) -> Option<i64> {
+        let (all, mut current) = (self.sequence_values.borrow(), self.current());
+        let used = &mut current.remote_sequences.entry(sequence).or_default().prefetched_used;
+        let value = all.get(&sequence)?.get(*used).copied()?;
+        *used += 1;
+        Some(value)
     }
 
     /// Records that the statement is about to do something that cannot be rolled back.

@@ -386,7 +386,8 @@ mod tests {
                 blockers: vec![6],
             }],
             holders: vec![LockHolder { transaction, tables: vec![TableId(16_384)] }],
-            rows: [(TableId(16_384), 3)].into(),
+            rows: [(TableId(16_384), basalt_types::bucket::BucketUsage::of([1, 2].into_iter()))]
+                .into(),
             counts: ActivityCounters {
                 commits: 1,
                 rollbacks: 2,
@@ -452,6 +453,7 @@ mod tests {
                     definitions: vec![CatalogVersion(300)],
                     transaction: Some(progress()),
                     sequences: None,
+                    sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
                 },
             },
         }));

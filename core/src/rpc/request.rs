@@ -274,6 +274,8 @@ pub struct ForwardedStatement {
     pub sequences: Option<SessionSequences>,
     /// The seed of the random numbers by which the statement was routed, if any.
     pub random_seed: Option<[u8; 32]>,
+    /// The values that the sender has already taken for the statement's `nextval` calls.
+    pub sequence_values: std::collections::BTreeMap<basalt_base::TableId, Vec<i64>>,
 }
 
 impl ForwardedStatement {
@@ -300,6 +302,7 @@ impl Wire for ForwardedStatement {
         w.option(self.transaction.as_ref(), |w, progress| progress.write(w));
         self.sequences.write(w);
         w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
+        self.sequence_values.write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
@@ -315,6 +318,7 @@ impl Wire for ForwardedStatement {
             sequences: Wire::read(r)?,
             random_seed: r
                 .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
+            sequence_values: Wire::read(r)?,
         })
     }
 }

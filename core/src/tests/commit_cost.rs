@@ -31,7 +31,7 @@ fn record(body: &Body) -> bool {
 }
 
 /// Runs `sql` on the first instance, and returns the requests that it sent to other instances.
-fn requests(world: &mut World, sql: &str, expected: &str) -> Vec<&'static str> {
+pub(super) fn requests(world: &mut World, sql: &str, expected: &str) -> Vec<&'static str> {
     world.nodes[0].drops_outgoing = record;
     SENT.take();
     world.expect(0, A, &[(sql, expected)]);

@@ -13,7 +13,7 @@ const STEP: Duration = Duration::from_millis(5);
 const TIMEOUT_STEPS: u32 = 10_000;
 
 pub(super) struct Session {
-    world: World,
+    pub(super) world: World,
     client: Client,
 }
 

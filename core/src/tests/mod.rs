@@ -34,6 +34,7 @@ mod memory_limit;
 mod missed_notifications;
 mod notifications;
 mod online_migration;
+mod placement;
 mod privilege_scripts;
 mod privileges;
 mod quorum_loss;

@@ -209,9 +209,13 @@ impl Wire for LookupKind {
                     ScanSource::AllBuckets => (1, 0),
                     ScanSource::Bucket(bucket) => (2, u32::from(bucket.0)),
                     ScanSource::Index(index) => (3, index.0),
+                    ScanSource::IndexInBucket(index, _) => (4, index.0),
                 };
                 w.u8(tag);
                 source_id.write(w);
+                if let ScanSource::IndexInBucket(_, bucket) = source {
+                    bucket.write(w);
+                }
                 w.bytes(&range.start);
                 w.option(range.end.as_deref(), Writer::bytes);
                 filter.write(w);
@@ -229,6 +233,7 @@ impl Wire for LookupKind {
                     1 => u32::read(r).map(|_| ScanSource::AllBuckets)?,
                     2 => ScanSource::Bucket(BucketId(r.varint_as()?)),
                     3 => ScanSource::Index(IndexId(Wire::read(r)?)),
+                    4 => ScanSource::IndexInBucket(IndexId(Wire::read(r)?), Wire::read(r)?),
                     tag => return r.unknown_tag(tag),
                 };
                 let start = r.bytes()?.to_vec();

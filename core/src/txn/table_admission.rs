@@ -47,6 +47,8 @@ impl State {
             return None;
         }
         uses.find_map(|(table, mode)| {
+            // The locks of a table also cover its index tables.
+            let table = shard.store.table(table).and_then(|t| t.indexed_table()).unwrap_or(table);
             let fence = shard.fenced_by(table).filter(|owner| Some(*owner) != transaction);
             let blockers: Vec<_> =
                 locks.holders_against(transaction, table, mode).chain(fence).collect();

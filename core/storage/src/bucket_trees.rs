@@ -28,6 +28,11 @@ impl<T: Default> SparseBuckets<T> {
         (slot != NO_SLOT).then_some(usize::from(slot))
     }
 
+    /// Returns the number of buckets that have a tree.
+    pub fn count(&self) -> usize {
+        self.trees.len()
+    }
+
     pub fn get(&self, bucket: BucketId) -> Option<&T> {
         Some(&self.trees[self.slot(bucket)?].1)
     }

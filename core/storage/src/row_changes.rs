@@ -9,7 +9,8 @@ use crate::store::Store;
 #[derive(Debug, Default)]
 pub struct UniqueKeyChanges {
     /// The [unique keys](crate::secondary::SecondaryIndex::unique_key) that only the new version
-    /// has.
+    /// has. Keys of global indexes are omitted, because their entries are rows with locks of their
+    /// own.
     pub added: Vec<Vec<u8>>,
     /// Whether the row loses a key that a foreign key could reference. Partial and expression
     /// indexes have no such keys.
@@ -75,7 +76,8 @@ impl Store {
                 let mut columns = index.def().columns.iter().map(|key| usize::from(key.column));
                 let is_plain = columns.all(|column| !table.def().columns[column].hidden);
                 changes.removes_referenced |= old_key.is_some() && is_plain;
-                changes.added.extend(new_key);
+                let is_local = table.def().global_index(index.def().id).is_none();
+                changes.added.extend(new_key.filter(|_| is_local));
             }
         }
         changes

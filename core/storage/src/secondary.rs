@@ -176,8 +176,8 @@ impl SecondaryIndex {
     }
 
     /// Returns the key that identifies a row's unique value: the index id followed by the indexed
-    /// values. Returns `None` if the index is not unique, a value is NULL, or a partial index
-    /// excludes the row.
+    /// values. Returns `None` if the index is not unique, a value is NULL and NULLs are distinct,
+    /// or a partial index excludes the row.
     pub fn unique_key(&self, layout: &RowLayout, row: &[u8]) -> Option<Vec<u8>> {
         if !self.def.unique {
             return None;
@@ -188,7 +188,7 @@ impl SecondaryIndex {
             let value = row.datum(indexed.column).ok()?;
             // The first column of a partial index holds the result of its predicate.
             let is_outside = at == 0 && self.def.is_partial && value != Datum::Bool(true);
-            if value.is_null() || is_outside {
+            if value.is_null() && !self.def.nulls_not_distinct || is_outside {
                 return None;
             }
             memcomparable::encode(indexed.ty, &value, indexed.order, &mut key).ok()?;

@@ -30,6 +30,7 @@ use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, Ta
 use basalt_runtime::memory::{MemoryDemand, MemoryRequest, allocation_bytes};
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
+use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -1016,6 +1017,17 @@ impl Store {
     pub fn bucket_keys(&self, bucket: BucketId) -> u64 {
         let trees = self.tables.values().filter_map(|table| table.bucket(bucket));
         trees.map(|tree| tree.len() as u64).sum()
+    }
+
+    /// Returns how a table's keys, including uncollected tombstones, are spread over its buckets.
+    pub fn bucket_usage(&self, table: TableId) -> BucketUsage {
+        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
+        BucketUsage::of(buckets.map(|(_, tree)| tree.len() as u64))
+    }
+
+    /// Returns the number of buckets in which a table has a tree, in constant time.
+    pub fn bucket_count(&self, table: TableId) -> usize {
+        self.tables.get(&table).map_or(0, Table::bucket_count)
     }
 
     /// Estimates the bytes that applying `write` adds, for admission control.

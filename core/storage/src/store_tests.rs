@@ -37,6 +37,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         unique: false,
         is_constraint: false,
         is_partial: false,
+        nulls_not_distinct: false,
         include: Vec::new(),
         method: IndexMethod::Tree,
     };
@@ -56,6 +57,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         primary_key_id: IndexId(id + 500),
         distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
         has_default_distribution_key: true,
+        global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,
         indexes: if indexed { vec![index] } else { vec![] },

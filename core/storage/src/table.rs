@@ -148,6 +148,11 @@ impl Table {
         self.storage_id
     }
 
+    /// Returns the number of buckets that have a tree.
+    pub fn bucket_count(&self) -> usize {
+        self.buckets.count()
+    }
+
     pub fn def(&self) -> &TableRef {
         &self.def
     }

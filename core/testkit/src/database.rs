@@ -414,6 +414,7 @@ impl TestDb {
                     unique,
                     is_constraint: false,
                     is_partial: false,
+                    nulls_not_distinct: false,
                     include: Vec::new(),
                     method: create.method,
                 });
@@ -482,6 +483,7 @@ impl TestDb {
             unique: true,
             is_constraint: true,
             is_partial: false,
+            nulls_not_distinct: false,
             include: Vec::new(),
             method: IndexMethod::Tree,
         };
@@ -511,6 +513,7 @@ impl TestDb {
             primary_key_id: IndexId(self.next_id + 1),
             distribution,
             has_default_distribution_key: create.distribution.has_default_key(),
+            global_indexes: Vec::new(),
             engine: create.engine,
             unlogged: create.unlogged,
             indexes,
@@ -563,7 +566,7 @@ impl Reader for TestDb {
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
         let all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
-            ScanSource::Index(id) => {
+            ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
                 let rows = self.index_rows(request.table, id).into_iter();
                 Box::new(rows.map(|(key, row)| (BucketId(0), key, row)))
             }

@@ -7,7 +7,7 @@
 //! Buckets are numbered from 1. The function determines where data is stored, so it must never
 //! change.
 
-use basalt_base::{BucketId, SqlResult};
+use basalt_base::{BucketId, SqlResult, wire_struct};
 use basalt_bucket::{Decimal, KeyHasher, KeyValue};
 
 use crate::{Datum, KeyOrder, Numeric, SqlType, compare, memcomparable};
@@ -96,6 +96,51 @@ impl BucketHasher {
         memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut key)?;
         self.0.write(KeyValue::Encoded(&key));
         Ok(())
+    }
+}
+
+/// The number of rows below which a table is too small for its distribution to matter.
+const SKEWED_ROWS_MIN: u64 = 10_000;
+/// The share of a table's rows, in percent, at which its largest bucket counts as too large.
+const SKEWED_PERCENT_MIN: u64 = 10;
+
+/// A summary of how the rows of a table are spread over buckets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BucketUsage {
+    pub rows: u64,
+    /// The number of buckets that have rows.
+    pub buckets: u64,
+    pub largest_bucket_rows: u64,
+}
+
+wire_struct!(BucketUsage { rows, buckets, largest_bucket_rows });
+
+impl BucketUsage {
+    /// Summarizes buckets that have the given numbers of rows.
+    pub fn of(bucket_rows: impl Iterator<Item = u64>) -> BucketUsage {
+        let mut usage = BucketUsage::default();
+        for rows in bucket_rows {
+            usage.add(BucketUsage { rows, buckets: rows.min(1), largest_bucket_rows: rows });
+        }
+        usage
+    }
+
+    /// Adds the summary of other buckets.
+    pub fn add(&mut self, other: BucketUsage) {
+        self.rows = self.rows.saturating_add(other.rows);
+        self.buckets = self.buckets.saturating_add(other.buckets);
+        self.largest_bucket_rows = self.largest_bucket_rows.max(other.largest_bucket_rows);
+    }
+
+    /// Returns the share of the rows that are in the largest bucket, in percent.
+    pub fn largest_bucket_percent(&self) -> u64 {
+        self.largest_bucket_rows.saturating_mul(100) / self.rows.max(1)
+    }
+
+    /// Returns whether one bucket has so many of the rows that the table cannot be spread evenly
+    /// over about ten replica sets.
+    pub fn is_skewed(&self) -> bool {
+        self.rows >= SKEWED_ROWS_MIN && self.largest_bucket_percent() >= SKEWED_PERCENT_MIN
     }
 }
 

@@ -14,6 +14,7 @@
 //! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
+//! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
 //! | [`stored_name`] | references to objects in stored SQL text |
 //! | [`identifier`], [`lock_tag`] | SQL quoting, and the tags of advisory and table locks |
@@ -43,6 +44,7 @@ pub mod enum_type;
 pub mod float;
 pub mod format_settings;
 pub mod function_def;
+pub mod global_index;
 pub mod identifier;
 pub mod inet;
 pub mod json;

@@ -9,6 +9,7 @@ use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
 use super::user_type::DomainDef;
 use crate::format_settings::DateOrder;
+use crate::global_index::GlobalIndex;
 use crate::memcomparable::KeyOrder;
 use crate::sql_type::SqlType;
 
@@ -95,6 +96,10 @@ pub enum RelationKind {
         /// False after `WITH NO DATA`. The view cannot be read until it is refreshed.
         is_populated: bool,
     },
+    /// The hidden table of a [`GlobalIndex`]. Statements cannot name it, and no system view has it.
+    IndexTable {
+        indexed_table: TableId,
+    },
 }
 
 impl RelationKind {
@@ -102,7 +107,9 @@ impl RelationKind {
     pub fn query_mut(&mut self) -> Option<&mut ViewDef> {
         match self {
             RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
-            RelationKind::Table | RelationKind::Sequence(_) => None,
+            RelationKind::Table | RelationKind::Sequence(_) | RelationKind::IndexTable { .. } => {
+                None
+            }
         }
     }
 }
@@ -191,6 +198,8 @@ pub struct IndexDef {
     pub name: String,
     pub columns: Vec<IndexColumn>,
     pub unique: bool,
+    /// Whether a unique index treats NULLs as equal (`NULLS NOT DISTINCT`).
+    pub nulls_not_distinct: bool,
     /// Whether the index implements a `UNIQUE` constraint. It then shares the constraint's name and
     /// is dropped with it.
     pub is_constraint: bool,
@@ -354,6 +363,9 @@ pub struct TableDef {
     pub engine: Engine,
     pub unlogged: bool,
     pub indexes: Vec<IndexDef>,
+    /// The index tables of the unique indexes that lack a distribution column. The resolver derives
+    /// them again at the end of every schema change.
+    pub global_indexes: Vec<GlobalIndex>,
     pub constraints: Constraints,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
@@ -439,7 +451,9 @@ impl TableDef {
     pub fn query(&self) -> Option<&ViewDef> {
         match &self.kind {
             RelationKind::View(view) | RelationKind::MaterializedView { view, .. } => Some(view),
-            RelationKind::Table | RelationKind::Sequence(_) => None,
+            RelationKind::Table | RelationKind::Sequence(_) | RelationKind::IndexTable { .. } => {
+                None
+            }
         }
     }
 
@@ -465,6 +479,37 @@ impl TableDef {
     /// Returns whether replica sets store the relation, which is true of all but plain views.
     pub fn has_storage(&self) -> bool {
         self.view().is_none()
+    }
+
+    /// Returns whether `index` has every distribution column, so that rows with equal keys in it are
+    /// in the same bucket.
+    pub fn is_distribution_key_in(&self, index: &IndexDef) -> bool {
+        let is_indexed = |column: &ColumnIndex| index.columns.iter().any(|c| c.column == *column);
+        self.distribution_columns().iter().all(is_indexed)
+    }
+
+    /// Returns whether a write of a row may also write to other buckets, because the table has a
+    /// [global unique index](crate::global_index).
+    pub fn has_global_indexes(&self) -> bool {
+        !self.global_indexes.is_empty()
+    }
+
+    /// Returns the global index that implements the unique index `id`, or `None` if that is local.
+    pub fn global_index(&self, id: IndexId) -> Option<&GlobalIndex> {
+        self.global_indexes.iter().find(|global| global.index() == id)
+    }
+
+    /// Returns the hidden tables of the global indexes.
+    pub fn index_tables(&self) -> impl Iterator<Item = &TableRef> + Clone {
+        self.global_indexes.iter().map(GlobalIndex::table)
+    }
+
+    /// Returns the table that this index table belongs to, or `None` for any other relation.
+    pub fn indexed_table(&self) -> Option<TableId> {
+        match self.kind {
+            RelationKind::IndexTable { indexed_table } => Some(indexed_table),
+            _ => None,
+        }
     }
 
     /// Returns the distribution key if the user has declared it, and otherwise no columns.

@@ -105,7 +105,17 @@ impl Wire for ColumnDef {
 }
 
 wire_struct!(IndexColumn { column, descending, nulls_first });
-wire_struct!(IndexDef { id, name, columns, unique, is_constraint, is_partial, include, method });
+wire_struct!(IndexDef {
+    id,
+    name,
+    columns,
+    unique,
+    nulls_not_distinct,
+    is_constraint,
+    is_partial,
+    include,
+    method
+});
 wire_tags!(IndexMethod { Tree = 0, Gin = 1, GinPaths = 2 });
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
 wire_struct!(Constraints { checks, foreign_keys, referenced_by, deferrable });
@@ -162,6 +172,10 @@ impl Wire for RelationKind {
                 w.u8(if *is_populated { 3 } else { 4 });
                 view.write(w);
             }
+            RelationKind::IndexTable { indexed_table } => {
+                w.u8(5);
+                indexed_table.write(w);
+            }
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
@@ -172,6 +186,7 @@ impl Wire for RelationKind {
             tag @ (3 | 4) => {
                 RelationKind::MaterializedView { view: Wire::read(r)?, is_populated: tag == 3 }
             }
+            5 => RelationKind::IndexTable { indexed_table: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -193,6 +208,7 @@ wire_struct!(TableDef {
     engine,
     unlogged,
     indexes,
+    global_indexes,
     constraints,
     version,
     operable,
@@ -234,6 +250,7 @@ mod tests {
             primary_key_id: IndexId(16_385),
             distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
             has_default_distribution_key: true,
+            global_indexes: Vec::new(),
             engine: Engine::Memtx,
             unlogged: false,
             indexes: vec![IndexDef {
@@ -243,6 +260,7 @@ mod tests {
                 unique: true,
                 is_constraint: true,
                 is_partial: true,
+                nulls_not_distinct: false,
                 include: vec![0],
                 method: IndexMethod::GinPaths,
             }],

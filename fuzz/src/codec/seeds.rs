@@ -105,6 +105,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         definitions: vec![CatalogVersion(3)],
         transaction: Some(progress),
         sequences: None,
+        sequence_values: Default::default(),
     };
     let statement = RequestKind::Statement { group, statement };
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };

@@ -27,6 +27,7 @@ mod turn_duration;
 mod waivers;
 
 use basalt_core::base::{BucketId, GroupId};
+use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::runtime::TurnWork;
 
 use crate::clock::Clock;
@@ -248,6 +249,19 @@ impl Monitor {
             let message = format!("n{one} and n{other} have different rows in global tables");
             self.record(Check::Replicas, Err(message));
         }
+    }
+
+    /// Checks that every global index has exactly the entries that its table's rows imply. `nodes` are
+    /// the instances of an idle cluster.
+    pub fn check_global_indexes<'a, N: Inspectable + 'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a N>,
+    ) {
+        if self.waivers.covers(Check::Replicas) {
+            return;
+        }
+        let result = IndexAudit::check(nodes.filter_map(N::audit_global_indexes));
+        self.record(Check::Replicas, result.map(drop));
     }
 
     /// Checks that `host` would recover correctly if it lost power now. `node` is an instance

@@ -97,6 +97,7 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         ordinary("bulk", |plan| is_alone(plan) && plan.has_op(|op| op.rows_added() > 20_000)),
         &["CommitInOneTurn"],
     ),
+    (ordinary("sql", |_| true), &["SkipGlobalIndexFill"]),
     // Races at READ COMMITTED.
     (ordinary("clock", |plan| is_alone(plan) && races(plan)), &["SkipParentLock"]),
     (ordinary("txn", |plan| is_sharded(plan) && races(plan)), &["SkipStatementValidation"]),
@@ -202,7 +203,7 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (
         hot("hot-calm", Items, |plan| is_sharded(plan) && plan.limits.contains_key(SPREADS_ITEMS)),
-        &["LocalIndexOnly"],
+        &["LocalIndexOnly", "KeepGlobalIndexEntry"],
     ),
     (
         hot("hot-commit", Bank, |plan| {

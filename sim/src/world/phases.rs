@@ -515,6 +515,9 @@ impl<N: Node> World<'_, N> {
             }
             (None, None) => {
                 self.phase = Phase::Over;
+                let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+                self.monitor.check_global_indexes(processes.map(|process| &process.node));
+                self.take_failure();
                 (0..self.hosts.len() as u16).for_each(|host| self.check_store_and_recovery(host));
                 self.check_global_copies();
             }

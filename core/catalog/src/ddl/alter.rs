@@ -118,6 +118,7 @@ impl Resolver<'_> {
             TableAlteration::ValidateConstraint(name) => {
                 return validate(builder, name);
             }
+            TableAlteration::SetDistribution(to) => self.set_distribution(builder, to)?,
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 self.set_table_owner(table, *owner)?;

@@ -573,6 +573,7 @@ pub fn needed_by_constraint(index: &str, table: &str) -> SqlError {
 fn check_kind(kind: ObjectKind, table: &TableDef) -> SqlResult<()> {
     let matches_kind = match table.kind {
         RelationKind::Table => kind == ObjectKind::Table,
+        RelationKind::IndexTable { .. } => false,
         RelationKind::Sequence(_) => kind == ObjectKind::Sequence,
         RelationKind::View(_) => kind == ObjectKind::View,
         RelationKind::MaterializedView { .. } => kind == ObjectKind::MaterializedView,

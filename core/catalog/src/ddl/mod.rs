@@ -8,10 +8,12 @@
 mod alter;
 mod comments;
 mod constraints;
+mod distribution;
 mod domains;
 mod drop;
 mod foreign_keys;
 mod functions;
+mod global_indexes;
 pub mod namespaces;
 mod ownership;
 mod relation_names;

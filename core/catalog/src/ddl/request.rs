@@ -279,6 +279,7 @@ pub struct UniqueRequest {
     pub name: Option<String>,
     pub columns: Vec<ColumnIndex>,
     pub is_deferrable: bool,
+    pub nulls_not_distinct: bool,
 }
 
 /// A `CHECK` constraint to create.
@@ -416,6 +417,7 @@ pub enum TableAlteration {
     SetPopulated(bool),
     OwnerTo(UserId),
     SetSchema(String),
+    SetDistribution(DistributionRequest),
 }
 
 impl AlterTableRequest {
@@ -503,6 +505,7 @@ pub struct CreateIndexRequest {
     pub if_not_exists: bool,
     pub columns: Vec<IndexKeyRequest>,
     pub unique: bool,
+    pub nulls_not_distinct: bool,
     /// The `WHERE` clause of a partial index.
     pub predicate: Option<IndexExpression>,
     pub include: Vec<String>,
@@ -775,6 +778,7 @@ wire_enum!(TableAlteration {
     15 = ValidateConstraint(name),
     30 = SetPopulated(is_populated),
     19 = AlterIdentity { column, identity, options },
+    20 = SetDistribution(distribution),
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },
@@ -829,7 +833,7 @@ wire_struct!(CreateTableRequest {
     unlogged,
 });
 wire_struct!(CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks });
-wire_struct!(UniqueRequest { name, columns, is_deferrable });
+wire_struct!(UniqueRequest { name, columns, is_deferrable, nulls_not_distinct });
 wire_struct!(CheckRequest { name, condition, calls });
 wire_struct!(ColumnSequence { column, name, options });
 wire_struct!(CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by });
@@ -846,6 +850,7 @@ wire_struct!(CreateIndexRequest {
     if_not_exists,
     columns,
     unique,
+    nulls_not_distinct,
     predicate,
     include,
     method,

@@ -63,7 +63,7 @@ impl Resolver<'_> {
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
         self.catalog.check_names(&op)?;
-        Ok(Some(op))
+        Ok(Some(self.with_index_tables(op)))
     }
 
     fn resolve_request(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
@@ -158,6 +158,7 @@ impl Resolver<'_> {
             primary_key_id,
             distribution,
             has_default_distribution_key: request.distribution.has_default_key(),
+            global_indexes: Vec::new(),
             engine: request.engine,
             unlogged: request.unlogged,
             indexes: Vec::new(),
@@ -201,7 +202,7 @@ impl Resolver<'_> {
         check_positions(&request.primary_key, columns)?;
         let wanted = match &request.distribution {
             DistributionRequest::Global => {
-                check_global(request)?;
+                check_global(request.engine, request.unlogged)?;
                 None
             }
             DistributionRequest::Sharded { columns: distribution_key, tier } => {
@@ -280,6 +281,7 @@ impl Resolver<'_> {
             name,
             columns,
             unique: true,
+            nulls_not_distinct: request.nulls_not_distinct,
             is_constraint: true,
             is_partial: false,
             include: Vec::new(),
@@ -356,6 +358,7 @@ impl Resolver<'_> {
             name,
             columns,
             unique: request.unique,
+            nulls_not_distinct: request.nulls_not_distinct,
             is_constraint: false,
             is_partial,
             include,
@@ -563,7 +566,7 @@ pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
 }
 
 /// Rejects column positions that are out of range or duplicated.
-fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
+pub(super) fn check_positions(positions: &[ColumnIndex], columns: &[ColumnDef]) -> SqlResult<()> {
     let mut seen = BTreeSet::new();
     for &k in positions {
         let Some(column) = columns.get(usize::from(k)) else {
@@ -605,11 +608,12 @@ pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> Sql
     Ok(())
 }
 
-fn check_global(request: &CreateTableRequest) -> SqlResult<()> {
-    if request.engine == Engine::Vinyl {
+/// Rejects the storage options that a global table cannot have.
+pub(super) fn check_global(engine: Engine, is_unlogged: bool) -> SqlResult<()> {
+    if engine == Engine::Vinyl {
         return Err(SqlError::unsupported("a global table with the vinyl engine"));
     }
-    if request.unlogged {
+    if is_unlogged {
         return Err(SqlError::unsupported("an unlogged global table"));
     }
     Ok(())

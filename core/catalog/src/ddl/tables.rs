@@ -21,6 +21,8 @@ pub struct Tables {
     /// An index over `by_id`, keyed by schema and then by name. Names are unique among a schema's
     /// tables and indexes.
     by_name: BTreeMap<String, BTreeMap<String, Relation>>,
+    /// The hidden tables of the global indexes of the tables in `by_id`.
+    index_tables: BTreeMap<TableId, TableRef>,
 }
 
 impl Tables {
@@ -38,6 +40,11 @@ impl Tables {
 
     pub fn get(&self, id: TableId) -> Option<&TableRef> {
         self.by_id.get(&id)
+    }
+
+    /// Returns the hidden tables of global indexes, which the other methods omit, by ID.
+    pub fn index_tables(&self) -> &BTreeMap<TableId, TableRef> {
+        &self.index_tables
     }
 
     /// Looks up a table or index by name, whether or not it is operable.
@@ -106,12 +113,14 @@ impl Tables {
                 "relation name {name} is used by both {relation:?} and {other:?}"
             );
         }
+        self.index_tables.extend(table.index_tables().map(|hidden| (hidden.id, hidden.clone())));
         self.by_id.insert(table.id, table);
     }
 
     /// Removes a table and its index names. Does nothing if the table does not exist.
     pub fn remove(&mut self, id: TableId) {
         let Some(table) = self.by_id.remove(&id) else { return };
+        table.index_tables().for_each(|hidden| drop(self.index_tables.remove(&hidden.id)));
         let Some(taken) = self.by_name.get_mut(&table.schema) else { return };
         for (name, _) in names(&table) {
             taken.remove(name);

@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 
 use basalt_base::GroupId;
+use basalt_catalog::catalog::Catalog;
+use basalt_types::schema::TableRef;
 use serde_json::{Value, json};
 
 use super::{ClusterView, GroupRole};
@@ -202,4 +204,21 @@ pub fn session_alerts(activity: &Activity, now: i64) -> Vec<Alert> {
     }
     alerts.sort();
     alerts
+}
+
+/// Returns an alert for each sharded table in `catalog` whose rows, according to `activity`, are
+/// concentrated in few buckets.
+pub fn skew_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
+    let sharded = catalog.tables.iter().filter(|table| !table.distribution_columns().is_empty());
+    let alert = |table: &TableRef| {
+        let usage = activity.rows.get(&table.id).filter(|usage| usage.is_skewed())?;
+        let text = format!(
+            "table {}.{} has {} % of its rows in one bucket; its distribution key needs more distinct values",
+            table.schema,
+            table.name,
+            usage.largest_bucket_percent()
+        );
+        Some(Alert::new(AlertSeverity::Notice, text))
+    };
+    sharded.filter_map(alert).collect()
 }

@@ -3,9 +3,10 @@
 //! The output omits query texts, user names and client addresses, because any client that can reach
 //! the HTTP port can read it.
 
+use basalt_catalog::catalog::Catalog;
 use serde_json::{Value, json};
 
-use super::alerts::{Alert, session_alerts};
+use super::alerts::{Alert, session_alerts, skew_alerts};
 use crate::activity::{Activity, Backend, BackendState, LOAD_PERIOD, LoadSample};
 
 /// Age in seconds at which a session's transaction or statement counts as long-running.
@@ -53,15 +54,16 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
     sessions
 }
 
-/// Renders session counts, session alerts, long-running sessions and per-instance load as one JSON
+/// Renders session counts, alerts, long-running sessions and per-instance load as one JSON
 /// object. `now` is in microseconds since 2000-01-01 UTC.
-pub fn activity_json(activity: &Activity, now: i64) -> String {
+pub fn activity_json(activity: &Activity, catalog: &Catalog, now: i64) -> String {
+    let alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();
     let loads = activity.loads.iter().map(|(id, loads)| (id.0.to_string(), load(loads)));
     json!({
         "sessions": activity.backends.len(),
         "active": active,
-        "attention": session_alerts(activity, now).iter().map(Alert::json).collect::<Vec<_>>(),
+        "attention": alerts.iter().map(Alert::json).collect::<Vec<_>>(),
         "long_running": long_running(activity, now).iter().map(session).collect::<Vec<_>>(),
         "load_seconds": LOAD_PERIOD.as_secs(),
         "load": loads.collect::<serde_json::Map<_, _>>(),

@@ -55,6 +55,7 @@ fn index(table: &str, columns: &[&str], unique: bool) -> DdlRequest {
         if_not_exists: false,
         columns: columns.iter().map(key).collect(),
         unique,
+        nulls_not_distinct: false,
         predicate: None,
         include: Vec::new(),
         method: IndexMethod::Tree,
@@ -223,6 +224,7 @@ fn generated_names_match_postgresql() {
         name: name.map(str::to_owned),
         columns: vec![0, 1],
         is_deferrable: false,
+        nulls_not_distinct: false,
     };
     let long = "t".repeat(63);
     let request = CreateTableRequest {

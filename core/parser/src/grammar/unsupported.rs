@@ -142,7 +142,7 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("CREATE", "KEY WITH (", "a storage parameter of a key"),
     ("CREATE", "TABLESPACE _", "a tablespace"),
     ("", "USING INDEX TABLESPACE _", "a tablespace"),
-    ("", "UNIQUE NULLS NOT DISTINCT", "NULLS NOT DISTINCT"),
+    ("", "UNIQUE NULLS NOT DISTINCT", "NULLS NOT DISTINCT in a column constraint"),
     ("", "UNIQUE NULLS DISTINCT", "NULLS DISTINCT of a column"),
     ("", "SEQUENCE NAME _", "SEQUENCE NAME in this position"),
     ("CREATE", ") NOT VALID", "NOT VALID in CREATE TABLE"),

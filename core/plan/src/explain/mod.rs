@@ -623,10 +623,14 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
         Access::Get { keys } if keys.len() > 1 => {
             by_distribution(table, &format!("at most {}", keys.len()))
         }
-        Access::Get { .. } | Access::KeyRange { buckets: Buckets::One(_), .. } => {
-            by_distribution(table, "one")
-        }
-        Access::KeyRange { .. } | Access::Index { .. } | Access::Full => "all".to_owned(),
+        Access::Get { .. } => by_distribution(table, "one"),
+        Access::KeyRange { buckets, .. } | Access::Index { buckets, .. } => match buckets {
+            Buckets::All => "all".to_owned(),
+            Buckets::One(_) => by_distribution(table, "one"),
+            Buckets::PerValue => by_distribution(table, "some"),
+            Buckets::FromGlobalIndex => "by global index".to_owned(),
+        },
+        Access::Full => "all".to_owned(),
     }
 }
 

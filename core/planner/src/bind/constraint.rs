@@ -169,8 +169,7 @@ pub(super) fn multiple_keys(table: &str) -> SqlError {
 }
 
 /// Adds the parsed constraint `unique` to the table being defined, on the already resolved
-/// `columns`. `name` is the constraint's explicit name, if any. Rejects `INCLUDE` and
-/// `NULLS NOT DISTINCT`.
+/// `columns`. `name` is the constraint's explicit name, if any. Rejects `INCLUDE`.
 pub(super) fn add_unique(
     table: &mut CreateTableRequest,
     unique: &ast::UniqueConstraint,
@@ -179,10 +178,8 @@ pub(super) fn add_unique(
 ) -> SqlResult<()> {
     let is_deferrable = is_deferrable(unique.characteristics.as_ref())?;
     reject_include(&unique.include)?;
-    if unique.nulls_distinct == NullsDistinctOption::NotDistinct {
-        return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
-    }
-    table.uniques.push(UniqueRequest { name, columns, is_deferrable });
+    let nulls_not_distinct = unique.nulls_distinct == NullsDistinctOption::NotDistinct;
+    table.uniques.push(UniqueRequest { name, columns, is_deferrable, nulls_not_distinct });
     Ok(())
 }
 
@@ -191,8 +188,10 @@ pub(super) fn add_unique(
 pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
     let mut retained: Vec<UniqueRequest> = Vec::with_capacity(table.uniques.len());
     for unique in std::mem::take(&mut table.uniques) {
-        let same = retained.iter_mut().find(|other| other.columns == unique.columns);
-        let surviving_name = if unique.columns == table.primary_key {
+        let same = retained.iter_mut().find(|other| {
+            other.columns == unique.columns && other.nulls_not_distinct == unique.nulls_not_distinct
+        });
+        let surviving_name = if unique.columns == table.primary_key && !unique.nulls_not_distinct {
             &mut table.primary_key_name
         } else if let Some(other) = same {
             &mut other.name

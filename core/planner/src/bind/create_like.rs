@@ -137,10 +137,16 @@ fn copy_indexes(
     };
     let name = |column: &ColumnIndex| source.columns[usize::from(*column)].name.clone();
     for index in &source.indexes {
+        let nulls_not_distinct = index.nulls_not_distinct;
         if index.is_constraint {
             let columns = index.columns.iter().map(|key| remap(key.column)).collect();
             let is_deferrable = source.constraints.deferrable.contains(&index.id);
-            table.uniques.push(UniqueRequest { name: None, columns, is_deferrable });
+            table.uniques.push(UniqueRequest {
+                name: None,
+                columns,
+                is_deferrable,
+                nulls_not_distinct,
+            });
             continue;
         }
         let keys = index.declared_columns();
@@ -159,6 +165,7 @@ fn copy_indexes(
             if_not_exists: false,
             columns,
             unique: index.unique,
+            nulls_not_distinct,
             predicate,
             include: index.include.iter().map(name).collect(),
             method: index.method,

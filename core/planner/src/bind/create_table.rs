@@ -233,8 +233,18 @@ impl Binder<'_> {
         ident: &ast::Ident,
         table: &CreateTableRequest,
     ) -> SqlResult<ColumnIndex> {
+        self.key_column(ident, table.columns.iter().map(|column| Some(&*column.name)))
+    }
+
+    /// Returns the position of `ident` among the `names` of a table's columns, in which `None` stands
+    /// for a column that a key cannot name.
+    fn key_column<'n>(
+        &self,
+        ident: &ast::Ident,
+        mut names: impl Iterator<Item = Option<&'n str>>,
+    ) -> SqlResult<ColumnIndex> {
         let name = fold(ident);
-        match table.columns.iter().position(|column| column.name == name) {
+        match names.position(|known| known == Some(name.as_str())) {
             Some(index) => Ok(index as ColumnIndex),
             None => {
                 let message = format!("column \"{name}\" named in key does not exist");
@@ -243,35 +253,44 @@ impl Binder<'_> {
         }
     }
 
+    /// Resolves a distribution `clause` for a table that has the columns `defined`.
+    pub(super) fn distribution_request(
+        &self,
+        clause: &DistributedClause,
+        defined: &[ColumnDef],
+    ) -> SqlResult<DistributionRequest> {
+        let DistributedClause::By { columns: idents, tier } = clause else {
+            return Ok(DistributionRequest::Global);
+        };
+        let mut columns = Vec::with_capacity(idents.len());
+        for ident in idents {
+            let names = defined.iter().map(|column| (!column.hidden).then_some(&*column.name));
+            let index = self.key_column(ident, names)?;
+            if columns.contains(&index) {
+                let message = format!("column \"{}\" specified more than once", fold(ident));
+                return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
+            }
+            columns.push(index);
+        }
+        if let Some(tier) = tier
+            && !self.context.catalog.has_tier(tier)
+        {
+            let message = format!("tier \"{tier}\" does not exist");
+            return Err(SqlError::new(SqlState::UndefinedObject, message));
+        }
+        Ok(DistributionRequest::Sharded { columns, tier: tier.clone() })
+    }
+
     fn set_distribution(
         &self,
         clause: Option<&DistributedClause>,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        table.distribution = match clause {
-            None => return Ok(()),
-            Some(DistributedClause::Globally) => DistributionRequest::Global,
-            Some(DistributedClause::By { columns: idents, tier }) => {
-                let mut columns = Vec::with_capacity(idents.len());
-                for ident in idents {
-                    let index = self.table_column(ident, table)?;
-                    if columns.contains(&index) {
-                        let message =
-                            format!("column \"{}\" specified more than once", fold(ident));
-                        return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
-                    }
-                    columns.push(index);
-                    table.columns[usize::from(index)].nullable = false;
-                }
-                if let Some(tier) = tier
-                    && !self.context.catalog.has_tier(tier)
-                {
-                    let message = format!("tier \"{tier}\" does not exist");
-                    return Err(SqlError::new(SqlState::UndefinedObject, message));
-                }
-                DistributionRequest::Sharded { columns, tier: tier.clone() }
-            }
-        };
+        let Some(clause) = clause else { return Ok(()) };
+        table.distribution = self.distribution_request(clause, &table.columns)?;
+        if let DistributionRequest::Sharded { columns, .. } = &table.distribution {
+            columns.iter().for_each(|at| table.columns[usize::from(*at)].nullable = false);
+        }
         Ok(())
     }
 
@@ -339,6 +358,7 @@ impl Binder<'_> {
             if_not_exists: create.if_not_exists,
             columns,
             unique: create.unique,
+            nulls_not_distinct: create.nulls_distinct == Some(false),
             predicate,
             include: create.include.iter().map(fold).collect(),
             method: gin_index::common_method(&methods)?,
@@ -517,9 +537,6 @@ fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
 /// Rejects unsupported index options and methods. Returns true for a GIN index and false for a
 /// B-tree.
 fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
-    if create.nulls_distinct == Some(false) {
-        return Err(SqlError::unsupported("NULLS NOT DISTINCT"));
-    }
     match &create.using {
         // Hash and BRIN indexes are built as B-trees, which support the same lookups.
         None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),

@@ -17,6 +17,9 @@ impl Binder<'_> {
             Definition::SetSchema { name, if_exists, to } => {
                 self.single_alteration(name, *if_exists, TableAlteration::SetSchema(to.clone()))
             }
+            Definition::SetDistribution { name, if_exists, change } => {
+                self.alter_distribution(name, *if_exists, change)
+            }
             Definition::AddIdentity { name, if_exists, column, identity, sequence, stmt } => {
                 let (column, identity) = (column.clone(), *identity);
                 let (sequence, options) = (Some(sequence.name.clone()), stmt.options.clone());

@@ -20,6 +20,7 @@
 
 mod aggregate;
 mod alter;
+mod alter_distribution;
 mod arguments;
 mod attach_subplans;
 mod comment;

@@ -200,6 +200,9 @@ pub(super) fn check_writable(table: &TableRef) -> SqlResult<()> {
         // `REFRESH` modifies a materialized view with ordinary DML. User DML is rejected later,
         // based on `TableAccess::changes_view`.
         RelationKind::Table | RelationKind::MaterializedView { .. } => Ok(()),
+        RelationKind::IndexTable { .. } => {
+            Err(SqlError::internal("statement names an index table"))
+        }
         RelationKind::Sequence(_) => {
             let message = format!("cannot change sequence \"{}\"", table.name);
             Err(SqlError::new(SqlState::WrongObjectType, message))

@@ -1,4 +1,4 @@
-//! The storage parameters in `CREATE TABLE … WITH (…)`.
+//! The storage parameters in `CREATE TABLE … WITH (…)` and `ALTER TABLE … SET (…)`.
 //!
 //! Three parameters are an alternative spelling of the `DISTRIBUTED` clause. They exist because
 //! pg_dump knows nothing of that clause but reproduces `pg_class.reloptions`:
@@ -35,12 +35,12 @@ pub(super) fn distribution(options: &CreateTableOptions) -> SqlResult<Option<Dis
             return Err(SqlError::unsupported(format_args!("storage parameter {option}")));
         };
         let name = fold(key);
+        check_name(&name)?;
         let slot = match name.as_str() {
             "distributed_by" => &mut columns,
             "distributed_globally" => &mut globally,
             "tier" => &mut tier,
-            name if is_heap_parameter(name) => continue,
-            name => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
+            _ => continue,
         };
         if slot.replace(value_text(value)).is_some() {
             return Err(invalid(format!("parameter \"{name}\" specified more than once")));
@@ -61,6 +61,16 @@ pub(super) fn distribution(options: &CreateTableOptions) -> SqlResult<Option<Dis
 /// Returns the 22023 error for a table whose distribution is given in more than one way.
 pub(super) fn conflicting_distributions() -> SqlError {
     invalid("table distribution specified more than once".to_owned())
+}
+
+/// Fails with 22023 unless `name` is a storage parameter of a table.
+pub(super) fn check_name(name: &str) -> SqlResult<()> {
+    match matches!(name, "distributed_by" | "distributed_globally" | "tier") {
+        false if !is_heap_parameter(name) => {
+            Err(invalid(format!("unrecognized parameter \"{name}\"")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn is_heap_parameter(name: &str) -> bool {

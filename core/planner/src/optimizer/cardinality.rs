@@ -1,13 +1,13 @@
 //! Cardinality estimation. The estimates are rough, and only meant to tell a thousand rows from a
 //! million.
 //!
-//! The only statistics are table sizes and unique keys. Everything else uses default estimates
-//! modeled on those that PostgreSQL uses without statistics.
+//! The only statistics are table sizes, unique keys and the number of distribution keys. Everything
+//! else uses default estimates modeled on those that PostgreSQL uses without statistics.
 
 use basalt_expr::{CompareOp, Expr};
-use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{Join, JoinKind, Scan};
+use basalt_plan::{Logical, access_path};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
 
@@ -17,6 +17,8 @@ const DEFAULT_ROWS: f64 = 1_000.0;
 const DEFAULT_DISTINCT: f64 = 200.0;
 /// The assumed number of distinct values of a single-character column.
 const DISTINCT_CHARACTERS: f64 = 5.0;
+/// The lowest estimate of a known number of distinct values.
+const FEWEST_DISTINCT: f64 = 1.5;
 /// The assumed number of rows per value of the first column of a composite primary key.
 const ROWS_PER_PREFIX: f64 = 4.0;
 
@@ -107,6 +109,18 @@ impl CardinalityEstimator<'_> {
             .iter()
             .map(|condition| self.selectivity(condition, &distinct))
             .product::<f64>()
+    }
+
+    /// Returns the estimated cost of `scan` in sequentially scanned rows. It counts the rows that the
+    /// access path finds, whether or not they pass the other conditions.
+    pub fn rows_examined(&self, scan: &Scan) -> f64 {
+        let Relation::Table(table) = &scan.relation else { return DEFAULT_ROWS };
+        let conditions = access_path::substitute_index_exprs(table, scan.conditions.clone());
+        let path = access_path::choose(table, &conditions);
+        let distinct = |column| self.distinct_in(&scan.relation, column);
+        let enforced = path.enforced.iter().map(|at| self.selectivity(&conditions[*at], &distinct));
+        let search_cost = path.lookup_cost().unwrap_or(0.0) * ROWS_PER_LOOKUP;
+        search_cost + self.table_rows(table) * enforced.product::<f64>()
     }
 
     fn join(&self, join: &Join) -> f64 {
@@ -263,6 +277,12 @@ impl CardinalityEstimator<'_> {
         let rows = self.table_rows(table);
         if is_key(table, column) {
             return rows;
+        }
+        if matches!(table.distribution_columns(), [only] if usize::from(*only) == column)
+            && let Some(count) = self.0.distribution_key_count(table.id)
+        {
+            // A single value would be mistaken for an unknown number of them.
+            return (count as f64).max(FEWEST_DISTINCT);
         }
         if table.primary_key.first().is_some_and(|first| usize::from(*first) == column) {
             return (rows / ROWS_PER_PREFIX).max(1.0);

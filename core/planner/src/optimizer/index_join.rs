@@ -12,10 +12,14 @@ use std::cell::Cell;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan};
-use basalt_plan::{Logical, is_hashable, lookup_cost};
+use basalt_plan::{Logical, access_path, is_hashable};
 use basalt_types::SqlType;
 
-use super::cardinality::CardinalityEstimator;
+use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP};
+
+/// The cost, in scanned rows, up to which lookups are preferred to a scan that is estimated to be
+/// even cheaper. Such an estimate rests on default selectivities, and can be far too low.
+const LOW_COST_ROWS: f64 = 1_000.0;
 
 /// Converts joins to index joins where that is estimated to be cheaper. `params` is the next unused
 /// parameter number.
@@ -104,10 +108,15 @@ pub fn prefers_index_join(join: &Join, estimator: CardinalityEstimator<'_>) -> b
     if join.kind == JoinKind::Full || !join.arguments.is_empty() {
         return false;
     }
-    let probe_cost = estimator.rows(&join.left) * estimator.rows_per_lookup();
-    probe_cost < estimator.table_rows(table)
-        && join_lookup_cost(join)
-            .is_some_and(|cost| probe_cost * cost < estimator.table_rows(table))
+    // Lookups within one bucket need no more messages than a scan of that bucket.
+    let is_local = access_path::is_in_one_bucket(table, &scan.conditions);
+    let rows_per_lookup = if is_local { ROWS_PER_LOOKUP } else { estimator.rows_per_lookup() };
+    let (probe_cost, rows) =
+        (estimator.rows(&join.left) * rows_per_lookup, estimator.table_rows(table));
+    probe_cost < rows
+        && join_lookup_cost(join).is_some_and(|cost| {
+            probe_cost * cost < estimator.rows_examined(scan).max(LOW_COST_ROWS).min(rows)
+        })
 }
 
 /// Returns the cost, in point lookups, of finding the right rows that match one left row of `join`.
@@ -149,7 +158,12 @@ fn scan_lookup_cost(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>)
         let (left, right) = (Box::new(column), Box::new(Expr::Param { index: 0, ty: value }));
         Some(Expr::Compare { op: CompareOp::Eq, left, right })
     }));
-    if conditions.len() > before { lookup_cost(table, &conditions) } else { None }
+    if conditions.len() == before {
+        return None;
+    }
+    // A key that only the scan's own conditions bound would find the same rows in every lookup.
+    let path = access_path::choose(table, &conditions);
+    path.lookup_cost().filter(|_| path.enforced.iter().any(|at| *at >= before))
 }
 
 /// Returns the cost, in point lookups, of finding the rows of `plan` that have given values in the

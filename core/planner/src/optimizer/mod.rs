@@ -5,7 +5,7 @@
 //! 1. Constant folding and OR factoring.
 //! 2. Late projection, which moves subqueries above a top-N sort.
 //! 3. Decorrelation, which converts other subqueries to joins.
-//! 4. Predicate pushdown.
+//! 4. Predicate pushdown and constant propagation.
 //! 5. Column pruning and join ordering.
 //! 6. Limit pushdown.
 //! 7. Index join selection.
@@ -13,6 +13,7 @@
 
 mod cardinality;
 mod column_pruning;
+mod constant_propagation;
 mod decorrelate;
 mod fold;
 mod index_join;
@@ -41,6 +42,7 @@ pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Lo
     let (width, estimator) = (plan.width(), cardinality::CardinalityEstimator(catalog));
     let plan = late_projection::postpone_subqueries(fold::fold(plan), estimator);
     let plan = predicate_pushdown::pushdown(decorrelate::decorrelate(plan, estimator));
+    let plan = constant_propagation::propagate_constants(plan);
     let plan =
         limit_pushdown::push_down_limits(column_pruning::prune(plan, estimator), estimator, params);
     let plan = or_expansion::expand_ors(index_join::plan_index_joins(plan, estimator, params));

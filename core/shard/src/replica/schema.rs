@@ -148,7 +148,8 @@ impl ShardReplica {
         let claimed: BTreeSet<&TableId> = live().flat_map(|draft| &draft.tables).collect();
         let fenced: BTreeSet<&TableId> = live().flat_map(|draft| draft.fenced.keys()).collect();
         let mut ops = Vec::new();
-        for table in ring.catalog.tables.iter().filter(|table| table.has_storage()) {
+        let tables = ring.catalog.tables.iter().chain(ring.catalog.tables.index_tables().values());
+        for table in tables.filter(|table| table.has_storage()) {
             if let Some(storage) = swaps.get(&table.id).copied() {
                 ops.push(StorageOp::SwapIn { table: table.clone(), storage });
             } else if !fenced.contains(&table.id) {

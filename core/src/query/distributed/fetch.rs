@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::ConstraintLocks;
-use basalt_exec::constraint_locks::{REMOVED_KEYS, UNIQUE_VALUES};
+use basalt_exec::constraint_locks::REMOVED_KEYS;
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
@@ -162,7 +162,7 @@ impl RemoteExecutor<'_> {
     }
 
     /// Takes the `locks` that a statement's constraint checks rely on, in the order of the replica
-    /// sets, so that writers of the same unique value queue up instead of deadlocking.
+    /// sets.
     pub async fn lock_constraints(
         &self,
         cache: &RemoteRowCache,
@@ -171,13 +171,12 @@ impl RemoteExecutor<'_> {
         // Otherwise, validating the reads that searched for children detects new ones.
         let checks_removed_keys =
             self.transaction.is_read_committed() && self.transaction.has_global_snapshot();
-        let (mut parents, mut values, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut parents, mut removed) = (Vec::new(), Vec::new());
         for (count, (table, bucket, key)) in locks.into_iter().enumerate() {
             if count % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
                 next_turn(self.instance).await;
             }
             let list = match bucket {
-                UNIQUE_VALUES => &mut values,
                 REMOVED_KEYS if checks_removed_keys => &mut removed,
                 REMOVED_KEYS => continue,
                 _ => &mut parents,
@@ -185,7 +184,6 @@ impl RemoteExecutor<'_> {
             list.push((table, (bucket, Bytes::from(key))));
         }
         for group in &cache.groups {
-            self.lock_on(*group, &values, RowLock::Update).await?;
             self.lock_on(*group, &removed, RowLock::KeyShare).await?;
         }
         self.wait_for_locks(cache, parents, RowLock::KeyShare).await

@@ -375,7 +375,9 @@ impl RemoteRowCache {
     fn groups_of(&self, page: &PageKey) -> Vec<GroupId> {
         match page.source {
             _ if page.is_global => vec![self.owner(BucketId::GLOBAL)],
-            ScanSource::Bucket(bucket) => vec![self.owner(bucket)],
+            ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => {
+                vec![self.owner(bucket)]
+            }
             ScanSource::Index(_) if basalt_runtime::canary!(LocalIndexOnly) => {
                 vec![self.owner(BucketId(1))]
             }
@@ -396,7 +398,7 @@ impl RemoteRowCache {
     ) -> SqlResult<()> {
         let next = self.next_position(page, found);
         let is_of_one_set = match page.source {
-            ScanSource::Bucket(_) => true,
+            ScanSource::Bucket(_) | ScanSource::IndexInBucket(..) => true,
             ScanSource::Index(_) => page.is_global || basalt_runtime::canary!(LocalIndexOnly),
             ScanSource::AllBuckets => page.is_global,
         };

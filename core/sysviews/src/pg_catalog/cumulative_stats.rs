@@ -6,12 +6,14 @@
 use basalt_base::TableId;
 use basalt_catalog::ddl::namespaces::DATABASE;
 use basalt_types::Datum;
-use basalt_types::SqlType::{Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
+use basalt_types::SqlType::{Bool, Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
+use basalt_types::schema::TableDef;
 
 use super::{DATABASE_OID, table};
 use crate::virtual_table::{
-    BASALT_STAT_ROUTING, PG_STAT_ALL_TABLES, PG_STAT_DATABASE, PG_STAT_USER_TABLES, VirtualColumn,
-    VirtualTable, VirtualTableContext, bigint, int, no_rows, text, user_tables,
+    BASALT_STAT_DISTRIBUTION, BASALT_STAT_ROUTING, PG_STAT_ALL_TABLES, PG_STAT_DATABASE,
+    PG_STAT_USER_TABLES, VirtualColumn, VirtualTable, VirtualTableContext, bigint, int, no_rows,
+    text, user_tables,
 };
 
 const TABLE_STAT_COLUMNS: &[VirtualColumn] = &[
@@ -111,6 +113,20 @@ pub(super) static TABLES: [VirtualTable; 8] = [
         ],
         routing,
     ),
+    table(
+        BASALT_STAT_DISTRIBUTION,
+        "basalt_stat_distribution",
+        &[
+            ("relid", Oid),
+            ("schemaname", Name),
+            ("relname", Name),
+            ("row_count", Int8),
+            ("bucket_count", Int8),
+            ("largest_bucket_rows", Int8),
+            ("is_skewed", Bool),
+        ],
+        distribution,
+    ),
 ];
 
 /// Returns one row for each instance that has reported its counters.
@@ -126,6 +142,23 @@ fn routing(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         ])
     });
     rows.collect()
+}
+
+/// Returns the rows of `basalt_stat_distribution`, which has one for each sharded table.
+fn distribution(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |table: &TableDef| {
+        let usage = view.activity.rows.get(&table.id).copied().unwrap_or_default();
+        vec![
+            Datum::Oid(table.id.0),
+            text(&*table.schema),
+            text(&*table.name),
+            bigint(usage.rows),
+            bigint(usage.buckets),
+            bigint(usage.largest_bucket_rows),
+            Datum::Bool(usage.is_skewed()),
+        ]
+    };
+    user_tables(view).filter(|table| !table.distribution_columns().is_empty()).map(row).collect()
 }
 
 fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -162,7 +195,7 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
         row[LIVE_ROWS_POSITION] =
-            view.activity.rows.get(&id).map_or(Datum::Null, |rows| bigint(*rows));
+            view.activity.rows.get(&id).map_or(Datum::Null, |usage| bigint(usage.rows));
         row
     };
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()

@@ -92,12 +92,17 @@ pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: Depar
             index.include.iter().map(|column| index_deparse::deparse_key(table, *column, style));
         text += &format!(" INCLUDE ({})", columns.collect::<Vec<_>>().join(", "));
     }
+    text += nulls_clause(index);
     if let Some(predicate) = index.predicate {
         let predicate =
             index_deparse::deparse_generation_expr(table, predicate, style).unwrap_or_default();
         text += &format!(" WHERE {predicate}");
     }
     text
+}
+
+fn nulls_clause(index: &IndexInfo<'_>) -> &'static str {
+    if index.nulls_not_distinct { " NULLS NOT DISTINCT" } else { "" }
 }
 
 fn index_key(table: &TableDef, key: &IndexColumn, style: DeparseStyle) -> String {
@@ -179,5 +184,5 @@ fn key_constraint(table: &TableDef, index: &IndexInfo<'_>) -> String {
         .map(|key| quote_identifier(&table.columns[usize::from(key.column)].name))
         .collect();
     let deferrable = if index.is_deferrable { " DEFERRABLE" } else { "" };
-    format!("{kind} ({}){deferrable}", columns.join(", "))
+    format!("{kind}{} ({}){deferrable}", nulls_clause(index), columns.join(", "))
 }

@@ -245,15 +245,19 @@ impl RingFunctions<'_> {
     /// not exist.
     fn size(&self, oid: &Datum) -> Datum {
         let Datum::Oid(oid) = *oid else { return Datum::Null };
-        if self.ring.catalog.by_id(TableId(oid)).is_some() {
-            let bytes = (self.table_bytes)(TableId(oid));
-            return Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX));
+        if let Some(table) = self.ring.catalog.tables.get(TableId(oid)) {
+            return Datum::Int8(i64::try_from(self.stored_bytes(table)).unwrap_or(i64::MAX));
         }
         if self.relation_name(oid).is_some() { Datum::Int8(0) } else { Datum::Null }
     }
 
+    /// Returns the bytes of a table's rows and indexes, including its global indexes.
+    fn stored_bytes(&self, table: &basalt_types::schema::TableRef) -> u64 {
+        table.index_tables().chain([table]).map(|stored| (self.table_bytes)(stored.id)).sum()
+    }
+
     fn database_size(&self) -> Datum {
-        let bytes = self.ring.catalog.tables.iter().map(|table| (self.table_bytes)(table.id));
+        let bytes = self.ring.catalog.tables.iter().map(|table| self.stored_bytes(table));
         Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
     }
 

@@ -567,7 +567,7 @@ fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let keys = keys.map(|(table, index)| {
         let mut row = match index.primary {
             true => row(table, index.name, "PRIMARY KEY", Datum::Null),
-            false => row(table, index.name, "UNIQUE", text("YES")),
+            false => row(table, index.name, "UNIQUE", yes_or_no(!index.nulls_not_distinct)),
         };
         row[7] = yes_or_no(index.is_deferrable);
         row

@@ -121,6 +121,7 @@ pub struct IndexInfo<'a> {
     pub name: &'a str,
     pub primary: bool,
     pub unique: bool,
+    pub nulls_not_distinct: bool,
     /// Whether the index backs the primary key or a `UNIQUE` constraint.
     pub is_constraint: bool,
     pub is_deferrable: bool,
@@ -151,6 +152,7 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
             name: &table.primary_key_name,
             primary: true,
             unique: true,
+            nulls_not_distinct: false,
             is_constraint: true,
             is_deferrable: is_deferrable(table.primary_key_id),
             columns: table.primary_key.iter().map(ascending).collect(),
@@ -164,6 +166,7 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
         name: &i.name,
         primary: false,
         unique: i.unique,
+        nulls_not_distinct: i.nulls_not_distinct,
         is_constraint: i.is_constraint,
         is_deferrable: is_deferrable(i.id),
         columns: i.declared_columns().to_vec(),

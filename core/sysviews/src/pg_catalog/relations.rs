@@ -265,6 +265,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             access_method: if table.has_rows() { HEAP } else { 0 },
             kind: match table.kind {
                 RelationKind::Table => 'r',
+                RelationKind::IndexTable { .. } => 'i',
                 RelationKind::Sequence(_) => 'S',
                 RelationKind::View(_) => 'v',
                 RelationKind::MaterializedView { .. } => 'm',
@@ -664,7 +665,7 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 small(index.columns.len() + index.include.len()),
                 small(index.columns.len()),
                 Datum::Bool(index.unique),
-                no.clone(),
+                Datum::Bool(index.nulls_not_distinct),
                 Datum::Bool(index.primary),
                 no.clone(),
                 Datum::Bool(!index.is_deferrable),

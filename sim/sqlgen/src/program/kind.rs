@@ -132,6 +132,7 @@ kinds! {
     RewriteColumn "rewrite-column" Ddl Anywhere 3 Risky " type int4 using 100 / ";
     AlterSeveral "alter-several" Ddl Anywhere 2 Safe ", add column ";
     PrimaryKey "primary-key" Ddl Anywhere 3 Safe " drop constraint pk";
+    Redistribute "redistribute" Ddl Anywhere 2 Safe " (distributed_globally";
     AddUnique "add-unique" Ddl Anywhere 3 Risky " unique (col";
     AddCheck "add-check" Ddl Anywhere 3 Risky " check (";
     AddForeignKey "add-foreign-key" Ddl Anywhere 4 Risky " foreign key (";

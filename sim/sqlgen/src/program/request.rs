@@ -103,10 +103,20 @@ pub struct Request {
     pub purpose: Purpose,
 }
 
+/// The actions of `ALTER TABLE` that change a distribution, each with an action that PostgreSQL runs
+/// in its place.
+pub const REDISTRIBUTIONS: [(&str, &str); 2] = [
+    ("set (distributed_globally = true)", "set (fillfactor = 100)"),
+    ("reset (distributed_globally, distributed_by)", "reset (fillfactor)"),
+];
+
 impl Request {
     /// Returns the request without Basalt's distribution clauses, which PostgreSQL does not have.
     pub fn for_postgres(&self) -> Request {
         let mut text = self.text.replace(" distributed globally", "");
+        for (action, substitute) in REDISTRIBUTIONS {
+            text = text.replace(action, substitute);
+        }
         while let Some(start) = text.find(" distributed by (") {
             let length = text[start..].find(')').map_or(text.len() - start, |end| end + 1);
             text.replace_range(start..start + length, "");

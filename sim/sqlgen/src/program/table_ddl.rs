@@ -2,6 +2,7 @@
 
 use super::builder::Builder;
 use super::model::{Column, ObjectKind, PrimaryKey, Relation, RelationKind, split_name};
+use super::request::REDISTRIBUTIONS;
 use super::{Kind, SERIAL_PREFIX, Statement};
 use crate::types::{self, TYPES, Type};
 
@@ -284,6 +285,7 @@ impl Builder {
                 Some(format!("{first}, add column {}", self.new_column(table, false)))
             }
             Kind::PrimaryKey => self.change_primary_key(table),
+            Kind::Redistribute => Some(self.rng.pick(&REDISTRIBUTIONS).0.to_owned()),
             Kind::AddUnique | Kind::AddCheck | Kind::AddForeignKey => {
                 self.add_constraint(kind, table)
             }

@@ -1,0 +1,144 @@
+//! An audit that compares the entries of global indexes with the rows of their tables, for the
+//! simulator and tests.
+//!
+//! An entry and its row are usually on different replica sets. Each leader therefore adds a hash of
+//! the entry that each of its rows should have, and subtracts one for each entry that it stores. The
+//! balances of all leaders add up to zero if no entry is missing, left over or wrong.
+
+use std::collections::BTreeMap;
+
+use basalt_base::{BucketId, GroupId, IndexId, SqlResult, TableId, Timestamp};
+use basalt_exec::global_index::IndexTable;
+use basalt_exec::key_encoding::{bucket, has_unique_key, primary_key};
+use basalt_plan::layout_of;
+use basalt_shard::ShardReplica;
+use basalt_types::RowRef;
+use basalt_types::schema::{IndexDef, TableDef};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Instance;
+
+/// One replica set's part of the audit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IndexAudit {
+    group: GroupId,
+    owned_buckets: usize,
+    all_buckets: usize,
+    /// The balance and the name of each global index.
+    balances: BTreeMap<IndexId, (Balance, String)>,
+}
+
+/// The difference between the entries that rows should have and the stored entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Balance {
+    count: i64,
+    hash: u64,
+}
+
+impl Balance {
+    fn add(&mut self, other: Balance) {
+        self.count += other.count;
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+
+    /// Returns the balance of the entry at `entry` that points to `row`. `sign` is 1 if the entry is
+    /// expected, and -1 if it is stored.
+    fn of(sign: i64, entry: (BucketId, &[u8]), row: &(BucketId, Vec<u8>)) -> Balance {
+        let bytes =
+            [&entry.0.0.to_be_bytes()[..], entry.1, &row.0.0.to_be_bytes(), &row.1].concat();
+        Balance { count: sign, hash: xxh3_64(&bytes).wrapping_mul(sign.cast_unsigned()) }
+    }
+}
+
+impl IndexAudit {
+    /// Checks the `audits` of the leaders of an idle cluster. Returns the number of indexes checked,
+    /// which is 0 unless the audits cover every bucket.
+    ///
+    /// # Errors
+    /// A description of the first index whose entries do not match its table.
+    pub fn check(audits: impl Iterator<Item = IndexAudit>) -> Result<usize, String> {
+        let audits: BTreeMap<GroupId, IndexAudit> = audits.map(|one| (one.group, one)).collect();
+        let covered: usize = audits.values().map(|audit| audit.owned_buckets).sum();
+        if audits.values().any(|audit| audit.all_buckets != covered) {
+            return Ok(0);
+        }
+        let mut totals: BTreeMap<IndexId, (Balance, &str)> = BTreeMap::new();
+        for (index, (balance, name)) in audits.values().flat_map(|audit| &audit.balances) {
+            totals.entry(*index).or_insert((Balance::default(), name)).0.add(*balance);
+        }
+        match totals.values().find(|(balance, _)| *balance != Balance::default()) {
+            None => Ok(totals.len()),
+            Some((Balance { count, .. }, name)) => Err(format!(
+                "the global index {name} does not match its table, which has {count} more keys"
+            )),
+        }
+    }
+}
+
+impl Instance {
+    /// Audits the global indexes in the buckets of this instance's replica set. Returns `None` unless
+    /// it leads that set and has no unfinished commit or schema change. This scans all indexed rows.
+    pub fn audit_global_indexes(&self) -> Option<IndexAudit> {
+        let state = self.state.borrow();
+        let (ring, shard) = (&state.ring.as_ref()?.state, state.shard.as_ref()?);
+        let is_settled = !shard.ledger.has_prepared()
+            && shard.drafts().is_empty()
+            && shard.schema == ring.catalog.schema_version;
+        if !state.is_shard_leader() || !is_settled {
+            return None;
+        }
+        let mut balances = BTreeMap::new();
+        for table in ring.catalog.tables.iter() {
+            for index in &table.indexes {
+                let balance = audit(shard, table, index, ring.bucket_count(table));
+                let balance = balance.expect("stored rows can be decoded");
+                balances.extend(balance.map(|balance| (index.id, (balance, index.name.clone()))));
+            }
+        }
+        let all_buckets = ring.default_bucket_count();
+        let owned_buckets = shard.ledger.owned_count(all_buckets);
+        let (group, all_buckets) = (shard.group.id(), usize::from(all_buckets));
+        Some(IndexAudit { group, owned_buckets, all_buckets, balances })
+    }
+}
+
+/// Returns the balance of `index` of `table` on `shard`, or `None` if the index is local.
+fn audit(
+    shard: &ShardReplica,
+    table: &TableDef,
+    index: &IndexDef,
+    bucket_count: u16,
+) -> SqlResult<Option<Balance>> {
+    let Some(hidden) = IndexTable::of(table, index, || bucket_count) else { return Ok(None) };
+    let (mut balance, layout) = (Balance::default(), layout_of(table));
+    for_each_row(shard, table.id, |_, _, row| {
+        let row = RowRef::new(&layout, row)?.datums()?;
+        if has_unique_key(index, &row) {
+            let row_bucket = bucket(table, || bucket_count, |column| &row[usize::from(column)])?;
+            let (entry_bucket, key) = hidden.locate_key_of(&row)?;
+            let location = (row_bucket, primary_key(table, &row)?);
+            balance.add(Balance::of(1, (entry_bucket, &key), &location));
+        }
+        Ok(())
+    })?;
+    for_each_row(shard, hidden.definition().id, |bucket, key, entry| {
+        balance.add(Balance::of(-1, (bucket, key), &hidden.target_of(entry)?));
+        Ok(())
+    })?;
+    Ok(Some(balance))
+}
+
+/// Calls `visit` with the bucket, key and encoding of each row of `table` that `shard` owns.
+fn for_each_row(
+    shard: &ShardReplica,
+    table: TableId,
+    mut visit: impl FnMut(BucketId, &[u8], &[u8]) -> SqlResult<()>,
+) -> SqlResult<()> {
+    let everything = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
+    for bucket in shard.store.buckets_from(table, BucketId(0)).filter(|b| shard.ledger.owns(*b)) {
+        for (key, version) in shard.store.scan(table, bucket, everything, Timestamp::MAX) {
+            version.row.map_or(Ok(()), |row| visit(bucket, &key.to_vec(), row))?;
+        }
+    }
+    Ok(())
+}
