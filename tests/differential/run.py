@@ -12,14 +12,17 @@ import argparse
 import os
 import subprocess
 import sys
+import tempfile
 import time
 
-from tests.bench.servers import BINARY, Postgres, running
+from tests.bench.servers import BINARY
 from tests.harness.cluster import Cluster
 from tests.harness.paths import ROOT
+from tests.harness.postgres import Postgres
 
 PASSWORD = "Admin-pass1"
 BUCKETS = 3000
+MEMORY_DIRECTORY = "/dev/shm"
 SMALLEST_SHARE = """
     SELECT CASE WHEN count(*) = {sets} THEN min(buckets) ELSE 0 END FROM (
         SELECT sum(bucket_id_end - bucket_id_start + 1) AS buckets
@@ -39,10 +42,12 @@ def main():
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--replica-sets", type=int, default=3)
     options, others = parser.parse_known_args()
-    # Basalt sorts text by code point, so PostgreSQL needs the same collation.
-    os.environ["LC_ALL"] = "C.UTF-8"
+    # Statements run one at a time, so syncing a real disk would take most of the time.
+    if "TMPDIR" not in os.environ and os.path.isdir(MEMORY_DIRECTORY):
+        tempfile.tempdir = MEMORY_DIRECTORY
     cluster = Cluster(options.replica_sets, factor=1, binary=BINARY)
-    with running(Postgres) as (postgres,), cluster:
+    # Basalt sorts text by code point, so PostgreSQL needs the same collation.
+    with Postgres(locale="C.UTF-8") as postgres, cluster:
         wait_until_balanced(cluster)
         # Programs create schemas and roles, so they need a superuser.
         cluster.live().admin(f"ALTER USER admin WITH PASSWORD '{PASSWORD}';\n")

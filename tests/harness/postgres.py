@@ -13,7 +13,8 @@ from tests.harness.process import run
 class Postgres:
     """A context manager for a server on loopback with the same user and database as `Cluster`."""
 
-    def __init__(self):
+    def __init__(self, locale="C"):
+        self.locale = locale
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="postgres-test-"))
         (self.port,) = free_ports(1)
 
@@ -26,9 +27,8 @@ class Postgres:
 
     def __enter__(self):
         data = self.directory / "data"
-        self._run(
-            "initdb", "-D", data, "-U", "postgres", "--auth=trust", "--encoding=UTF8", "--locale=C"
-        )
+        options = ["--auth=trust", "--encoding=UTF8", f"--locale={self.locale}"]
+        self._run("initdb", "-D", data, "-U", "postgres", *options)
         flags = (
             f"-p {self.port} -c listen_addresses=127.0.0.1 "
             f"-c unix_socket_directories={self.directory} "

@@ -170,6 +170,13 @@ static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         applies: |_, basalt, _| is_unsupported_feature(basalt),
     },
     KnownDifference {
+        reason: "PostgreSQL refuses to change a table with a pending deferred check, which Basalt runs first",
+        applies: |postgres, basalt, _| {
+            error_matches(postgres, |message| message.ends_with("has pending trigger events"))
+                && basalt.failure.is_none()
+        },
+    },
+    KnownDifference {
         reason: "PostgreSQL exceeds the statement timeout",
         applies: |postgres, _, _| postgres.sqlstate() == Some(CANCELED),
     },

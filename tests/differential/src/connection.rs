@@ -121,7 +121,7 @@ impl Connection {
             if let Some(message) = Message::parse(&mut self.received)? {
                 return Ok(message);
             }
-            let mut part = [0; 1 << 16];
+            let mut part = [0; 1 << 13];
             match self.socket.read(&mut part)? {
                 0 => bail!("the server closed the connection"),
                 length => self.received.extend_from_slice(&part[..length]),

@@ -54,7 +54,8 @@ struct Divergence {
 struct Transcript {
     /// The requests, without audits, with PostgreSQL's errors in comments.
     script: String,
-    statements: u64,
+    /// The kind of each request.
+    kinds: Vec<&'static str>,
     postgres_errors: Vec<Failure>,
     /// The reason and Basalt's response for each difference that did not end the run.
     explained: Vec<(&'static str, QueryResponse)>,
@@ -77,7 +78,7 @@ impl Programs {
             }
             let program = program::generate(seed, LENGTH, &self.omitted);
             let transcript = self.run_once(&program).with_context(|| format!("program {seed}"))?;
-            report.statements += transcript.statements;
+            transcript.kinds.iter().for_each(|kind| report.record_statements(kind, 1));
             transcript.postgres_errors.iter().for_each(|error| report.record_postgres_error(error));
             for (reason, basalt) in &transcript.explained {
                 report.record_explained(reason, basalt);
@@ -169,7 +170,7 @@ impl Run<'_> {
         }
         let (mut requests, mut status) = (Requests::new(transaction, &self.namespace, None), b'I');
         while let Some(request) = requests.next(status) {
-            self.transcript.statements += 1;
+            self.transcript.kinds.push(kind_name(request.purpose));
             writeln!(self.transcript.script, "{request}")?;
             let Some(reply) = self.compare(request)? else { return Ok(()) };
             if let Some(failure) = response(&reply).failure {
@@ -242,6 +243,15 @@ impl Run<'_> {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the name under which the report counts a request of a program.
+fn kind_name(purpose: Purpose) -> &'static str {
+    match purpose {
+        Purpose::Statement(kind) => kind.group().name(),
+        Purpose::MultiStatement => "multi-statement",
+        _ => "transaction control",
     }
 }
 

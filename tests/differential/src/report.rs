@@ -27,7 +27,8 @@ pub struct Finding {
 }
 
 pub struct Report {
-    pub statements: u64,
+    /// The number of statements of each kind that both servers ran.
+    statements: BTreeMap<&'static str, u64>,
     /// The number of cases that failed in PostgreSQL, by SQLSTATE and normalized message.
     postgres_errors: BTreeMap<String, u64>,
     statements_max: u64,
@@ -43,7 +44,7 @@ pub struct Report {
 impl Report {
     pub fn new(statements_max: u64, seconds_max: u64) -> Report {
         Report {
-            statements: 0,
+            statements: BTreeMap::new(),
             postgres_errors: BTreeMap::new(),
             statements_max,
             seconds_max,
@@ -52,6 +53,14 @@ impl Report {
             program_groups: BTreeMap::new(),
             explained: BTreeMap::new(),
         }
+    }
+
+    pub fn record_statements(&mut self, kind: &'static str, count: usize) {
+        *self.statements.entry(kind).or_default() += count as u64;
+    }
+
+    pub fn statement_count(&self) -> u64 {
+        self.statements.values().sum()
     }
 
     pub fn record_postgres_error(&mut self, failure: &Failure) {
@@ -107,7 +116,7 @@ impl Report {
 
     /// Returns whether the statement limit or the time limit has been reached.
     pub fn is_finished(&self) -> bool {
-        self.statements >= self.statements_max
+        self.statement_count() >= self.statements_max
             || self.started.elapsed().as_secs() >= self.seconds_max
     }
 
@@ -119,7 +128,7 @@ impl Report {
         let (different, groups) = self.totals();
         eprintln!(
             "seed {seed}: {} statements in {:.0} s, {} cases rejected by PostgreSQL, {different} differences in {groups} groups",
-            self.statements,
+            self.statement_count(),
             self.started.elapsed().as_secs_f64(),
             self.postgres_errors.values().sum::<u64>(),
         );
@@ -185,7 +194,10 @@ impl Display for Report {
             writeln!(f, "rejected by PostgreSQL: {count} x {message}")?;
         }
         let (different, groups) = self.totals();
-        let statements = self.statements;
+        let kinds: Vec<_> =
+            self.statements.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        writeln!(f, "statements by kind: {}", kinds.join(", "))?;
+        let statements = self.statement_count();
         writeln!(
             f,
             "{statements} statements, {different} unexplained differences in {groups} groups"

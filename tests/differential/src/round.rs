@@ -175,7 +175,7 @@ pub fn run(
         let responses = servers
             .run(&texts)
             .with_context(|| format!("seed {seed}, one of these:\n{}", texts.join(";\n")))?;
-        report.statements += texts.len() as u64;
+        report.record_statements("in cases", texts.len());
         let mut rest = responses.as_slice();
         for (case, is_transaction) in &batch {
             let (case_responses, after) = rest.split_at(case.texts(*is_transaction).len());
