@@ -68,7 +68,6 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         indexes: Vec::new(),
         constraints: Constraints::default(),
         version: CatalogVersion(1),
-        operable: true,
     }
 }
 

@@ -52,14 +52,13 @@ impl Default for Catalog {
 }
 
 impl Catalog {
-    /// Returns the table with this name if it is operable, that is, usable by statements. The
-    /// schema defaults to `public`.
+    /// Returns the table with this name. The schema defaults to `public`.
     pub fn lookup(&self, schema: Option<&str>, name: &str) -> Option<&TableRef> {
-        self.tables.by_name(schema.unwrap_or(PUBLIC_SCHEMA), name).filter(|t| t.operable)
+        self.tables.by_name(schema.unwrap_or(PUBLIC_SCHEMA), name)
     }
 
-    /// Returns the operable table with this name. Fails with 42P01 if there is none, and with 42809
-    /// if the name refers to an index.
+    /// Returns the table with this name. Fails with 42P01 if there is none, and with 42809 if the
+    /// name refers to an index.
     pub fn table(&self, schema: Option<&str>, name: &str) -> SqlResult<&TableRef> {
         if let Some(table) = self.lookup(schema, name) {
             return Ok(table);
@@ -74,8 +73,7 @@ impl Catalog {
         Err(SqlError::new(SqlState::UndefinedTable, format!("relation \"{full}\" does not exist")))
     }
 
-    /// Looks up a secondary or primary key index by name. Returns its table, which must be
-    /// operable, and its ID.
+    /// Looks up a secondary or primary key index by name. Returns its table and its ID.
     pub fn index(&self, schema: Option<&str>, name: &str) -> Option<(&TableRef, IndexId)> {
         match self.tables.relation(schema.unwrap_or(PUBLIC_SCHEMA), name)? {
             Relation::Index(table, index) => Some((self.by_id(table)?, index)),
@@ -132,9 +130,9 @@ impl Catalog {
         self.tables.put(table.clone());
     }
 
-    /// Returns the table with this ID, which may be an index table, if it exists and is operable.
+    /// Returns the table with this ID, which may be an index table, if it exists.
     pub fn by_id(&self, id: TableId) -> Option<&TableRef> {
-        self.tables.get(id).or_else(|| self.tables.index_tables().get(&id)).filter(|t| t.operable)
+        self.tables.get(id).or_else(|| self.tables.index_tables().get(&id))
     }
 
     /// Returns the role that `member` assumes with `SET ROLE name`. Fails with 22023 if the role

@@ -110,8 +110,6 @@ pub struct User {
     pub valid_until: Option<i64>,
     /// The role that created this one.
     pub creator: UserId,
-    /// The parameter values that the role's sessions start with, in the syntax of `SET`.
-    pub settings: BTreeMap<String, String>,
 }
 
 impl User {
@@ -125,7 +123,6 @@ impl User {
             verifier: None,
             valid_until: None,
             creator,
-            settings: BTreeMap::new(),
         }
     }
 
@@ -154,6 +151,44 @@ pub struct Membership {
     pub admin_option: bool,
 }
 
+/// The sessions to which a default parameter value applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DefaultScope {
+    /// The role that logs in, or [`PUBLIC`] for all roles.
+    pub role: UserId,
+    /// Whether the value was set for the database, which takes precedence for the same `role`.
+    pub in_database: bool,
+}
+
+/// The parameter values that new sessions start with, by name and in the syntax of `SET`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionDefaults {
+    /// The values of each scope that has any.
+    pub by_scope: BTreeMap<DefaultScope, BTreeMap<String, String>>,
+}
+
+impl SessionDefaults {
+    /// Returns the values that apply to a session of `role`.
+    pub fn for_role(&self, role: UserId) -> BTreeMap<String, String> {
+        let scopes = [(PUBLIC, false), (PUBLIC, true), (role, false), (role, true)];
+        let values = |(role, in_database)| self.by_scope.get(&DefaultScope { role, in_database });
+        let mut all = BTreeMap::new();
+        scopes.into_iter().filter_map(values).for_each(|values| all.extend(values.clone()));
+        all
+    }
+
+    /// Sets the parameter `name` to `value`. Removes its value if that is `None`, and all values of
+    /// `scope` if `name` is.
+    pub(crate) fn set(&mut self, scope: DefaultScope, name: Option<&str>, value: Option<&str>) {
+        let values = self.by_scope.entry(scope).or_default();
+        values.retain(|known, _| name.is_some_and(|name| name != known));
+        values.extend(name.zip(value).map(|(name, value)| (name.to_owned(), value.to_owned())));
+        if values.is_empty() {
+            self.by_scope.remove(&scope);
+        }
+    }
+}
+
 /// Returns the 42501 error for a denied `SET ROLE`.
 pub fn role_denied(name: &str) -> SqlError {
     let message = format!("permission denied to set role \"{name}\"");
@@ -171,12 +206,14 @@ pub struct Users {
     by_id: BTreeMap<UserId, User>,
     /// The memberships by (member, role). They form no cycle.
     memberships: BTreeMap<(UserId, UserId), Membership>,
+    pub defaults: SessionDefaults,
 }
 
 impl Default for Users {
     /// Returns the roles of a new cluster: `admin` and the predefined roles.
     fn default() -> Users {
-        let mut users = Users { by_id: BTreeMap::new(), memberships: BTreeMap::new() };
+        let defaults = SessionDefaults::default();
+        let mut users = Users { by_id: BTreeMap::new(), memberships: BTreeMap::new(), defaults };
         let attributes = RoleAttribute::KEYWORDS.iter().map(|(attribute, _)| *attribute).collect();
         users.put(User { attributes, ..User::new(ADMIN, ADMIN_NAME, ADMIN) });
         for (id, name) in PREDEFINED {
@@ -283,6 +320,7 @@ impl Users {
     /// Removes a role together with its memberships and those of its members.
     pub(crate) fn remove(&mut self, id: UserId) {
         self.by_id.remove(&id);
+        self.defaults.by_scope.retain(|scope, _| scope.role != id);
         self.memberships.retain(|(member, role), _| *member != id && *role != id);
         for user in self.by_id.values_mut().filter(|user| user.creator == id) {
             user.creator = ADMIN;
@@ -307,18 +345,11 @@ impl Wire for Verifier {
     }
 }
 
-wire_struct!(User {
-    id,
-    name,
-    attributes,
-    connection_limit,
-    verifier,
-    valid_until,
-    creator,
-    settings
-});
+wire_struct!(User { id, name, attributes, connection_limit, verifier, valid_until, creator });
 wire_struct!(Membership { role, member, grantor, admin_option });
-wire_struct!(Users { by_id, memberships });
+wire_struct!(DefaultScope { role, in_database });
+wire_struct!(SessionDefaults { by_scope });
+wire_struct!(Users { by_id, memberships, defaults });
 
 #[cfg(test)]
 mod tests {

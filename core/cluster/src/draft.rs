@@ -101,8 +101,10 @@ impl RingState {
             }
             Change::Access(entries) => {
                 let effect = ResolvedChange::Access { first_oid, entries: entries.clone() };
-                let next_oid = self.clone().apply_change(&effect)?;
-                (next_oid.map(|_| effect), next_oid.unwrap_or(first_oid), Vec::new())
+                let mut changed = self.clone();
+                let next_oid = changed.apply_change(&effect)?;
+                let is_changed = !changed.catalog.has_same_access(&self.catalog);
+                (is_changed.then_some(effect), next_oid, Vec::new())
             }
         };
         let digest = self.digest(effect.as_ref().map_or(&[], schema_ops));
@@ -136,18 +138,31 @@ impl RingState {
     ) -> SqlResult<Vec<ResolvedChange>> {
         let mut effects = Vec::new();
         for step in steps {
-            let again = self.resolve(&step.change, step.first_oid, step.version);
-            let again =
-                again.map_err(|error| concurrent_change().with_detail(error.message + "."))?;
-            if again.step.digest != step.digest {
-                return Err(concurrent_change());
-            }
-            if let Some(effect) = again.effect {
-                self.apply_change(&effect)?;
-                effects.push(effect);
-            }
+            let effect = self.replay_step(step);
+            effects.extend(effect.map_err(|error| match error.state {
+                SqlState::SerializationFailure => error,
+                _ => concurrent_change().with_detail(error.message + "."),
+            })?);
         }
         Ok(effects)
+    }
+
+    fn replay_step(&mut self, step: &Step) -> SqlResult<Option<ResolvedChange>> {
+        let effect = match &step.change {
+            // Applying the request validates it. Resolving it would copy the catalog.
+            Change::Access(entries) => {
+                Some(ResolvedChange::Access { first_oid: step.first_oid, entries: entries.clone() })
+            }
+            Change::Schema { .. } => {
+                let again = self.resolve(&step.change, step.first_oid, step.version)?;
+                if again.step.digest != step.digest {
+                    return Err(concurrent_change());
+                }
+                again.effect
+            }
+        };
+        effect.iter().try_for_each(|effect| self.apply_change(effect).map(drop))?;
+        Ok(effect)
     }
 }
 
@@ -169,18 +184,35 @@ pub struct CommitRequest {
 }
 
 impl CommitRequest {
-    /// Returns the decision that commits the draft on top of the catalog in `ring`.
-    ///
-    /// # Errors
-    /// `40001` if the draft conflicts with that catalog.
-    pub fn resolve(&self, ring: &RingState) -> SqlResult<DraftCommit> {
-        Ok(DraftCommit {
+    /// Starts resolving the draft on top of the catalog in `ring`.
+    pub fn replay(&self, ring: &RingState) -> Replay<'_> {
+        let commit = DraftCommit {
             transaction: self.transaction,
             opened_at: self.opened_at,
             base: ring.catalog.version,
             participants: self.participants.clone(),
-            changes: ring.clone().replay(self.steps.iter())?,
-        })
+            changes: Vec::new(),
+        };
+        Replay { state: ring.clone(), steps: self.steps.iter(), commit }
+    }
+}
+
+/// The resumable computation of the decision that commits a draft.
+pub struct Replay<'a> {
+    state: RingState,
+    steps: std::slice::Iter<'a, Step>,
+    /// The decision, which is complete once [`Replay::advance`] has returned `true`.
+    pub commit: DraftCommit,
+}
+
+impl Replay<'_> {
+    /// Resolves up to `count` more steps, and returns whether none are left.
+    ///
+    /// # Errors
+    /// `40001` if the draft conflicts with the catalog.
+    pub fn advance(&mut self, count: usize) -> SqlResult<bool> {
+        self.commit.changes.extend(self.state.replay(self.steps.by_ref().take(count))?);
+        Ok(self.steps.len() == 0)
     }
 }
 

@@ -237,6 +237,14 @@ impl RingState {
                 }
                 Ok(done_if(before != (*state, *weight)))
             }
+            RingEntry::AddNotifier { id } => {
+                self.instance_mut(*id)?.notifies_since = Some(self.applied);
+                Ok(Applied::Done)
+            }
+            RingEntry::RemoveNotifier { id, since } => {
+                let added = &mut self.instance_mut(*id)?.notifies_since;
+                Ok(done_if(added.take_if(|added| *added <= *since).is_some()))
+            }
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
             RingEntry::Access(request) => self.change_access(request),
             RingEntry::SetConfig { key, tier, value } => {
@@ -629,35 +637,31 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Applies one statement's change to the catalog. Returns the next OID after the ones that a
-    /// change of roles has used, or `None` if it changed nothing. After an error, the state must be
-    /// discarded.
-    pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<Option<u32>> {
-        let next_oid = self.catalog.next_oid;
+    /// Applies one statement's change to the catalog, in time that does not depend on the catalog's
+    /// size unless that is shared. Returns the next OID after the ones that a change of roles has
+    /// used. After an error, the state must be discarded.
+    pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<u32> {
+        let catalog = Arc::make_mut(&mut self.catalog);
+        let next_oid = catalog.next_oid;
         match change {
-            ResolvedChange::Schema(op) => {
-                Arc::make_mut(&mut self.catalog).apply(op);
-                Ok(Some(next_oid))
-            }
+            ResolvedChange::Schema(op) => catalog.apply(op),
             ResolvedChange::Access { first_oid, entries } => {
-                Arc::make_mut(&mut self.catalog).next_oid = *first_oid;
-                let mut is_changed = false;
+                catalog.next_oid = *first_oid;
                 for entry in entries {
-                    let entry = RingEntry::decode(entry.clone());
-                    let entry = entry.ok().filter(|entry| !matches!(entry, RingEntry::Draft(_)));
-                    let entry =
-                        entry.ok_or_else(|| SqlError::internal("invalid change of roles"))?;
-                    is_changed |= !matches!(self.apply_entry(&entry)?, Applied::NoChange(_));
+                    let Ok(RingEntry::Access(request)) = RingEntry::decode(entry.clone()) else {
+                        return Err(SqlError::internal("invalid change of roles"));
+                    };
+                    (*catalog, _) = std::mem::take(catalog).into_changed(&request)?;
+                    catalog.version.0 += 1;
                 }
-                let catalog = Arc::make_mut(&mut self.catalog);
-                Ok(Some(std::mem::replace(&mut catalog.next_oid, next_oid)).filter(|_| is_changed))
             }
         }
+        Ok(std::mem::replace(&mut catalog.next_oid, next_oid))
     }
 
     fn change_access(&mut self, request: &AccessRequest) -> ApplyOutcome {
         let (catalog, _) = self.catalog.apply_access(request)?;
-        let is_changed = catalog.users != self.catalog.users || catalog.acls != self.catalog.acls;
+        let is_changed = !catalog.has_same_access(&self.catalog);
         if is_changed {
             self.catalog = Arc::new(catalog);
             Arc::make_mut(&mut self.catalog).version.0 += 1;

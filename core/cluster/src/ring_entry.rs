@@ -11,7 +11,7 @@
 //! version prevents a leader from writing entries that a member cannot read.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, Wire, wire_struct};
+use basalt_base::{GroupId, InstanceId, LogIndex, Wire, wire_struct};
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::roles::{Secret, Verifier};
 use basalt_catalog::tier::Tier;
@@ -128,6 +128,16 @@ pub enum RingEntry {
         order: u64,
         destinations: Vec<GroupId>,
     },
+    /// Records that an instance may have notifications to deliver from now on.
+    AddNotifier {
+        id: InstanceId,
+    },
+    /// Records that an instance has no notifications left to deliver. The entry is ignored if the
+    /// instance was added again after the index `since`.
+    RemoveNotifier {
+        id: InstanceId,
+        since: LogIndex,
+    },
 }
 
 const FORMAT: u8 = 1;
@@ -152,6 +162,8 @@ mod tag {
     pub const EXPEL_REPLICASET: u8 = 23;
     pub const ADD_GLOBAL_COPY: u8 = 10;
     pub const REMOVE_GLOBAL_COPY: u8 = 11;
+    pub const ADD_NOTIFIER: u8 = 28;
+    pub const REMOVE_NOTIFIER: u8 = 29;
 }
 
 impl RingEntry {
@@ -220,6 +232,8 @@ impl Wire for RingEntry {
             RingEntry::SetReplicasetState { id, state, weight } => {
                 put!(w, tag::SET_REPLICASET_STATE, id, state, weight);
             }
+            RingEntry::AddNotifier { id } => put!(w, tag::ADD_NOTIFIER, id),
+            RingEntry::RemoveNotifier { id, since } => put!(w, tag::REMOVE_NOTIFIER, id, since),
             RingEntry::Draft(entry) => put!(w, tag::DRAFT, entry),
             RingEntry::Access(request) => put!(w, tag::ACCESS, request),
             RingEntry::SetConfig { key, tier, value } => {
@@ -274,6 +288,10 @@ impl Wire for RingEntry {
                 state: Wire::read(r)?,
                 weight: Wire::read(r)?,
             },
+            tag::ADD_NOTIFIER => RingEntry::AddNotifier { id: Wire::read(r)? },
+            tag::REMOVE_NOTIFIER => {
+                RingEntry::RemoveNotifier { id: Wire::read(r)?, since: Wire::read(r)? }
+            }
             tag::DRAFT => RingEntry::Draft(Wire::read(r)?),
             tag::ACCESS => RingEntry::Access(Wire::read(r)?),
             tag::SET_CONFIG => RingEntry::SetConfig {

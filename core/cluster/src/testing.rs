@@ -159,8 +159,20 @@ pub fn commit_draft(
     transaction: TransactionId,
     draft: &Draft,
 ) -> ApplyOutcome {
-    let commit = draft.commit_request(transaction, Vec::new()).resolve(state)?;
-    apply(state, RingEntry::Draft(DraftEntry::Commit(Box::new(commit))))
+    let entry = commit_entry(state, transaction, draft)?;
+    apply(state, entry)
+}
+
+/// Returns the entry that commits the draft of `transaction` on top of `state`.
+pub fn commit_entry(
+    state: &RingState,
+    transaction: TransactionId,
+    draft: &Draft,
+) -> SqlResult<RingEntry> {
+    let request = draft.commit_request(transaction, Vec::new());
+    let mut replay = request.replay(state);
+    while !replay.advance(1)? {}
+    Ok(RingEntry::Draft(DraftEntry::Commit(Box::new(replay.commit))))
 }
 
 pub fn column(name: &str, ty: SqlType) -> ColumnDef {

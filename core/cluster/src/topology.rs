@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, Wire, wire_struct, wire_tags};
+use basalt_base::{GroupId, InstanceId, LogIndex, Wire, wire_struct, wire_tags};
 use basalt_runtime::Wall;
 use uuid::Uuid;
 
@@ -198,6 +198,9 @@ pub struct Instance {
     /// `expel`.
     pub target_reason: String,
     pub target_changed: Wall,
+    /// The ring index at which the instance last registered as a sender of notifications, unless it
+    /// has delivered them all and withdrawn.
+    pub notifies_since: Option<LogIndex>,
 }
 
 impl Instance {
@@ -217,6 +220,7 @@ impl Instance {
             target: offline,
             target_reason: "join".into(),
             target_changed: at,
+            notifies_since: None,
         }
     }
 
@@ -295,5 +299,6 @@ wire_struct!(Instance {
     target,
     target_reason,
     target_changed,
+    notifies_since,
 });
 wire_struct!(BucketRange { last, owner });

@@ -14,6 +14,7 @@ use super::{CommandTag, ExecContext, next_batch};
 use crate::merge_statement::MergeStep;
 use crate::own_writes::OwnWrites;
 use crate::prefetch::{self, Lookahead, announce_nextval};
+use crate::row_query::{ReturningExec, RowQueryExec};
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not
@@ -28,6 +29,20 @@ pub struct DmlExec<'p> {
     changes: WriteSet<'p>,
     /// The number of rows affected so far.
     count: u64,
+    /// The conflict of the current row, while the subqueries of its `DO UPDATE` action run.
+    conflict: Option<Box<PendingConflict<'p>>>,
+    /// The `RETURNING` clause, if it has subqueries.
+    returning: Option<Box<ReturningExec<'p>>>,
+}
+
+/// An `ON CONFLICT DO UPDATE` action that is waiting for its new values.
+struct PendingConflict<'p> {
+    plan: &'p Insert,
+    update: &'p ConflictUpdate,
+    location: RowLocation,
+    /// The existing row, followed by the excluded one.
+    both: Row,
+    query: RowQueryExec<'p>,
 }
 
 enum DmlKind<'p> {
@@ -86,7 +101,9 @@ impl<'p> DmlExec<'p> {
             None => changes,
         };
         let pending = Vec::new().into_iter();
-        Some(DmlExec { kind, source: open(source), pending, lookahead: None, changes, count: 0 })
+        let returning = plan.returning_query().map(|query| Box::new(ReturningExec::new(query)));
+        let (source, lookahead, conflict) = (open(source), None, None);
+        Some(DmlExec { kind, source, pending, lookahead, changes, count: 0, conflict, returning })
     }
 
     pub fn into_write_set(self) -> WriteSet<'p> {
@@ -122,6 +139,7 @@ impl<'p> DmlExec<'p> {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<()>> {
         loop {
+            ready!(self.finish_row(context, sink))?;
             if self.pending.len() == 0 {
                 match ready!(self.next_source_batch(context))? {
                     Some(batch) => self.pending = batch.into_iter(),
@@ -130,17 +148,16 @@ impl<'p> DmlExec<'p> {
             } else if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let DmlExec { kind, pending, changes, count, .. } = self;
+            let DmlExec { kind, pending, changes, count, conflict, returning, .. } = self;
+            let has_returning_query = returning.is_some();
+            let sink = returning_sink(returning, sink);
             for row in pending.by_ref() {
                 *count += u64::from(match kind {
-                    DmlKind::Insert(plan) if *count == 0 => insert_row(
-                        plan,
-                        changes.place_nearby(row, context)?,
-                        changes,
-                        context,
-                        sink,
-                    )?,
-                    DmlKind::Insert(plan) => insert_row(plan, row, changes, context, sink)?,
+                    DmlKind::Insert(plan) => {
+                        let row =
+                            if *count == 0 { changes.place_nearby(row, context)? } else { row };
+                        insert_row(plan, row, changes, conflict, context, sink)?
+                    }
                     DmlKind::Update { plan, keeps_keys: true, .. } => {
                         update_in_place(plan, row, changes, context, sink)?
                     }
@@ -158,10 +175,38 @@ impl<'p> DmlExec<'p> {
                     }
                 });
                 context.slice.charge_write();
-                if context.slice.check_steps() || context.slice.is_exhausted() {
+                let is_unfinished = has_returning_query || conflict.is_some();
+                if context.slice.check_steps() || context.slice.is_exhausted() || is_unfinished {
                     break;
                 }
             }
+        }
+    }
+
+    /// Runs the subqueries of the current row's `ON CONFLICT` and `RETURNING` clauses, if it has any,
+    /// and completes those clauses.
+    fn finish_row(
+        &mut self,
+        context: &ExecContext<'_>,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<()>> {
+        let DmlExec { changes, count, conflict, returning, .. } = self;
+        let values = match conflict {
+            Some(conflict) => ready!(conflict.query.poll_row(&seeing(changes, context)))?,
+            None => None,
+        };
+        if let (Some(conflict), Some(values)) = (conflict.take(), values) {
+            let PendingConflict { plan, update, location, mut both, .. } = *conflict;
+            both.extend(values);
+            if let Some(new) = update_conflicting(update, location, &both, changes, context)? {
+                *count += 1;
+                let sink = returning_sink(returning, sink);
+                send_returning(plan.returning.as_deref(), &new, context, sink)?;
+            }
+        }
+        match returning {
+            Some(returning) => returning.flush(&seeing(changes, context), sink),
+            None => Poll::Ready(Ok(())),
         }
     }
 
@@ -173,9 +218,7 @@ impl<'p> DmlExec<'p> {
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
         let DmlExec { kind, source, lookahead, changes, .. } = self;
         if !Lookahead::applies(context) {
-            let current = Some(&*changes);
-            let own_writes = context.own_writes.map(|own| OwnWrites { current, ..own });
-            return next_batch(source, &ExecContext { own_writes, ..*context });
+            return next_batch(source, &seeing(changes, context));
         }
         let next = lookahead.get_or_insert_default().next(source, context, |batch| match kind {
             DmlKind::Insert(plan) => {
@@ -200,27 +243,49 @@ impl<'p> DmlExec<'p> {
     }
 }
 
+/// Returns `context` with the running statement's `changes` visible to volatile functions.
+fn seeing<'a>(changes: &'a WriteSet<'a>, context: &ExecContext<'a>) -> ExecContext<'a> {
+    let own_writes = context.own_writes.map(|own| OwnWrites { current: Some(changes), ..own });
+    ExecContext { own_writes, ..*context }
+}
+
+/// Returns the sink for the values of the RETURNING expressions: the clause's query if there is one,
+/// and otherwise the statement's `sink`.
+fn returning_sink<'a>(
+    returning: &'a mut Option<Box<ReturningExec<'_>>>,
+    sink: &'a mut dyn RowSink,
+) -> &'a mut dyn RowSink {
+    match returning {
+        Some(returning) => &mut **returning,
+        None => sink,
+    }
+}
+
 /// Inserts `row` into the write set `changes`, or applies the ON CONFLICT action, and sends the
 /// RETURNING row to `sink`. Returns whether a row was inserted or updated, and so counts as
-/// affected.
-fn insert_row(
-    plan: &Insert,
+/// affected. An action with subqueries is only started, and stored in `pending`.
+fn insert_row<'p>(
+    plan: &'p Insert,
     row: Row,
     changes: &mut WriteSet<'_>,
+    pending: &mut Option<Box<PendingConflict<'p>>>,
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
-    let Some(row) = insert_or_resolve(plan, row, changes, context)? else { return Ok(false) };
+    let Some(row) = insert_or_resolve(plan, row, changes, pending, context)? else {
+        return Ok(false);
+    };
     send_returning(plan.returning.as_deref(), &row, context, sink)?;
     Ok(true)
 }
 
 /// Inserts a row, or applies the ON CONFLICT action. Returns the resulting row, or `None` if
 /// nothing was written.
-fn insert_or_resolve(
-    plan: &Insert,
+fn insert_or_resolve<'p>(
+    plan: &'p Insert,
     mut row: Row,
     changes: &mut WriteSet<'_>,
+    pending: &mut Option<Box<PendingConflict<'p>>>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Row>> {
     changes.complete_row(&mut row, context)?;
@@ -241,7 +306,14 @@ fn insert_or_resolve(
                     "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
                 ));
             }
-            update_conflicting(update, conflict.location, conflict.row, row, changes, context)
+            let Conflict { location, row: mut both, .. } = conflict;
+            both.extend(row);
+            let Some(query) = &update.query else {
+                return update_conflicting(update, location, &both, changes, context);
+            };
+            let query = RowQueryExec::new(query, &both, context)?;
+            *pending = Some(Box::new(PendingConflict { plan, update, location, both, query }));
+            Ok(None)
         }
         _ => Err(changes.unique_violation(&conflict, &row, context)),
     }
@@ -274,23 +346,22 @@ fn arbiter(plan: &Insert) -> Option<Arbiter> {
     }
 }
 
+/// Applies a `DO UPDATE` action to the row at `location`. `both` is the row over which the action's
+/// expressions are evaluated. Returns the new row, or `None` if the condition does not hold.
 fn update_conflicting(
     update: &ConflictUpdate,
     location: RowLocation,
-    old: Row,
-    excluded: Row,
+    both: &Row,
     changes: &mut WriteSet<'_>,
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Row>> {
-    let width = old.len();
-    let mut both = old;
-    both.extend(excluded);
+    let width = changes.table().columns.len();
     if let Some(condition) = &update.condition
-        && !condition.eval_condition(&both, &context.eval)?
+        && !condition.eval_condition(both, &context.eval)?
     {
         return Ok(None);
     }
-    let mut new = apply_assignments(&both, width, &update.assignments, context)?;
+    let mut new = apply_assignments(both, width, &update.assignments, context)?;
     changes.complete_row(&mut new, context)?;
     let new_location = changes.locate(&new, context)?;
     let moved = new_location != location;

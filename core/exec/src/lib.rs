@@ -30,7 +30,7 @@
 //! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
 //! | [`global_index`] | lookups in global unique indexes, and their maintenance |
-//! | `own_writes` | a statement's changes, as its volatile functions see them |
+//! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
 //! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
@@ -66,6 +66,7 @@ pub mod global_index;
 mod hash_table;
 mod join;
 pub mod key_encoding;
+mod lazy_cte;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
@@ -75,6 +76,7 @@ pub mod point_query;
 mod prefetch;
 mod project_set;
 mod recursive_cte;
+mod row_query;
 mod scan;
 mod set_op;
 pub mod sink;
@@ -118,6 +120,7 @@ use basalt_types::{Datum, RowWrite};
 
 use dml::DmlExec;
 use dml_finalize::DmlFinisher;
+use lazy_cte::{CteSource, LazyCtes};
 use operator::{ExecNode, Row, open};
 use subquery::{SubqueryExec, SubqueryResult};
 use write_set::WriteSet;
@@ -246,6 +249,7 @@ pub struct Execution<'p> {
     running_subquery: Option<RunningSubquery<'p>>,
     constraint_modes: ConstraintModes,
     cte_rows: CteRows,
+    lazy_ctes: LazyCtes<'p>,
     virtual_cache: VirtualRows,
     patterns: RegexCache,
     work: Option<MainExec<'p>>,
@@ -337,6 +341,7 @@ impl<'p> Execution<'p> {
             running_subquery: None,
             constraint_modes: ConstraintModes::default(),
             cte_rows: CteRows::new(),
+            lazy_ctes: LazyCtes::default(),
             virtual_cache: VirtualRows::default(),
             patterns: RegexCache::default(),
             work: None,
@@ -467,6 +472,7 @@ impl<'p> Execution<'p> {
             virtual_cache,
             patterns: regex_cache,
             changes,
+            lazy_ctes,
             instrumentation,
             ..
         } = self;
@@ -505,7 +511,7 @@ impl<'p> Execution<'p> {
                 },
             },
         };
-        let own_writes = visible_writes(prepared, changes);
+        let own_writes = visible_writes(prepared, changes, lazy_ctes);
         let context = ExecContext {
             reader,
             eval,
@@ -540,8 +546,13 @@ impl<'p> Execution<'p> {
         slice: &Slice,
     ) -> Poll<SqlResult<()>> {
         while let Some(subquery) = self.prepared.subqueries.get(self.next_subquery) {
-            if subquery.runs_after_main == after_main {
-                let param = self.prepared.params.len() + self.next_subquery;
+            let param = self.prepared.params.len() + self.next_subquery;
+            if let (Plan::Query(plan), SubqueryKind::Rows) = (&subquery.plan, subquery.kind)
+                && self.prepared.access.sees_own_writes
+                && !after_main
+            {
+                self.lazy_ctes.add(param, plan);
+            } else if subquery.runs_after_main == after_main {
                 match ready!(self.run_subquery(subquery, reader, eval, slice)) {
                     Ok(SubqueryResult::Value(value)) => self.params[param] = value,
                     Ok(SubqueryResult::Rows(rows)) => {
@@ -595,7 +606,7 @@ impl<'p> Execution<'p> {
             EvalContext { params, param_failures, regex_cache, budget: slice.work(), ..eval };
         let (memory, cte_rows, virtual_cache) = (&self.memory, &self.cte_rows, &self.virtual_cache);
         let instrumentation = self.instrumentation.as_ref();
-        let own_writes = visible_writes(self.prepared, &self.changes);
+        let own_writes = visible_writes(self.prepared, &self.changes, &self.lazy_ctes);
         let context = ExecContext {
             reader,
             eval,
@@ -621,8 +632,12 @@ impl<'p> Execution<'p> {
 }
 
 /// Returns the `finished` write sets of a statement, if its volatile functions read them.
-fn visible_writes<'a>(prepared: &Prepared, finished: &'a [WriteSet<'a>]) -> Option<OwnWrites<'a>> {
-    prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None })
+fn visible_writes<'a>(
+    prepared: &Prepared,
+    finished: &'a [WriteSet<'a>],
+    ctes: &'a dyn CteSource,
+) -> Option<OwnWrites<'a>> {
+    prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None, ctes })
 }
 
 fn is_query(subquery: &Subquery) -> bool {

@@ -291,6 +291,13 @@ struct CteScanExec {
 
 impl Operator for CteScanExec {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let lazy =
+            context.own_writes.and_then(|own| own.ctes.batch_at(self.param, self.at, context));
+        if let Some(batch) = lazy {
+            let batch = ready!(batch)?;
+            self.at += batch.as_ref().map_or(0, Vec::len);
+            return Poll::Ready(Ok(batch));
+        }
         let failures = context.eval.param_failures;
         if let Some(failure) = failures.iter().find(|failure| failure.param == self.param) {
             return Poll::Ready(Err(failure.error.clone()));

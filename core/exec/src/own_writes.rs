@@ -15,6 +15,7 @@ use basalt_types::RowRef;
 use bytes::Bytes;
 
 use super::ExecContext;
+use crate::lazy_cte::CteSource;
 use crate::storage_reader::ScanSink;
 use crate::write_set::{RowLocation, WriteSet};
 
@@ -24,6 +25,8 @@ pub struct OwnWrites<'a> {
     /// The write sets of the statement's finished parts, such as data-modifying CTEs.
     pub(super) finished: &'a [WriteSet<'a>],
     pub(super) current: Option<&'a WriteSet<'a>>,
+    /// The statement's materialized CTEs, which must not be computed ahead of its writes.
+    pub(super) ctes: &'a dyn CteSource,
 }
 
 impl<'a> OwnWrites<'a> {

@@ -20,6 +20,7 @@ pub enum AccessStmt {
         role: RoleName,
         change: RoleChange,
     },
+    SessionDefault(SessionDefaultStmt),
     DropRole {
         names: Vec<String>,
         if_exists: bool,
@@ -50,6 +51,7 @@ impl AccessStmt {
         match self {
             AccessStmt::CreateRole { .. } => "CREATE ROLE",
             AccessStmt::AlterRole { .. } => "ALTER ROLE",
+            AccessStmt::SessionDefault(stmt) => stmt.tag,
             AccessStmt::DropRole { .. } => "DROP ROLE",
             AccessStmt::Membership(MembershipStmt { action, is_shorthand: false, .. }) => {
                 if action.is_revoke { "REVOKE ROLE" } else { "GRANT ROLE" }
@@ -97,12 +99,18 @@ pub struct RoleOptions {
 pub enum RoleChange {
     Options(RoleOptions),
     Rename(String),
-    /// `SET` or `RESET` of a default for the role's new sessions.
-    Set {
-        name: String,
-        value: SetValue,
-    },
-    ResetAll,
+}
+
+/// `SET` or `RESET` of a parameter's value in new sessions, in `ALTER ROLE` or `ALTER DATABASE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionDefaultStmt {
+    /// The role, or `None` for all roles.
+    pub role: Option<RoleName>,
+    pub database: Option<String>,
+    /// The parameter and its value, or `None` for `RESET ALL`.
+    pub setting: Option<(String, SetValue)>,
+    /// The command tag.
+    pub tag: &'static str,
 }
 
 /// `GRANT role TO member` or `REVOKE role FROM member`.

@@ -77,7 +77,10 @@ impl ColumnsRead {
         for plan in subqueries.chain([&prepared.plan]) {
             match plan {
                 Plan::Point(point) => read.add(&point.table, point.columns.iter().copied()),
-                plan => plan.source().into_iter().for_each(|source| read.add_scans(source)),
+                plan => {
+                    let trees = plan.source().into_iter().chain(plan.row_queries());
+                    trees.for_each(|tree| read.add_scans(tree));
+                }
             }
         }
         for plan in prepared.foreign_keys.iter() {

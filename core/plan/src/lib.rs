@@ -71,6 +71,7 @@ use basalt_types::user_type::DomainDef;
 use basalt_types::{FormatSettings, SqlType, quote_identifier};
 
 use catalog::Catalog;
+use logical::CorrelatedParam;
 
 /// A planned statement that is ready to execute, as stored in the plan cache.
 #[derive(Clone, Debug)]
@@ -167,8 +168,6 @@ pub struct TableAccess {
     pub direct_writes: Vec<TableId>,
     /// The privileges that the statement needs, in the order in which they are checked.
     pub required: Vec<Required>,
-    /// The tables that the statement alters, truncates or drops.
-    pub alters: Vec<TableId>,
     /// The catalog version of each referenced table's definition. If these are equal on two
     /// instances, so are the plans.
     pub definitions: Vec<CatalogVersion>,
@@ -179,8 +178,14 @@ pub struct TableAccess {
     pub uses_sequences: bool,
     /// Whether the statement calls a function that waits, such as `pg_sleep` or `pg_advisory_lock`.
     pub may_wait: bool,
-    /// Whether a volatile function reads a table that the statement writes. Rows are then written
-    /// one at a time, so that each call sees the earlier ones.
+    /// Whether the statement calls `setval`, an advisory lock function or a function that signals a
+    /// session. It is never forwarded, because such a call cannot be repeated or undone after a lost
+    /// response.
+    pub has_lasting_effects: bool,
+    /// Whether the statement calls `pg_notify`.
+    pub notifies: bool,
+    /// Whether rows are written one at a time, so that subqueries can run between them. This holds if
+    /// a volatile function reads a table that the statement writes, or if it has a [`RowQuery`].
     pub sees_own_writes: bool,
     /// Whether the statement calls a volatile function, so that two executions can differ.
     pub is_volatile: bool,
@@ -310,6 +315,27 @@ impl Plan {
         }
     }
 
+    /// Returns the query of a DML statement's `RETURNING` clause, if that has subqueries.
+    pub fn returning_query(&self) -> Option<&RowQuery> {
+        match self {
+            Plan::Insert(plan) => plan.returning_query.as_ref(),
+            Plan::Update(plan) => plan.returning_query.as_ref(),
+            Plan::Delete(plan) => plan.returning_query.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Returns the operator trees of a DML statement's `ON CONFLICT` and `RETURNING` subqueries.
+    pub fn row_queries(&self) -> impl Iterator<Item = &Physical> {
+        let conflict = match self {
+            Plan::Insert(Insert { on_conflict: OnConflict::Update(update), .. }) => {
+                update.query.as_ref()
+            }
+            _ => None,
+        };
+        conflict.into_iter().chain(self.returning_query()).map(|query| &*query.plan)
+    }
+
     /// Returns whether the plan contains a top-N sort, whose best access path depends on the table
     /// size.
     pub fn has_top_n(&self) -> bool {
@@ -341,6 +367,17 @@ pub struct Insert {
     pub checks: Vec<RowCheckStep>,
     /// The RETURNING expressions, over the new row.
     pub returning: Option<Vec<Expr>>,
+    /// The query that turns the values of `returning` into the result, if that has subqueries.
+    pub returning_query: Option<RowQuery>,
+}
+
+/// A clause of a DML statement that contains subqueries, as a query that runs once per row and
+/// returns at most one row. `P` is [`Logical`] until the query is optimized.
+#[derive(Clone, Debug)]
+pub struct RowQuery<P = Physical> {
+    /// The parameters through which `plan` reads the row.
+    pub arguments: Vec<CorrelatedParam>,
+    pub plan: Box<P>,
 }
 
 /// A step applied to every new row of a table: computing a generated column or checking a
@@ -464,12 +501,15 @@ pub enum Arbiter {
 }
 
 /// `ON CONFLICT … DO UPDATE`. The expressions are over the existing row's columns followed by those
-/// of the `excluded` row.
+/// of the `excluded` row, and then those of `query`.
 #[derive(Clone, Debug)]
 pub struct ConflictUpdate {
     pub arbiter: Arbiter,
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub condition: Option<Expr>,
+    /// The query that computes the new values, if the action has subqueries. It returns no row if
+    /// the `WHERE` clause does not hold.
+    pub query: Option<RowQuery>,
 }
 
 /// The plan of an `UPDATE`.
@@ -484,6 +524,8 @@ pub struct Update {
     pub checks: Vec<RowCheckStep>,
     /// The RETURNING expressions, over a row of `source` with the table's columns updated.
     pub returning: Option<Vec<Expr>>,
+    /// The query that turns the values of `returning` into the result, if that has subqueries.
+    pub returning_query: Option<RowQuery>,
 }
 
 /// The plan of a `MERGE`.
@@ -528,4 +570,6 @@ pub struct Delete {
     pub source: Physical,
     /// The RETURNING expressions, over a row of `source`.
     pub returning: Option<Vec<Expr>>,
+    /// The query that turns the values of `returning` into the result, if that has subqueries.
+    pub returning_query: Option<RowQuery>,
 }

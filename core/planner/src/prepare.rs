@@ -11,7 +11,8 @@ use basalt_plan::catalog::Catalog;
 use basalt_plan::logical::WORKING_TABLE;
 use basalt_plan::{
     ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction, MergeClause, OnConflict,
-    Physical, Plan, PointPlan, Prepared, ResultColumn, Subquery, TableAccess, Update, lower,
+    Physical, Plan, PointPlan, Prepared, ResultColumn, RowQuery, Subquery, TableAccess, Update,
+    lower,
 };
 use basalt_types::SqlType;
 
@@ -30,7 +31,14 @@ pub fn prepare(
     params: Vec<SqlType>,
 ) -> SqlResult<Prepared> {
     let mut binder = Binder::new(context, source, params.clone());
-    let prepared = plan_statement(&mut binder, stmt, source, context, params);
+    let mut prepared = plan_statement(&mut binder, stmt, source, context, params.clone());
+    if let Ok(Prepared { access, .. }) = &prepared
+        && binder.has_missed_writes(&access.writes)
+    {
+        binder = Binder::new(context, source, params.clone());
+        binder.access.writes.clone_from(&access.writes);
+        prepared = plan_statement(&mut binder, stmt, source, context, params);
+    }
     binder.check_schema_usage(stmt)?;
     prepared.map(finish_requirements)
 }
@@ -120,6 +128,14 @@ fn uses_global_index(plan: &Physical) -> bool {
         Physical::Scan(scan) => scan.access.uses_global_index(),
         plan => plan.inputs().into_iter().any(uses_global_index),
     }
+}
+
+/// The parts of a DML plan that its `RETURNING` clause determines. All are `None` without one.
+#[derive(Default)]
+struct PlannedReturning {
+    returning: Option<Vec<Expr>>,
+    returning_query: Option<RowQuery>,
+    columns: Option<Vec<ResultColumn>>,
 }
 
 /// The planning steps after binding, once the number of parameters is known: renumbering, CTE
@@ -263,7 +279,8 @@ impl<'a> Planner<'a> {
     fn change(&self, bound: BoundStatement) -> (Plan, Option<Vec<ResultColumn>>) {
         match bound {
             BoundStatement::Insert(insert) => {
-                let (returning, columns) = self.returning(insert.returning);
+                let PlannedReturning { returning, returning_query, columns } =
+                    self.returning(insert.returning);
                 let source = self.plan(insert.source);
                 // Casts of inserted values do not count, because each is evaluated only once.
                 self.converts_params.set(false);
@@ -274,11 +291,13 @@ impl<'a> Planner<'a> {
                     on_conflict: self.conflict(insert.on_conflict),
                     checks: insert.checks,
                     returning,
+                    returning_query,
                 };
                 (Plan::Insert(plan), columns)
             }
             BoundStatement::Update(update) => {
-                let (returning, columns) = self.returning(update.returning);
+                let PlannedReturning { returning, returning_query, columns } =
+                    self.returning(update.returning);
                 let plan = Update {
                     layout: basalt_plan::layout_of(&update.table),
                     table: update.table,
@@ -286,16 +305,19 @@ impl<'a> Planner<'a> {
                     assignments: self.assignments(update.assignments),
                     checks: update.checks,
                     returning,
+                    returning_query,
                 };
                 (Plan::Update(plan), columns)
             }
             BoundStatement::Delete(delete) => {
-                let (returning, columns) = self.returning(delete.returning);
+                let PlannedReturning { returning, returning_query, columns } =
+                    self.returning(delete.returning);
                 let plan = Delete {
                     layout: basalt_plan::layout_of(&delete.table),
                     table: delete.table,
                     source: self.plan(delete.source),
                     returning,
+                    returning_query,
                 };
                 (Plan::Delete(plan), columns)
             }
@@ -391,13 +413,19 @@ impl<'a> Planner<'a> {
         });
     }
 
-    fn returning(&self, returning: Returning) -> (Option<Vec<Expr>>, Option<Vec<ResultColumn>>) {
-        match returning {
-            None => (None, None),
-            Some((exprs, columns)) => {
-                (Some(exprs.into_iter().map(|e| self.expr(e)).collect()), Some(columns))
-            }
+    fn returning(&self, returning: Returning) -> PlannedReturning {
+        let Some(clause) = returning else { return PlannedReturning::default() };
+        PlannedReturning {
+            returning: Some(clause.exprs.into_iter().map(|e| self.expr(e)).collect()),
+            returning_query: clause.query.map(|query| self.row_query(query)),
+            columns: Some(clause.columns),
         }
+    }
+
+    fn row_query(&self, query: RowQuery<Logical>) -> RowQuery {
+        let RowQuery { mut arguments, plan } = query;
+        arguments.iter_mut().for_each(|argument| self.renumber(&mut argument.param));
+        RowQuery { arguments, plan: Box::new(self.plan(*plan)) }
     }
 
     fn assignments(&self, assignments: Vec<(u16, Expr)>) -> Vec<(u16, Expr)> {
@@ -424,6 +452,7 @@ impl<'a> Planner<'a> {
                 arbiter,
                 assignments: self.assignments(change.assignments),
                 condition: change.condition.map(|e| self.expr(e)),
+                query: change.query.map(|query| self.row_query(query)),
             }),
         }
     }

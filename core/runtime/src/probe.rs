@@ -113,6 +113,12 @@ canaries! {
     /// A distributed statement at READ COMMITTED keeps its results although the rows that it read
     /// changed before it had its locks.
     SkipStatementValidation => "invariants",
+    /// A table gets new storage while the tables that foreign keys link to it stay unlocked.
+    RewriteIgnoresForeignKeys => "invariants",
+    /// A transaction that imports a snapshot reads the latest data instead.
+    ImportNewestSnapshot => "invariants",
+    /// A notification that an instance did not acknowledge is not reported as lost.
+    ForgetLostNotification => "sql",
     /// Row locks that have waiters are not released when their transaction ends.
     KeepRowLock => "acks liveness answers resources",
     /// An index lookup returns rows that the same transaction has deleted.

@@ -221,6 +221,17 @@ pub trait Engine: 'static {
         async {}
     }
 
+    /// Prepares the instance for notifications from the session that owns `channels`. It must
+    /// succeed before that session first notifies.
+    fn admit_sender(
+        &self,
+        channels: &Channels,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (channels, interrupt);
+        async { Ok(()) }
+    }
+
     /// Delivers notifications to all listening sessions in the cluster.
     fn notify(&self, notifications: Vec<Notification>) -> impl Future<Output = ()> {
         let _ = notifications;

@@ -90,7 +90,7 @@ pub use engine::{
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
-pub use listen_notify::Notification;
+pub use listen_notify::{Channels, Notification};
 pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use result_rows::{ResultFormats, RowWriter};

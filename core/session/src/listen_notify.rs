@@ -12,6 +12,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
@@ -130,6 +131,8 @@ pub struct Channels {
     queued_bytes: Cell<usize>,
     /// The channel actions of functions called by the current statement.
     pub statement_actions: RefCell<ChannelActionSet>,
+    /// The instance's token for a session that may notify, or `None` until it has been admitted.
+    pub permit: RefCell<Option<Rc<()>>>,
 }
 
 impl Channels {
@@ -140,6 +143,11 @@ impl Channels {
 
     pub fn is_listening(&self) -> bool {
         !self.listens.borrow().is_empty()
+    }
+
+    /// Returns whether [`Engine::admit_sender`] has admitted the session.
+    pub fn may_notify(&self) -> bool {
+        self.permit.borrow().is_some()
     }
 
     fn apply(&self, action: ChannelAction) {
@@ -193,6 +201,17 @@ pub fn notify(channel: &str, payload: &str) -> SqlResult<ChannelAction> {
 }
 
 impl<E: Engine> Session<E> {
+    /// Executes `NOTIFY`.
+    pub(super) async fn notify(&mut self, channel: &str, payload: &str) -> SqlResult<()> {
+        let action = notify(channel, payload)?;
+        if !self.context.channels.may_notify() {
+            let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
+            let channels = self.context.channels.clone();
+            self.wait_for(engine.admit_sender(&channels, &shared.interrupt)).await?;
+        }
+        self.queue_channel_actions(Some(action)).await
+    }
+
     /// Adds the channel actions of a successful statement to its transaction block: first the ones
     /// from its `pg_notify` calls, then `action` if the statement is itself a `LISTEN`, `UNLISTEN`
     /// or `NOTIFY`. Outside a block, applies them as soon as the commit is durable.

@@ -21,6 +21,7 @@ impl<E: Engine> Session<E> {
         if self.block.is_none() {
             return Err(only_in_block("LOCK TABLE"));
         }
+        let keywords = mode;
         let Some(mode) = TableLockMode::from_keywords(mode) else {
             return Err(SqlError::new(SqlState::SyntaxError, format!("invalid lock mode {mode}")));
         };
@@ -32,7 +33,7 @@ impl<E: Engine> Session<E> {
             let schema = schema.as_ref().map(|schema| quote_identifier(schema) + ".");
             let table = schema.unwrap_or_default() + &quote_identifier(name);
             // Planning resolves the name and checks the privileges.
-            let planned = self.plan(&format!("SELECT 1 FROM {table}"), &[]).await?;
+            let planned = self.plan(&format!("LOCK TABLE {table} IN {keywords} MODE"), &[]).await?;
             for table in &planned.access.reads {
                 let (engine, shared) = (self.engine.clone(), self.client.shared.clone());
                 let context = self.context.clone();

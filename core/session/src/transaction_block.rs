@@ -32,7 +32,7 @@ use super::engine::{Engine, InterruptReason, LockReleaseScope, Notice, Tag, Tran
 use super::execution::{self, RowDestination};
 use super::settings::SettingOverrides;
 use crate::exported_snapshot;
-use crate::listen_notify::{self, ChannelAction};
+use crate::listen_notify::ChannelAction;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
 use crate::utility;
@@ -407,7 +407,7 @@ impl<E: Engine> Session<E> {
                 Ok(tag("UNLISTEN"))
             }
             SessionStmt::Notify { channel, payload } => {
-                self.queue_channel_actions(Some(listen_notify::notify(channel, payload)?)).await?;
+                self.notify(channel, payload).await?;
                 Ok(tag("NOTIFY"))
             }
             _ => utility::run(self, stmt, prepared, formats),

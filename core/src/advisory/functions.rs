@@ -1,68 +1,21 @@
-//! The advisory lock functions (`pg_advisory_lock` and related). A statement on any instance
-//! executes them on the instance that hosts its session.
+//! The advisory lock functions (`pg_advisory_lock` and related): their arguments and results.
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_types::Datum;
 use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
-use super::message::{AdvisoryRequest, LockCall, LockScope};
-use crate::rpc::client;
-use crate::rpc::message::{RequestKind, ResponseKind, WaitingSession};
-use crate::rpc::pending_requests::RpcOutcome;
-use crate::state::InstanceHandle;
+use super::held_locks::LockScope;
 
-/// Executes `call` for the session `waiter`. Returns whether it acquired or released the lock.
-///
-/// # Errors
-/// SQLSTATE `40P01` (deadlock), `55P03` (lock timeout), `53200` (too many locks), or `08006` if the
-/// session's instance does not respond.
-pub async fn execute(
-    instance: &InstanceHandle,
-    call: LockCall,
-    waiter: WaitingSession,
-) -> SqlResult<bool> {
-    let WaitingSession { pid, timeout_ms } = waiter;
-    match call_home_instance(instance, pid, AdvisoryRequest::Call { pid, call, timeout_ms }).await {
-        RpcOutcome::Response(ResponseKind::Locked(succeeded)) => Ok(succeeded),
-        RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
-        _ => {
-            let message = "the session's instance is not responding";
-            Err(SqlError::new(SqlState::ConnectionFailure, message))
-        }
-    }
-}
-
-/// Undoes one acquisition of `lock` by a statement of the session `pid` that will be retried.
-/// Returns whether the session's instance has confirmed it.
-pub async fn undo_acquire(
-    instance: &InstanceHandle,
-    pid: i32,
-    lock: AdvisoryLock,
-    scope: LockScope,
-) -> bool {
-    let request = AdvisoryRequest::UndoAcquire { pid, lock, scope };
-    matches!(
-        call_home_instance(instance, pid, request).await,
-        RpcOutcome::Response(ResponseKind::Done)
-    )
-}
-
-async fn call_home_instance(
-    instance: &InstanceHandle,
-    pid: i32,
-    request: AdvisoryRequest,
-) -> RpcOutcome {
-    let (home, own, handler, deadline) = {
-        let state = instance.borrow();
-        let home = state.home_instance(pid.cast_unsigned());
-        (home, state.instance_id(), state.handler, state.leader_wait_deadline())
-    };
-    let request = RequestKind::Advisory(request);
-    match home {
-        Some(home) if home == own => RpcOutcome::Response(handler(instance, request).await),
-        Some(home) => client::call_instance(instance, home, GroupId::RING, request, deadline).await,
-        None => RpcOutcome::NotExecuted,
-    }
+/// A call of an advisory lock function.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockCall {
+    Acquire {
+        lock: AdvisoryLock,
+        scope: LockScope,
+        /// Whether to wait for the lock. `false` for the `pg_try_advisory_*` functions.
+        waits: bool,
+    },
+    Release(AdvisoryLock),
+    ReleaseAll,
 }
 
 /// Parses a function name and arguments into an advisory lock call. Returns `None` for any other

@@ -9,12 +9,19 @@ use basalt_base::{InstanceId, SqlError, SqlResult, SqlState};
 use basalt_runtime::Mono;
 use basalt_types::lock_tag::AdvisoryLock;
 
-use super::message::{Claim, ClaimReport, Incarnation, LockScope, Registration};
+use super::message::{Claim, ClaimReport, Incarnation, Registration};
 
 /// The maximum number of distinct locks per session. There is also a limit per instance, because
 /// one renewal message lists them all.
 const LOCKS_MAX: usize = 10_000;
 const LOCKS_MAX_IN_ALL: usize = 100_000;
+
+/// The lifetime of an advisory lock: until the end of the session or of the transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockScope {
+    Session,
+    Transaction,
+}
 
 /// The held and pending advisory locks of this instance's sessions, and the state of their lease.
 #[derive(Debug, Default)]

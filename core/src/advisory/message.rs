@@ -1,7 +1,7 @@
 //! The messages of the advisory lock protocol.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{InstanceId, Wire, wire_struct, wire_tags};
+use basalt_base::{InstanceId, Wire, wire_struct};
 use basalt_types::lock_tag::AdvisoryLock;
 
 /// One process lifetime of an instance, from startup to exit.
@@ -47,33 +47,8 @@ wire_struct!(Registration { term, number });
 wire_struct!(Claim { number, pid, lock });
 wire_struct!(ClaimReport { incarnation, number, held, pending });
 
-/// The lifetime of an advisory lock: until the end of the session or of the transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LockScope {
-    Session,
-    Transaction,
-}
-
-/// An advisory lock function call, to be executed on the session's home instance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LockCall {
-    Acquire {
-        lock: AdvisoryLock,
-        scope: LockScope,
-        /// Whether to wait for the lock. `false` for the `pg_try_advisory_*` functions.
-        waits: bool,
-    },
-    Release(AdvisoryLock),
-    ReleaseAll,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdvisoryRequest {
-    /// To the home instance of session `pid`: executes a lock function, waiting at most
-    /// `timeout_ms`.
-    Call { pid: i32, call: LockCall, timeout_ms: Option<u64> },
-    /// To the home instance: undoes an acquisition by a statement that will be retried.
-    UndoAcquire { pid: i32, lock: AdvisoryLock, scope: LockScope },
     /// To the ring leader: requests a lock for a session.
     Acquire { of: Incarnation, claim: Claim, waits: bool },
     /// To the ring leader: releases the claims with these sequence numbers.
@@ -84,52 +59,9 @@ pub enum AdvisoryRequest {
     CollectClaims { term: u64 },
 }
 
-wire_tags!(LockScope { Session = 1, Transaction = 2 });
-
-impl Wire for LockCall {
-    fn write(&self, w: &mut Writer) {
-        match self {
-            LockCall::Acquire { lock, scope, waits } => {
-                w.u8(1);
-                lock.write(w);
-                scope.write(w);
-                w.bool(*waits);
-            }
-            LockCall::Release(lock) => {
-                w.u8(2);
-                lock.write(w);
-            }
-            LockCall::ReleaseAll => w.u8(3),
-        }
-    }
-
-    fn read(r: &mut Reader) -> CodecResult<LockCall> {
-        Ok(match r.u8()? {
-            1 => {
-                LockCall::Acquire { lock: Wire::read(r)?, scope: Wire::read(r)?, waits: r.bool()? }
-            }
-            2 => LockCall::Release(Wire::read(r)?),
-            3 => LockCall::ReleaseAll,
-            tag => return r.unknown_tag(tag),
-        })
-    }
-}
-
 impl Wire for AdvisoryRequest {
     fn write(&self, w: &mut Writer) {
         match self {
-            AdvisoryRequest::Call { pid, call, timeout_ms } => {
-                w.u8(1);
-                pid.write(w);
-                call.write(w);
-                timeout_ms.write(w);
-            }
-            AdvisoryRequest::UndoAcquire { pid, lock, scope } => {
-                w.u8(2);
-                pid.write(w);
-                lock.write(w);
-                scope.write(w);
-            }
             AdvisoryRequest::Acquire { of, claim, waits } => {
                 w.u8(3);
                 of.write(w);
@@ -155,16 +87,6 @@ impl Wire for AdvisoryRequest {
 
     fn read(r: &mut Reader) -> CodecResult<AdvisoryRequest> {
         Ok(match r.u8()? {
-            1 => AdvisoryRequest::Call {
-                pid: Wire::read(r)?,
-                call: Wire::read(r)?,
-                timeout_ms: Wire::read(r)?,
-            },
-            2 => AdvisoryRequest::UndoAcquire {
-                pid: Wire::read(r)?,
-                lock: Wire::read(r)?,
-                scope: Wire::read(r)?,
-            },
             3 => AdvisoryRequest::Acquire {
                 of: Wire::read(r)?,
                 claim: Wire::read(r)?,
@@ -186,23 +108,13 @@ impl Wire for AdvisoryRequest {
 #[cfg(test)]
 pub fn examples() -> Vec<AdvisoryRequest> {
     let ClaimReport { incarnation, held, .. } = claims();
-    let (claim, lock) = (held[0], held[0].lock);
-    let scope = LockScope::Transaction;
-    let calls = [
-        LockCall::Acquire { lock, scope, waits: true },
-        LockCall::Acquire { lock, scope: LockScope::Session, waits: false },
-        LockCall::Release(lock),
-        LockCall::ReleaseAll,
-    ];
-    let calls = calls.map(|call| AdvisoryRequest::Call { pid: 5, call, timeout_ms: Some(9) });
-    let others = [
-        AdvisoryRequest::UndoAcquire { pid: 5, lock, scope },
+    let claim = held[0];
+    vec![
         AdvisoryRequest::Acquire { of: incarnation, claim, waits: true },
         AdvisoryRequest::Release { of: incarnation, number: 300, claims: vec![2, 1] },
         AdvisoryRequest::Renew(claims()),
         AdvisoryRequest::CollectClaims { term: 300 },
-    ];
-    calls.into_iter().chain(others).collect()
+    ]
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Cluster-wide advisory locks, which also implement `LOCK TABLE`.
+//! Cluster-wide advisory locks.
 //!
 //! The ring leader grants locks from an in-memory table ([`lock_table`]). Each instance tracks the
 //! locks of its own sessions ([`held_locks`]) and renews a lease on them, so the locks survive a

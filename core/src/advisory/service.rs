@@ -5,9 +5,9 @@
 //! locks in `AdvisoryClaims` and renews a lease on them every [`RENEWAL_INTERVAL`]:
 //!
 //! ```text
-//!   SELECT pg_advisory_lock(1)   executing instance ──Call──► home instance ──Acquire──► ring leader
-//!   COMMIT, unlock, disconnect                                home instance ──Release──► ring leader
-//!   while any lock is held                                    home instance ──Renew────► ring leader
+//!   SELECT pg_advisory_lock(1)   home instance ──Acquire──► ring leader
+//!   COMMIT, unlock, disconnect   home instance ──Release──► ring leader
+//!   while any lock is held       home instance ──Renew────► ring leader
 //! ```
 //! Two sessions never hold conflicting locks, even after failures:
 //! - An instance whose renewals go unacknowledged for [`HOLDER_LEASE`] terminates its sessions that
@@ -36,8 +36,10 @@ use basalt_runtime::Mono;
 use basalt_session::{Interrupt, LockReleaseScope};
 use basalt_types::lock_tag::AdvisoryLock;
 
+use super::functions::LockCall;
+use super::held_locks::LockScope;
 use super::lock_table::{AcquireResult, AdvisoryTable};
-use super::message::{AdvisoryRequest, Claim, Incarnation, LockCall, LockScope, Registration};
+use super::message::{AdvisoryRequest, Claim, Incarnation, Registration};
 use crate::errors::no_leader;
 use crate::monitor::activity;
 use crate::rpc::broadcast::broadcast;
@@ -79,18 +81,6 @@ pub async fn handle_request(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     match request {
-        AdvisoryRequest::Call { pid, call, timeout_ms } => {
-            let timeout = timeout_ms.map(Duration::from_millis);
-            match execute_call(shared, pid, call, timeout, interrupt).await {
-                Ok(done) => ResponseKind::Locked(done),
-                Err(error) => ResponseKind::Failed(error),
-            }
-        }
-        AdvisoryRequest::UndoAcquire { pid, lock, scope } => {
-            let released = shared.borrow_mut().advisory.claims.undo_acquire(pid, lock, scope);
-            release(shared, released).await;
-            ResponseKind::Done
-        }
         AdvisoryRequest::CollectClaims { term } => {
             let state = &mut *shared.borrow_mut();
             // Ignore grants from earlier leaders that are still in flight, because the new leader
@@ -136,7 +126,12 @@ pub async fn handle_request(
 
 // --- on the session's home instance --------------------------------------------------------------
 
-async fn execute_call(
+/// Executes `call` for the session `pid` of this instance. Returns whether it acquired or released
+/// the lock.
+///
+/// # Errors
+/// `40P01` for a deadlock, `55P03` after `timeout`, or `53200` if there are too many locks.
+pub async fn execute_call(
     instance: &InstanceHandle,
     pid: i32,
     call: LockCall,
@@ -153,6 +148,17 @@ async fn execute_call(
     let was_held = released.is_some();
     release(instance, released.unwrap_or_default()).await;
     Ok(was_held)
+}
+
+/// Undoes one acquisition of `lock` by a statement of the session `pid` that will be retried.
+pub async fn undo_acquire(
+    instance: &InstanceHandle,
+    pid: i32,
+    lock: AdvisoryLock,
+    scope: LockScope,
+) {
+    let released = instance.borrow_mut().advisory.claims.undo_acquire(pid, lock, scope);
+    release(instance, released).await;
 }
 
 /// Releases the advisory locks of session `pid` whose scope ends with the event `end`: the end of a
@@ -204,12 +210,8 @@ async fn acquire(
     interrupt.check()?;
     match outcome.flatten() {
         Some(Ok(true)) => {
-            // The session may have ended while its statement was running on another instance.
-            let session_exists = instance.borrow().clients.session(pid.cast_unsigned()).is_some();
-            if session_exists {
-                pending.confirm(scope);
-            }
-            Ok(session_exists)
+            pending.confirm(scope);
+            Ok(true)
         }
         Some(refused) => refused,
         None => {

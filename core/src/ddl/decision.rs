@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, Term, TransactionId};
+use basalt_base::{GroupId, SqlError, SqlResult, Term, TransactionId};
 use basalt_cluster::RingEntry;
-use basalt_cluster::draft::CommitRequest;
-use basalt_cluster::draft_registry::{CommittedDraft, DraftEntry};
+use basalt_cluster::draft::{CommitRequest, Replay};
+use basalt_cluster::draft_registry::{CommittedDraft, DraftCommit, DraftEntry};
 use basalt_runtime::Mono;
 use basalt_shard::transactions::transaction_lost;
 
@@ -24,6 +24,8 @@ use crate::wait;
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a commit checks whether the one before it has ended.
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The number of a draft's statements that its commit resolves per turn.
+const STEPS_PER_TURN: usize = 100;
 
 /// Commits a draft as the ring leader. Responds with `Applied` if it is committed, now or earlier.
 /// An error other than `08007` means that it is aborted and can never commit.
@@ -64,7 +66,7 @@ async fn commit(instance: &InstanceHandle, request: &CommitRequest) -> ResponseK
     let transaction = request.transaction;
     let mut failure: Option<SqlError> = None;
     loop {
-        let (entry, is_current) = {
+        let (replay, is_current) = {
             let state = instance.borrow();
             let Some(ring) = &state.ring else { return ResponseKind::NotLeader(None) };
             if ring.state.drafts.committed.contains_key(&transaction) {
@@ -75,12 +77,13 @@ async fn commit(instance: &InstanceHandle, request: &CommitRequest) -> ResponseK
             {
                 return ResponseKind::Failed(failure.unwrap_or_else(transaction_lost));
             }
-            (request.resolve(&ring.state), ring.group.may_serve(state.now.mono))
+            (request.replay(&ring.state), ring.group.may_serve(state.now.mono))
         };
         if !is_current {
             return ResponseKind::NotLeader(None);
         }
-        let entry = match (entry, failure.is_some()) {
+        let base = replay.commit.base;
+        let entry = match (replay_in_slices(instance, replay).await, failure.is_some()) {
             (Ok(commit), false) => DraftEntry::Commit(Box::new(commit)),
             (entry, _) => {
                 basalt_runtime::sometimes!("schema: a draft conflicts with a committed change");
@@ -89,7 +92,6 @@ async fn commit(instance: &InstanceHandle, request: &CommitRequest) -> ResponseK
                 DraftEntry::Abort { transaction }
             }
         };
-        let base = instance.borrow().catalog_version();
         match propose(instance, entry).await {
             // The entry is rejected if an entry of an earlier leader has changed the catalog since.
             Some(ProposalOutcome::Applied(_, Err(error)))
@@ -102,6 +104,17 @@ async fn commit(instance: &InstanceHandle, request: &CommitRequest) -> ResponseK
             None => return ResponseKind::Failed(outcome_unknown()),
         }
     }
+}
+
+/// Completes `replay` over as many turns as it needs, and returns its decision.
+async fn replay_in_slices(
+    instance: &InstanceHandle,
+    mut replay: Replay<'_>,
+) -> SqlResult<DraftCommit> {
+    while !replay.advance(STEPS_PER_TURN)? {
+        wait::next_turn(instance).await;
+    }
+    Ok(replay.commit)
 }
 
 /// Proposes `entry` and waits for its outcome. Returns `None` if that remains unknown.

@@ -3,8 +3,9 @@
 use basalt_base::error::SqlState;
 use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_catalog::access::{
-    Access, AccessChange, AccessRequest, AlterRole, CreateRole, DefaultPrivilegeChange, DropRoles,
-    GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
+    Access, AccessChange, AccessRequest, AlterRole, CreateRole, DefaultChange,
+    DefaultPrivilegeChange, DropRoles, GrantSpec, MembershipChange, PrivilegeChange,
+    RoleAlteration, RoleProperties,
 };
 use basalt_catalog::ddl::Namespace;
 use basalt_catalog::ddl::namespaces::{self, DATABASE};
@@ -13,7 +14,7 @@ use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
 use basalt_parser::{
     AccessStmt, AlterSystem, GrantClause, GrantObjects, MembershipStmt, Password, RoleChange,
-    RoleName, RoleOptions, SetScope, SetValue, SystemScope,
+    RoleName, RoleOptions, SessionDefaultStmt, SetScope, SetValue, SystemScope,
 };
 use basalt_pgwire::scram;
 use basalt_runtime::Rng;
@@ -83,9 +84,10 @@ impl Translator<'_> {
             }
             AccessStmt::AlterRole { role, change } => {
                 let name = self.name(role);
-                let alteration = self.alteration(&name, change)?;
+                let alteration = self.alteration(change)?;
                 AccessChange::AlterRole(AlterRole { name, alteration })
             }
+            AccessStmt::SessionDefault(stmt) => AccessChange::SessionDefault(self.default(stmt)?),
             AccessStmt::DropRole { names, if_exists } => {
                 AccessChange::DropRoles(DropRoles { names: names.clone(), if_exists: *if_exists })
             }
@@ -158,24 +160,33 @@ impl Translator<'_> {
         Ok(Verifier(scram::Verifier::from_password(password, *scram_iterations, rng).stored_form()))
     }
 
-    fn alteration(&mut self, role: &str, change: &RoleChange) -> SqlResult<RoleAlteration> {
+    fn alteration(&mut self, change: &RoleChange) -> SqlResult<RoleAlteration> {
         Ok(match change {
             RoleChange::Options(options) => RoleAlteration::Properties(self.properties(options)?),
             RoleChange::Rename(to) => RoleAlteration::Rename(to.clone()),
-            RoleChange::Set { name, value } => self.setting(role, name, value)?,
-            RoleChange::ResetAll => RoleAlteration::Reset(None),
         })
     }
 
-    /// Validates `ALTER ROLE role SET name = value` by applying it to scratch session settings,
-    /// which also normalize the name and the value.
-    fn setting(&self, role: &str, name: &str, value: &SetValue) -> SqlResult<RoleAlteration> {
-        let mut session = Settings::new(&LoginInfo { user: role, superuser: false });
+    fn default(&self, stmt: &SessionDefaultStmt) -> SqlResult<DefaultChange> {
+        if let Some(name) = &stmt.database {
+            self.named_object(AclKind::Database, name)?;
+        }
+        let role = stmt.role.as_ref().map(|role| self.name(role));
+        let setting = stmt.setting.as_ref().map(|(name, value)| self.setting(name, value));
+        let (name, value) = setting.transpose()?.unzip();
+        let in_database = stmt.database.is_some();
+        Ok(DefaultChange { role, in_database, name, value: value.flatten() })
+    }
+
+    /// Validates `SET name = value` by applying it to scratch session settings. Returns the
+    /// normalized name, and the normalized value unless the parameter is reset.
+    fn setting(&self, name: &str, value: &SetValue) -> SqlResult<(String, Option<String>)> {
+        let mut session = Settings::new(&LoginInfo { user: PUBLIC_NAME, superuser: false });
         let name = name.to_lowercase();
         let SetValue::Values(values) = value else {
             session.reset(SetScope::Session, &name)?;
             let canonical = session.show(&name).map_or(name.as_str(), |(canonical, _)| canonical);
-            return Ok(RoleAlteration::Reset(Some(canonical.to_owned())));
+            return Ok((canonical.to_owned(), None));
         };
         if name == "role" && values.concat() != NO_ROLE {
             let assumed = self.ring.catalog.assumable_role(self.context.user, &values.concat())?;
@@ -183,7 +194,7 @@ impl Translator<'_> {
         }
         session.set(&name, values)?;
         let (name, value) = session.show(&name)?;
-        Ok(RoleAlteration::Set((name.to_owned(), value.into_owned())))
+        Ok((name.to_owned(), Some(value.into_owned())))
     }
 
     fn membership(&self, stmt: &MembershipStmt) -> SqlResult<MembershipChange> {
@@ -247,7 +258,7 @@ impl Translator<'_> {
             let functions = catalog.functions.iter().filter(|def| def.schema == schema);
             return Ok(functions.map(|def| def.oid).collect());
         }
-        let relations = catalog.tables.in_schema(schema).filter(|table| table.operable);
+        let relations = catalog.tables.in_schema(schema);
         let wanted = relations.filter(|r| r.sequence().is_some() == (kind == AclKind::Sequence));
         Ok(wanted.map(|relation| relation.id.0).collect())
     }

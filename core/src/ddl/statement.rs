@@ -271,7 +271,7 @@ fn required_locks(
                 _ => TableLockMode::Redefine,
             },
         );
-        if op.new_storage().is_some() {
+        if op.new_storage().is_some() && !basalt_runtime::canary!(RewriteIgnoresForeignKeys) {
             // Row locks in the new storage would not exclude the foreign key checks of others.
             let parents = old.constraints.foreign_keys.iter().map(|key| key.references);
             for related in parents.chain(old.constraints.referenced_by.iter().copied()) {

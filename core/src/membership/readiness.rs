@@ -20,6 +20,7 @@ use basalt_runtime::Mono;
 
 use super::catalog_lag::CatalogLag;
 use super::phase::Phase;
+use crate::replication::ring_replica::RingReplica;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
@@ -119,16 +120,21 @@ async fn fetch_ring_index(instance: &InstanceHandle, deadline: Mono) -> Option<L
 /// passes or the instance stops first.
 pub async fn wait_ring_applied(instance: &InstanceHandle, index: LogIndex, deadline: Mono) -> bool {
     loop {
-        {
-            let state = instance.borrow();
+        let (applied, timer) = {
+            let state = &mut *instance.borrow_mut();
             if state.ring.as_ref().is_some_and(|ring| ring.applied >= index) {
                 return true;
             }
-            if state.phase == Phase::Stopped || state.now.mono >= deadline {
+            let now = state.now.mono;
+            if state.phase == Phase::Stopped || now >= deadline {
                 return false;
             }
-        }
-        wait::pause(instance).await;
+            let timer = state.deadline(deadline.min(now + wait::INTERRUPT_POLL_INTERVAL));
+            let Some(ring) = &mut state.ring else { return false };
+            (ring.wait_applied(&state.spawner, index), timer)
+        };
+        wait::with_timeout(applied, timer).await;
+        instance.borrow_mut().ring.iter_mut().for_each(RingReplica::remove_abandoned_waiters);
     }
 }
 

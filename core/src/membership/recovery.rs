@@ -124,7 +124,6 @@ async fn start_recovered(
                 u64::from(loaded.newest_is_damaged);
         }
     }
-    state.rpc.notifications.may_have_sent = restarted;
     let seed = state.rng.fork("elections").next_u64();
     let (now, times) = (state.now.mono, state.config.times.group);
     let begin = |start: &GroupStart, log| {

@@ -11,9 +11,9 @@ use basalt_shard::ShardReplica;
 
 use super::phase::Phase;
 use crate::replication::ring_replica::RingReplica;
-use crate::rpc::client;
 use crate::rpc::message::{Body, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
 use crate::{errors, wait};
 
@@ -64,14 +64,15 @@ pub async fn shut_down(instance: InstanceHandle) {
             let late = now >= began + SHUTDOWN_TIMEOUT;
             let idle = state.clients.count() == 0 && state.rpc.inflight.is_idle();
             if (is_drained && idle) || late {
-                state.stop(StopReason::Shutdown);
-                return;
+                break;
             }
             let at = state.now.mono + state.config.times.group.tick;
             state.sleep_until(at)
         };
         pause.await;
     }
+    notifications::withdraw(&instance).await;
+    instance.borrow_mut().stop(StopReason::Shutdown);
 }
 
 /// Stops an expelled instance, after terminating its sessions with SQLSTATE `57P01`.

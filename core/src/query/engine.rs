@@ -13,18 +13,17 @@ use basalt_base::{
     CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
 };
 use basalt_catalog::access::Required;
-use basalt_catalog::catalog::Access;
 use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
-    Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, LockReleaseScope,
-    LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext, Tag, Transaction,
+    Call, Channels, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt,
+    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext,
+    Tag, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
-use basalt_types::privilege::Privileges;
 
 use super::attempt::StatementResult;
 use super::call_context::{CallContext, CallMode};
@@ -39,7 +38,7 @@ use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
-use crate::errors::{failed, no_leader, not_retried, outcome_unknown};
+use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -140,7 +139,7 @@ impl Engine for InstanceEngine {
         if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
             return FastPathResult::MustWait;
         }
-        if exported_snapshot::pending_export(call).is_some() {
+        if exported_snapshot::pending_export(call).is_some() || needs_admission(call) {
             return FastPathResult::MustWait;
         }
         let transaction = call.context.transaction.as_ref();
@@ -266,15 +265,6 @@ impl Engine for InstanceEngine {
         let Some(transaction) = &context.transaction else { return Ok(true) };
         let table = {
             let state = instance.borrow();
-            let ring = RingView::new(state.ring.as_ref(), Some(transaction))?;
-            if let Some(table) = ring.catalog.by_id(table)
-                && mode > TableLockMode::AccessShare
-            {
-                let writes = Privileges::UPDATE | Privileges::DELETE | Privileges::TRUNCATE;
-                let insert = mode == TableLockMode::RowExclusive;
-                let any_of = if insert { writes | Privileges::INSERT } else { writes };
-                ring.catalog.check(context.user, Access::Relation(table, any_of))?;
-            }
             // Other transactions cannot see a table that is not in the committed catalog.
             RingView::new(state.ring.as_ref(), None)?.catalog.by_id(table).cloned()
         };
@@ -290,6 +280,10 @@ impl Engine for InstanceEngine {
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
         service::release_on_end(&self.instance, pid, end)
+    }
+
+    async fn admit_sender(&self, channels: &Channels, interrupt: &Interrupt) -> SqlResult<()> {
+        Box::pin(notifications::admit_sender(&self.instance, channels, interrupt)).await
     }
 
     fn notify(&self, all: Vec<Notification>) -> impl Future<Output = ()> {
@@ -383,6 +377,11 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
     outcome
 }
 
+/// Returns whether `call` may send the first notification of its session.
+fn needs_admission(call: &Call<'_>) -> bool {
+    call.prepared.access.notifies && !call.context.channels.may_notify()
+}
+
 fn as_notices(warnings: Vec<SqlError>) -> Vec<Notice> {
     warnings.into_iter().map(Notice::warning).collect()
 }
@@ -429,6 +428,13 @@ async fn run_and_finish(
 ) -> ExecutionResult {
     if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
         return ExecutionResult::Remote(failed(error));
+    }
+    if needs_admission(call) {
+        let admitted =
+            notifications::admit_sender(instance, &call.context.channels, call.interrupt);
+        if let Err(error) = Box::pin(admitted).await {
+            return ExecutionResult::Remote(failed(error));
+        }
     }
     let mut ended = execute_on_leader(instance, call, effects, remote_route, rows).await;
     if let ExecutionResult::Local((Err(error), _))
@@ -566,14 +572,16 @@ async fn execute_on_leader(
         if let Err(error) = effects.roll_back(instance, call.context).await {
             return failed(error);
         }
+        if call.prepared.access.has_lasting_effects {
+            is_distributed = true;
+            continue;
+        }
         let request = match forward::build_request(group, call, effects) {
             Ok(request) => request,
             Err(error) => return failed(error),
         };
         let response = if commits {
-            let is_repeatable = !call.prepared.access.may_wait;
-            forwarded_write::call(instance, group, request, is_repeatable, deadline, call.interrupt)
-                .await
+            forwarded_write::call(instance, group, request, deadline, call.interrupt).await
         } else {
             let pending = client::call_leader_once(instance, group, request, deadline);
             unless_interrupted(call.interrupt, pending).await
@@ -611,8 +619,6 @@ async fn execute_on_leader(
                 return failed(error);
             }
             RpcOutcome::Unknown if commits => return failed(outcome_unknown()),
-            // The leader may have taken advisory locks or sent signals, and cannot undo that now.
-            RpcOutcome::Unknown if call.prepared.access.may_wait => return failed(not_retried()),
             // The leader is serving and has not executed the write, so retry without a delay.
             RpcOutcome::Response(ResponseKind::LogPosition { .. }) => {
                 attempts += 1;

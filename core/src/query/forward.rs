@@ -10,8 +10,7 @@ use basalt_exec::{CommandTag, Memory, RowSink};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
 use basalt_session::{
-    Call, Interrupt, InterruptReason, RowWriter, SessionContext, SessionSequences,
-    depends_on_schema,
+    Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
 };
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
@@ -105,34 +104,9 @@ pub async fn run_forwarded(
     id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let side_effects = SideEffects::default();
+    let side_effects = &SideEffects::default();
     side_effects.random.start(forwarded.random_seed);
     side_effects.sequence_values.borrow_mut().clone_from(&forwarded.sequence_values);
-    let response = run_until_committed(instance, forwarded, id, &side_effects, interrupt).await;
-    let will_be_retried = match &response {
-        ResponseKind::NotLeader(_) => true,
-        ResponseKind::Failed(error) => {
-            let is_disconnected = interrupt.reason() == Some(InterruptReason::Disconnected);
-            error.retry_reason.is_some()
-                || is_disconnected && error.state == SqlState::ConnectionFailure
-        }
-        _ => false,
-    };
-    if will_be_retried
-        && let Err(error) = side_effects.release_locks(instance, forwarded.backend_pid).await
-    {
-        return ResponseKind::Failed(error);
-    }
-    response
-}
-
-async fn run_until_committed(
-    instance: &InstanceHandle,
-    forwarded: &ForwardedStatement,
-    id: Option<WriteId>,
-    side_effects: &SideEffects,
-    interrupt: &Interrupt,
-) -> ResponseKind {
     let PendingResponse { response, wait, commits, _memory } =
         match run_request(instance, forwarded, id, side_effects, interrupt).await {
             Ok(Some(pending)) => pending,

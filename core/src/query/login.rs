@@ -21,7 +21,7 @@ pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credential
         id: user.id,
         superuser: user.is_superuser(),
         verifier: verifier.and_then(|verifier| scram::Verifier::parse(&verifier.0)),
-        settings: user.settings.clone().into_iter().collect(),
+        settings: catalog.users.defaults.for_role(user.id).into_iter().collect(),
     })
 }
 

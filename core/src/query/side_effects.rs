@@ -10,6 +10,9 @@
 //! | an acquired advisory lock | released |
 //! | `nextval` | kept, which leaves a gap as a rolled-back transaction does |
 //! | `setval`, a signal, an advisory unlock | irreversible: the statement fails with `40001` |
+//!
+//! A statement with advisory lock calls or irreversible effects always runs on its session's
+//! instance, because a lost response would hide which of them took place.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,8 +26,8 @@ use basalt_types::lock_tag::AdvisoryLock;
 use basalt_types::sequence::SequenceValue;
 
 use super::random_stream::RandomStream;
-use crate::advisory::functions::undo_acquire;
-use crate::advisory::message::LockScope;
+use crate::advisory::held_locks::LockScope;
+use crate::advisory::service::undo_acquire;
 use crate::errors::not_retried;
 use crate::monitor::activity::collect_activity;
 use crate::state::{InstanceHandle, State};
@@ -161,7 +164,10 @@ impl SideEffects {
         context: &SessionContext,
     ) -> SqlResult<()> {
         self.restore_settings(context);
-        self.release_locks(instance, context.values.backend_pid).await?;
+        if !self.is_reversible() {
+            return Err(not_retried());
+        }
+        self.release_locks(instance, context.values.backend_pid).await;
         self.restore_session(context);
         Ok(())
     }
@@ -176,20 +182,12 @@ impl SideEffects {
         self.restore_session(context);
     }
 
-    /// Releases the advisory locks that the current attempt acquired for the session `pid`. This is
-    /// all that a forwarded statement must undo, because it has changed only a copy of its session.
-    ///
-    /// # Errors
-    /// `40001` if the attempt had an irreversible effect, or a lock could not be released.
-    pub async fn release_locks(&self, instance: &InstanceHandle, pid: i32) -> SqlResult<()> {
+    /// Releases the advisory locks that the current attempt acquired for the session `pid`.
+    async fn release_locks(&self, instance: &InstanceHandle, pid: i32) {
         let last_lock = || self.attempt.borrow_mut().as_mut()?.locks.pop();
-        while self.is_reversible() {
-            let Some((lock, scope)) = last_lock() else { return Ok(()) };
-            if !undo_acquire(instance, pid, lock, scope).await {
-                self.mark_irreversible();
-            }
+        while let Some((lock, scope)) = last_lock() {
+            undo_acquire(instance, pid, lock, scope).await;
         }
-        Err(not_retried())
     }
 
     /// Handles the statement's final `error`. If the session will retry the statement because of

@@ -8,10 +8,11 @@ use basalt_cluster::activity::WaitEvent;
 use basalt_types::Datum;
 
 use super::call_context::CallContext;
-use crate::advisory::functions::{self, lock_call_result, parse_lock_call};
-use crate::advisory::message::LockCall;
+use super::fiber::FiberHost;
+use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
+use crate::advisory::service;
 use crate::monitor::signals;
-use crate::rpc::message::{Signal, WaitingSession};
+use crate::rpc::message::Signal;
 
 /// The longest sleep, in seconds (about 30 years).
 const SLEEP_SECONDS_MAX: f64 = 1e9;
@@ -46,6 +47,10 @@ impl CallContext<'_> {
     }
 
     fn call_lock_function(&self, call: LockCall) -> SqlResult<Datum> {
+        let context = self.statement.context;
+        if context.is_remote {
+            return Err(SqlError::unsupported("an advisory lock in a forwarded statement"));
+        }
         let fiber = match call {
             LockCall::Acquire { .. } => self.fiber()?,
             LockCall::Release(_) | LockCall::ReleaseAll => {
@@ -53,9 +58,11 @@ impl CallContext<'_> {
                 self.begin_irreversible_call()?
             }
         };
-        let waiter = WaitingSession::from_context(self.statement.context);
+        let (pid, timeout) =
+            (context.values.backend_pid, context.settings.borrow().timeouts().lock);
+        let FiberHost { instance, interrupt, .. } = fiber.host;
         fiber.wait(async {
-            let succeeded = functions::execute(fiber.host.instance, call, waiter).await?;
+            let succeeded = service::execute_call(instance, pid, call, timeout, interrupt).await?;
             // Record the lock before the wait returns, because the attempt may be found invalid.
             let mut effects = self.statement.side_effects.current();
             match call {

@@ -5,26 +5,91 @@
 //!
 //! - If an instance does not acknowledge a notification, the sender keeps reporting the loss to it
 //!   until it acknowledges that.
-//! - A sender that stops takes its undelivered notifications and loss reports with it. It
-//!   therefore reports a loss when it restarts, and every instance terminates its listeners when
-//!   another goes offline.
+//! - A sender that stops takes its undelivered notifications and loss reports with it. It therefore
+//!   registers in the ring as a *notifier* before a transaction can notify, and withdraws once it has
+//!   nothing left to deliver. A notifier reports a loss when it restarts, and every instance
+//!   terminates its listeners when a notifier stays offline.
 //! - An instance that has no ring leader for long cannot learn of that, and terminates them too.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId};
-use basalt_session::Notification;
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, SqlState};
+use basalt_cluster::RingEntry;
+use basalt_runtime::Mono;
+use basalt_session::{Channels, Interrupt, Notification};
 
 use super::broadcast::{broadcast, online_peers};
+use super::client::call_leader;
 use super::message::{RequestKind, ResponseKind};
 use super::pending_requests::RpcOutcome;
+use crate::ddl::propose::propose;
+use crate::errors::no_leader;
 use crate::state::{InstanceHandle, State};
 
 /// The timeout for delivering a batch of notifications, or a loss report, to the other instances.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The target size of a batch of notifications, in bytes.
 const NOTIFY_BATCH_BYTES: usize = 4 << 20;
+/// How long an instance stays a notifier after the last of its notifying sessions has ended.
+const NOTIFIER_LINGER: Duration = Duration::from_secs(10);
+/// How long a notifier may be offline before listeners are terminated. An instance that shuts down
+/// withdraws within this time.
+const OFFLINE_GRACE: Duration = Duration::from_secs(3);
+
+/// Allows the session that owns `channels` to notify. Unless this instance is a notifier already,
+/// registers it in the ring.
+///
+/// # Errors
+/// `57P03` if the ring has no leader, or the error of `interrupt`.
+pub async fn admit_sender(
+    instance: &InstanceHandle,
+    channels: &Channels,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    let (id, deadline, permit) = {
+        let state = &mut *instance.borrow_mut();
+        state.check_predecessor();
+        (state.instance_id(), state.leader_wait_deadline(), state.rpc.notifications.permit.clone())
+    };
+    while !instance.borrow().rpc.notifications.is_registered {
+        let added = propose(instance, interrupt, &RingEntry::AddNotifier { id }, deadline).await;
+        interrupt.check()?;
+        match added {
+            Ok(_) => instance.borrow_mut().rpc.notifications.is_registered = true,
+            Err(error) if error.state != SqlState::TransactionResolutionUnknown => {
+                return Err(error);
+            }
+            Err(_) if instance.borrow().now.mono >= deadline => {
+                return Err(no_leader(GroupId::RING));
+            }
+            Err(_) => {}
+        }
+    }
+    channels.permit.replace(Some(permit));
+    Ok(())
+}
+
+/// Removes this instance from the ring's notifiers if it has nothing left to deliver. This is best
+/// effort, because a notifier that stays listed only makes listeners reconnect needlessly.
+pub async fn withdraw(instance: &InstanceHandle) {
+    let (entry, deadline) = {
+        let state = &mut *instance.borrow_mut();
+        let Some(since) = state.notifies_since().filter(|_| state.has_delivered_all()) else {
+            return;
+        };
+        state.rpc.notifications.is_registered = false;
+        let entry = RingEntry::RemoveNotifier { id: state.instance_id(), since };
+        (entry.encode(), state.now.mono + NOTIFY_TIMEOUT / 2)
+    };
+    // The first request to a leader that has restarted has an unknown outcome.
+    let request = RequestKind::Ring { entry };
+    let remove = || call_leader(instance, GroupId::RING, request.clone(), deadline);
+    if matches!(remove().await, RpcOutcome::Unknown) {
+        remove().await;
+    }
+}
 
 /// Delivers notifications to the listening sessions of all instances. Waits for each batch to be
 /// acknowledged, so that a session's notifications arrive in order.
@@ -57,18 +122,25 @@ async fn deliver(instance: &InstanceHandle, peers: &BTreeSet<InstanceId>, reques
     let deadline = instance.borrow().now.mono + NOTIFY_TIMEOUT;
     let mut outcomes = broadcast(instance, peers, request, deadline).await;
     outcomes.retain(|_, outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
-    instance.borrow_mut().rpc.notifications.missed.extend(outcomes.into_keys());
+    if !basalt_runtime::canary!(ForgetLostNotification) {
+        instance.borrow_mut().rpc.notifications.missed.extend(outcomes.into_keys());
+    }
 }
 
 /// Terminates the local listeners if another instance may have lost notifications, and sends the
 /// loss reports that are due. Runs as part of housekeeping.
 pub fn advance(instance: &InstanceHandle) {
     let state = &mut *instance.borrow_mut();
-    let has_lost_sender = state.observe_senders();
+    let now = state.now.mono;
+    state.observe_notifiers();
+    let has_lost_sender = state.take_lost_notifier();
     if state.is_isolation_timeout_due() || has_lost_sender {
         state.clients.terminate_listeners();
     }
-    let now = state.now.mono;
+    if state.is_withdrawal_due() {
+        let instance = instance.clone();
+        state.spawner.spawn(async move { withdraw(&instance).await });
+    }
     if state.rpc.notifications.missed.is_empty() || now < state.rpc.notifications.next_report {
         return;
     }
@@ -80,10 +152,11 @@ pub fn advance(instance: &InstanceHandle) {
         delivery.missed.iter().partition(|id| reachability.has_gossip_from(**id));
     delivery.missed = silent;
     if !peers.is_empty() {
-        let instance = instance.clone();
-        let report =
-            async move { deliver(&instance, &peers, &RequestKind::NotificationsLost).await };
-        state.spawner.spawn(report);
+        let (instance, permit) = (instance.clone(), delivery.permit.clone());
+        state.spawner.spawn(async move {
+            deliver(&instance, &peers, &RequestKind::NotificationsLost).await;
+            drop(permit);
+        });
     }
 }
 
@@ -102,25 +175,72 @@ impl State {
         members.filter(|id| *id != self.instance_id()).collect()
     }
 
-    /// Records which other instances are online. Returns whether one has gone offline since the
-    /// last call.
-    fn observe_senders(&mut self) -> bool {
-        let own_id = self.instance_id();
-        let (Some(ring), delivery) = (&self.ring, &mut self.rpc.notifications) else {
-            return false;
-        };
-        if std::mem::replace(&mut delivery.observed_at, ring.applied) == ring.applied {
-            return false;
+    /// Returns the index of the ring entry that made this instance a notifier, if it is one.
+    fn notifies_since(&self) -> Option<LogIndex> {
+        self.ring.as_ref()?.state.instances.get(&self.instance_id())?.notifies_since
+    }
+
+    /// Returns whether no notification or loss report is pending or can become pending.
+    fn has_delivered_all(&self) -> bool {
+        let delivery = &self.rpc.notifications;
+        delivery.has_checked_predecessor
+            && delivery.missed.is_empty()
+            && Rc::strong_count(&delivery.permit) == 1
+    }
+
+    /// Returns `true` each time that this notifier has had nothing to deliver for a while.
+    fn is_withdrawal_due(&mut self) -> bool {
+        let (now, is_idle) = (self.now.mono, self.has_delivered_all());
+        let is_due = now >= self.rpc.notifications.next_withdrawal;
+        if is_due || !is_idle {
+            self.rpc.notifications.next_withdrawal = now + NOTIFIER_LINGER;
         }
-        let mut has_lost_sender = false;
+        is_due && is_idle && self.notifies_since().is_some()
+    }
+
+    /// Schedules loss reports, once per process, unless the ring shows that no earlier process of this
+    /// instance stopped as a notifier.
+    fn check_predecessor(&mut self) {
+        let is_first =
+            !std::mem::replace(&mut self.rpc.notifications.has_checked_predecessor, true);
+        if is_first && (!self.membership.caught_up || self.notifies_since().is_some()) {
+            let others = self.other_member_ids();
+            self.rpc.notifications.missed.extend(others);
+            self.rpc.notifications.may_have_sent = true;
+        }
+    }
+
+    /// Updates the known peers and the offline notifiers from the ring.
+    fn observe_notifiers(&mut self) {
+        let (own_id, is_current) = (self.instance_id(), self.membership.caught_up);
+        if is_current {
+            self.check_predecessor();
+        }
+        let (Some(ring), delivery) = (&self.ring, &mut self.rpc.notifications) else { return };
+        if std::mem::replace(&mut delivery.observed_at, ring.applied) == ring.applied {
+            return;
+        }
+        // An instance that is still starting has no listeners that could have missed anything.
+        let grace_end = if is_current { self.now.mono + OFFLINE_GRACE } else { Mono::NEVER };
         for peer in ring.state.instances.values().filter(|peer| peer.id != own_id) {
-            match delivery.is_online.insert(peer.id, peer.is_online()) {
-                Some(was_online) => has_lost_sender |= was_online && !peer.is_online(),
-                // The peer may have had listeners before this process learned of it.
-                None => delivery.missed.extend(delivery.may_have_sent.then_some(peer.id)),
+            // The peer may have had listeners before this process learned of it.
+            if delivery.known_peers.insert(peer.id) && delivery.may_have_sent {
+                delivery.missed.insert(peer.id);
+            }
+            if peer.notifies_since.is_some() && !peer.is_online() {
+                delivery.offline_notifiers.entry(peer.id).or_insert(grace_end);
+            } else {
+                delivery.offline_notifiers.remove(&peer.id);
             }
         }
-        has_lost_sender
+    }
+
+    /// Returns whether the grace period of an offline notifier has ended since the last call.
+    fn take_lost_notifier(&mut self) -> bool {
+        let now = self.now.mono;
+        let ended =
+            self.rpc.notifications.offline_notifiers.values_mut().filter(|end| **end <= now);
+        ended.map(|end| *end = Mono::NEVER).count() > 0
     }
 
     /// Returns `true` once per leader wait timeout for as long as the ring has no known leader.

@@ -1,6 +1,7 @@
 //! The state of the RPC layer: requests in both directions, and routes to peers and leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_runtime::{Mono, PeerAddr, Resolver};
@@ -42,9 +43,20 @@ pub struct NotificationDelivery {
     pub next_report: Mono,
     /// Whether this process or an earlier one of the instance may have sent a notification.
     pub may_have_sent: bool,
-    /// Whether each other instance is online, as of `observed_at`.
-    pub is_online: BTreeMap<InstanceId, bool>,
-    /// The ring index that `is_online` reflects.
+    /// Whether this process has checked if an earlier one left notifications undelivered.
+    pub has_checked_predecessor: bool,
+    /// Whether the ring is known to list this process as a notifier, and no removal is under way.
+    pub is_registered: bool,
+    /// A token that each session that has notified, and each delivery in progress, holds a copy of.
+    pub permit: Rc<()>,
+    /// The earliest time at which to remove this instance from the ring's notifiers.
+    pub next_withdrawal: Mono,
+    /// The other instances that this process has seen in the ring.
+    pub known_peers: BTreeSet<InstanceId>,
+    /// The notifiers that are offline, each with the time at which listeners are terminated because
+    /// of it. That is `Mono::NEVER` once they were.
+    pub offline_notifiers: BTreeMap<InstanceId, Mono>,
+    /// The ring index that `known_peers` and `offline_notifiers` reflect.
     pub observed_at: LogIndex,
     /// The start of the current timeout for finding a ring leader, if there is none.
     pub leaderless_since: Option<Mono>,

@@ -144,16 +144,16 @@ fn short_slices_do_not_change_dml_results() {
     check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
 }
 
-/// Checks that the golden query scripts give the same results when the rows are sharded over two
-/// replica sets.
 #[test]
 fn transactional_ddl_script() {
-    let script = include_str!("scripts/transactional_ddl.txt");
-    check("transactional_ddl.txt", script);
-    let mut session = Session::in_world(distributed::replica_sets(3));
-    golden::check_rows("transactional_ddl.txt", script, |statement| session.run(statement));
+    check_on_one_and_three_sets(
+        "transactional_ddl.txt",
+        include_str!("scripts/transactional_ddl.txt"),
+    );
 }
 
+/// Checks that the golden query scripts give the same results when the rows are sharded over two
+/// replica sets.
 #[test]
 fn queries_over_replica_sets_script() {
     let mut session = Session::in_world(distributed::replica_sets(2));
@@ -202,6 +202,31 @@ fn check_on_one_and_three_sets(name: &str, script: &str) {
 #[test]
 fn cross_type_keys_script() {
     check_on_one_and_three_sets("cross_type_keys.txt", include_str!("scripts/cross_type_keys.txt"));
+}
+
+#[test]
+fn own_writes_script() {
+    let script = include_str!("scripts/own_writes.txt");
+    check_on_one_and_three_sets("own_writes.txt", script);
+    check_in_slices("own_writes.txt", script);
+}
+
+#[test]
+fn type_names_script() {
+    check("type_names.txt", include_str!("scripts/type_names.txt"));
+}
+
+#[test]
+fn session_defaults_script() {
+    check_on_one_and_three_sets(
+        "session_defaults.txt",
+        include_str!("scripts/session_defaults.txt"),
+    );
+}
+
+#[test]
+fn migration_steps_script() {
+    check_on_one_and_three_sets("migration_steps.txt", include_str!("scripts/migration_steps.txt"));
 }
 
 #[test]
@@ -370,7 +395,10 @@ fn sequences_script() {
 
 #[test]
 fn cyclic_definitions_script() {
-    check("cyclic_definitions.txt", include_str!("scripts/cyclic_definitions.txt"));
+    check_on_one_and_three_sets(
+        "cyclic_definitions.txt",
+        include_str!("scripts/cyclic_definitions.txt"),
+    );
 }
 
 #[test]

@@ -557,3 +557,36 @@ fn copy_at_read_committed_reads_one_snapshot() {
     cluster.run("a: select t from wide where id = 1 => new\n a: commit => COMMIT");
     cluster.check_idle();
 }
+
+#[test]
+fn new_sessions_take_the_level_from_the_most_specific_default() {
+    on_both(|cluster| {
+        for (conn, (scope, level)) in (10..).zip([
+            ("role all", READ_COMMITTED),
+            ("database basalt", "repeatable read"),
+            ("role admin", "serializable"),
+            ("role admin in database basalt", READ_COMMITTED),
+        ]) {
+            cluster.run(&format!(
+                "c: alter {scope} set default_transaction_isolation = '{level}' => ALTER"
+            ));
+            let (at, conn) = (cluster.at[0], ConnId(conn));
+            cluster.world.connect(at, conn);
+            cluster.world.expect(at, conn, &[("show transaction_isolation", level)]);
+        }
+    });
+}
+
+#[test]
+fn read_only_transaction_sees_all_of_a_commit_or_none() {
+    on_both(|cluster| {
+        cluster.run(
+            "c: insert into h values ($1, 100), ($2, 100), ($3, 100) => INSERT 0 3
+             a: begin isolation level repeatable read, read only => BEGIN
+             a: VALUES_OF h where id = $1 => <100>
+             b: update h set v = v + case id when $1 then -10 else 10 end where id in ($1, $2) => UPDATE 2
+             a: VALUES_OF h => <100 100 100>
+             a: commit => COMMIT",
+        );
+    });
+}

@@ -144,3 +144,20 @@ fn delayed_write_is_fenced() {
     world.run(Duration::from_secs(1));
     world.expect(client, CONN, &[("select 'v=' || v from t", "v=1")]);
 }
+
+/// Checks that effects that no rollback undoes happen once and are known to the session, although
+/// the leader that serves the statement's reads loses its responses and is replaced.
+#[test]
+fn advisory_locks_and_setval_are_not_lost_or_repeated() {
+    let mut cluster = Forwarding::within_a_set();
+    cluster.expect("create sequence s", "CREATE SEQUENCE");
+    cluster.lose_leader("select pg_advisory_lock(id), 'got' || id from t where id = 1", true);
+    cluster.assert_received("got1");
+    cluster.expect("select 'u=' || pg_advisory_unlock(1) || pg_advisory_unlock(1)", "u=truefalse");
+    let Forwarding { world, leader, .. } = &mut cluster;
+    world.connect(*leader, ConnId(8));
+    world.expect(*leader, ConnId(8), &[("select 'l=' || pg_try_advisory_lock(1)", "l=true")]);
+    cluster
+        .lose_leader("select 's=' || setval('s', nextval('s') + 1000) from t where id = 1", true);
+    cluster.expect("select 'n=' || (nextval('s') < 2000)", "n=true");
+}

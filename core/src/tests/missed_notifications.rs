@@ -38,6 +38,7 @@ fn assert_only_listener_was_disconnected(world: &mut World) {
 }
 
 fn lose_a_notification(world: &mut World) {
+    world.expect(0, SENDER, &[("notify jobs, 'first'", "NOTIFY")]);
     world.nodes[0].drops_outgoing = |body| matches!(body, Body::Request(_));
     world.query(0, SENDER, "notify jobs, 'lost'");
     world.run(Duration::from_millis(2_500));
@@ -73,5 +74,37 @@ fn listener_on_an_isolated_instance_is_disconnected() {
         (0..2).for_each(|at| world.nodes[at].unreachable = vec![2]);
         world.run(Duration::from_secs(13));
         assert!(world.received(2, LISTENER, MISSED), "{:?}", world.response(2, LISTENER));
+    }
+}
+
+#[test]
+fn listener_is_disconnected_if_the_sender_stays_down() {
+    for mut world in clusters() {
+        lose_a_notification(&mut world);
+        world.kill(0);
+        world.run(Duration::from_secs(25));
+        assert!(world.received(2, LISTENER, MISSED), "{:?}", world.response(2, LISTENER));
+    }
+}
+
+#[test]
+fn listener_survives_instances_that_have_nothing_to_deliver() {
+    for mut world in clusters() {
+        world.expect(0, SENDER, &[("notify jobs, 'first'", "NOTIFY")]);
+        // An instance that has never notified crashes, and then the sender shuts down.
+        for (at, is_clean) in [(1, false), (0, true)] {
+            if is_clean {
+                world.push(at, 0, NodeInput::Event(Box::new(Event::Shutdown)));
+                world.run(Duration::from_secs(5));
+            }
+            world.kill(at);
+            world.run(Duration::from_secs(15));
+            world.start(at);
+            world.run(Duration::from_secs(5));
+            assert!(!world.received(2, LISTENER, MISSED), "after instance {at} was down");
+        }
+        world.connect(1, SENDER);
+        world.expect(1, SENDER, &[("notify jobs, 'later'", "NOTIFY")]);
+        assert!(world.received(2, LISTENER, "later"));
     }
 }

@@ -361,3 +361,17 @@ fn crash_during_a_migration_leaves_all_of_it_or_none() {
     assert!(outcomes[0] > 5, "{outcomes:?}");
     assert_no_leftovers(&mut world);
 }
+
+/// Checks a draft that takes several time slices to replay, on top of a concurrent change.
+#[test]
+fn long_draft_commits_after_a_concurrent_change() {
+    let mut world = three_replica_sets();
+    let create = |n| format!("create view v{n} as select {n}; grant select on v{n} to public;");
+    world.query(1, ConnId(2), &format!("begin; {}", (0..150).map(create).collect::<String>()));
+    world.run(Duration::from_secs(5));
+    let script = "a: create table other (id int primary key) => CREATE TABLE
+                  b: commit => COMMIT
+                  c: select 'n' || count(relacl) from pg_class where relname like 'v%' => n150";
+    run_script(&mut world, [0, 1, 2], script);
+    assert_no_leftovers(&mut world);
+}

@@ -159,7 +159,7 @@ async fn route_commit(
         }
         let request = RequestKind::EndTransaction { group, transaction: progress, commit: true };
         let outcome = if progress.has_written {
-            forwarded_write::call(instance, group, request, true, deadline, interrupt).await
+            forwarded_write::call(instance, group, request, deadline, interrupt).await
         } else {
             client::call_leader_interruptible(instance, group, request, deadline, interrupt).await
         };

@@ -20,7 +20,7 @@ use basalt_session::Interrupt;
 use basalt_shard::txn::receipts::{WriteId, WriteOutcome};
 use bytes::Bytes;
 
-use crate::errors::{not_retried, outcome_unknown};
+use crate::errors::outcome_unknown;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -35,14 +35,10 @@ const POSITION_LAG_MAX: u64 = 16_384;
 /// response is lost. The response [`ResponseKind::LogPosition`] means that the request was not
 /// executed and can be sent again at once. Returns `None` if the outcome remains unknown, because
 /// `interrupt` was raised or no leader could be reached.
-///
-/// A request that is not `is_repeatable` may have effects besides its writes, such as advisory
-/// locks. If its response is lost and it has not committed, it fails with `40001`.
 pub async fn call(
     instance: &InstanceHandle,
     group: GroupId,
     request: RequestKind,
-    is_repeatable: bool,
     deadline: Mono,
     interrupt: &Interrupt,
 ) -> Option<RpcOutcome> {
@@ -52,12 +48,7 @@ pub async fn call(
         client::call_leader_interruptible(instance, group, request, deadline, interrupt).await?;
     if is_in_doubt(&outcome) {
         let response = unless_interrupted(interrupt, look_up(instance, group, id)).await??;
-        outcome = RpcOutcome::Response(match response {
-            ResponseKind::LogPosition { .. } if !is_repeatable => {
-                ResponseKind::Failed(not_retried())
-            }
-            response => response,
-        });
+        outcome = RpcOutcome::Response(response);
     }
     if let RpcOutcome::Response(ResponseKind::LogPosition { term, committed }) = outcome {
         instance.borrow_mut().rpc.log_positions.insert(group, (term, committed));

@@ -63,7 +63,6 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         indexes: if indexed { vec![index] } else { vec![] },
         constraints: Constraints::default(),
         version: CatalogVersion(1),
-        operable: true,
     })
 }
 

@@ -338,7 +338,7 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             json_text(&distribution(t)),
             json_text(&format(t)),
             bigint(t.version.0),
-            Datum::Bool(t.operable),
+            Datum::Bool(true),
             text(match t.engine {
                 Engine::Memtx => "memtx",
                 Engine::Vinyl => "vinyl",
@@ -423,7 +423,7 @@ fn index(
         text("tree"),
         json_text(&json!([{"unique": unique}])),
         json_text(&columns.iter().map(part).collect()),
-        Datum::Bool(table.operable),
+        Datum::Bool(true),
         bigint(table.version.0),
     ]
 }

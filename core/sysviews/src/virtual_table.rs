@@ -168,7 +168,7 @@ pub(super) fn no_rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 pub(super) fn user_relations<'a>(
     view: &VirtualTableContext<'a>,
 ) -> impl Iterator<Item = &'a TableDef> {
-    view.ring.catalog.tables.iter().map(|t| &**t).filter(|t| t.operable)
+    view.ring.catalog.tables.iter().map(|t| &**t)
 }
 
 /// Returns the user-defined tables, excluding those being created or dropped.

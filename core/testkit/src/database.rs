@@ -519,7 +519,6 @@ impl TestDb {
             indexes,
             constraints,
             version: CatalogVersion(self.version),
-            operable: true,
             columns,
         }
     }

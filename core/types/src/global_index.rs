@@ -116,7 +116,6 @@ impl GlobalIndex {
             global_indexes: Vec::new(),
             constraints: Constraints::default(),
             version: source.version,
-            operable: true,
         };
         let layout = RowLayout::new(&table.columns, table.version.0 as u16);
         GlobalIndex { source, table: Arc::new(table), layout }

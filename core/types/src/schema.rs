@@ -369,9 +369,6 @@ pub struct TableDef {
     pub constraints: Constraints,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
-    /// Whether statements may use the table. False while the ring has committed its creation or
-    /// removal but not every shard has acknowledged that change.
-    pub operable: bool,
 }
 
 /// A table definition shared by the catalog, plans and storage.

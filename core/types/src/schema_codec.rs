@@ -211,7 +211,6 @@ wire_struct!(TableDef {
     global_indexes,
     constraints,
     version,
-    operable,
 });
 
 #[cfg(test)]
@@ -289,7 +288,6 @@ mod tests {
                 deferrable: vec![IndexId(16_386)],
             },
             version: CatalogVersion(7),
-            operable: true,
         };
         let mut w = Writer::new();
         table.write(&mut w);

@@ -13,7 +13,7 @@
 //! | `rights` | the effective privileges of one role, and the checks of schema changes |
 //! | `requirements` | the checks of queries and DML, and the redaction of their errors |
 //! | `request` | role and privilege statements as stored in the ring's log |
-//! | `role_changes`, `grants` | the effects of those statements |
+//! | `role_changes`, `grants`, `session_defaults` | the effects of those statements |
 //! | `lifecycle` | the effects of schema changes on ACLs, and the dependencies on a role |
 
 mod acl;
@@ -24,12 +24,13 @@ mod request;
 mod requirements;
 mod rights;
 mod role_changes;
+mod session_defaults;
 
 pub use acl::{Acl, AclItem, AclObject, Acls, DefaultAcl, Securable};
 pub(crate) use errors::denied;
 pub use request::{
-    AccessChange, AccessRequest, AlterRole, CreateRole, DefaultPrivilegeChange, DropRoles,
-    GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
+    AccessChange, AccessRequest, AlterRole, CreateRole, DefaultChange, DefaultPrivilegeChange,
+    DropRoles, GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
 };
 pub use requirements::{Required, Requirement, restricted_catalog};
 pub use rights::{Access, Rights};
@@ -46,9 +47,15 @@ impl Catalog {
     /// # Errors
     /// 42501 if the requester may not make the change, and PostgreSQL's errors for invalid changes.
     pub fn apply_access(&self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
+        self.clone().into_changed(request)
+    }
+
+    /// Applies a role or privilege statement like [`Catalog::apply_access`], but without copying the
+    /// catalog, which is lost if the statement fails.
+    pub fn into_changed(self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
         let AccessRequest { requester, session_user, change } = request;
         let mut editor = Editor {
-            catalog: self.clone(),
+            catalog: self,
             requester: *requester,
             session_user: *session_user,
             messages: Vec::new(),
@@ -60,9 +67,15 @@ impl Catalog {
             AccessChange::Membership(change) => editor.change_memberships(change),
             AccessChange::Privileges(change) => editor.change_privileges(change),
             AccessChange::DefaultPrivileges(change) => editor.change_default_privileges(change),
+            AccessChange::SessionDefault(change) => editor.change_session_default(change),
             AccessChange::DropOwnedPrivileges(roles) => editor.drop_owned_privileges(roles),
         }?;
         Ok((editor.catalog, editor.messages))
+    }
+
+    /// Returns whether `other` has the same roles and privileges.
+    pub fn has_same_access(&self, other: &Catalog) -> bool {
+        self.users == other.users && self.acls == other.acls
     }
 }
 

@@ -31,6 +31,7 @@ pub enum AccessChange {
     DefaultPrivileges(DefaultPrivilegeChange),
     /// Revokes all privileges of these roles, and removes their default privileges.
     DropOwnedPrivileges(Vec<String>),
+    SessionDefault(DefaultChange),
 }
 
 /// The properties that `CREATE ROLE` or `ALTER ROLE` sets. The others keep their values.
@@ -66,10 +67,19 @@ pub struct AlterRole {
 pub enum RoleAlteration {
     Properties(RoleProperties),
     Rename(String),
-    /// Sets a parameter's initial value in the role's new sessions, as (name, value).
-    Set((String, String)),
-    /// Removes the initial value of the named parameter, or of all parameters for `None`.
-    Reset(Option<String>),
+}
+
+/// A change of the parameter values that new sessions start with.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DefaultChange {
+    /// The role whose sessions are affected, or `None` for all roles.
+    pub role: Option<String>,
+    /// Whether the statement names the database.
+    pub in_database: bool,
+    /// The parameter, or `None` to remove the values of all parameters.
+    pub name: Option<String>,
+    /// The new value, or `None` to remove it.
+    pub value: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,13 +158,15 @@ wire_enum!(AccessChange {
     Membership = 3,
     Privileges = 4,
     DefaultPrivileges = 5,
-    DropOwnedPrivileges = 6
+    DropOwnedPrivileges = 6,
+    SessionDefault = 7
 });
-wire_enum!(RoleAlteration { Properties = 0, Rename = 1, Set = 2, Reset = 3 });
+wire_enum!(RoleAlteration { Properties = 0, Rename = 1 });
 wire_struct!(AccessRequest { requester, session_user, change });
 wire_struct!(RoleProperties { attributes, password, connection_limit, valid_until });
 wire_struct!(CreateRole { name, if_not_exists, properties, in_roles, members, admins });
 wire_struct!(AlterRole { name, alteration });
+wire_struct!(DefaultChange { role, in_database, name, value });
 wire_struct!(DropRoles { names, if_exists });
 wire_struct!(MembershipChange { action, roles, members, granted_by });
 wire_struct!(GrantSpec { action, privileges, grantees });

@@ -127,14 +127,6 @@ impl Editor {
                 self.check_may_rename(&role, to)?;
                 role.name.clone_from(to);
             }
-            RoleAlteration::Set((parameter, value)) => {
-                self.check_may_configure(&role)?;
-                role.settings.insert(parameter.clone(), value.clone());
-            }
-            RoleAlteration::Reset(parameter) => {
-                self.check_may_configure(&role)?;
-                role.settings.retain(|name, _| parameter.as_ref().is_some_and(|p| p != name));
-            }
         }
         self.catalog.users.put(role);
         Ok(())
@@ -160,10 +152,13 @@ impl Editor {
         if is_own_password || may_manage { Ok(()) } else { Err(denied("permission denied")) }
     }
 
-    fn check_may_configure(&self, role: &User) -> SqlResult<()> {
+    /// Returns the ID of the role `name`, if the requester may change its session defaults.
+    pub(super) fn configurable_role(&self, name: &str) -> SqlResult<UserId> {
+        check_not_reserved(name, "Cannot alter reserved roles.")?;
+        let role = self.catalog.users.require(name)?;
         self.require_superuser(role.is_superuser(), "alter superusers")?;
         if role.id == self.requester || self.may_manage(role, Privileges::ALTER) {
-            return Ok(());
+            return Ok(role.id);
         }
         Err(denied("permission denied"))
     }

@@ -164,7 +164,6 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             version: self.version,
-            operable: true,
         };
         for unique in &request.uniques {
             let index = self.unique_constraint(&table, unique, &mut names)?;

@@ -120,7 +120,6 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             version: self.version,
-            operable: true,
         })
     }
 

@@ -47,13 +47,12 @@ impl Tables {
         &self.index_tables
     }
 
-    /// Looks up a table or index by name, whether or not it is operable.
+    /// Looks up a table or index by name.
     pub fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
         self.by_name.get(schema)?.get(name).copied()
     }
 
-    /// Looks up a table by name, whether or not it is operable. Returns `None` if the name refers
-    /// to an index.
+    /// Looks up a table by name. Returns `None` if the name refers to an index.
     pub fn by_name(&self, schema: &str, name: &str) -> Option<&TableRef> {
         match self.relation(schema, name)? {
             Relation::Table(id) => self.get(id),

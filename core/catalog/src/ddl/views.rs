@@ -65,7 +65,6 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             version: self.version,
-            operable: true,
         };
         let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();
         Ok(SchemaOp::batch(temp_schema.chain([SchemaOp::CreateTable(Arc::new(view))]).collect()))

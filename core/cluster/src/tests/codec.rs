@@ -66,6 +66,11 @@ fn entry_encodings_match_golden_bytes() {
             RingEntry::Draft(DraftEntry::Forget { transactions: vec![TRANSACTION] }),
             "01090301010700000000000000",
         ),
+        (RingEntry::AddNotifier { id: InstanceId(3) }, "011c03"),
+        (
+            RingEntry::RemoveNotifier { id: InstanceId(3), since: basalt_base::LogIndex(9) },
+            "011d0309",
+        ),
         (drop_user("u"), "010c0a0a0201017500"),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },

@@ -168,9 +168,9 @@ fn concurrent_drafts_commit_unless_they_conflict() {
 fn commit_entry_is_rejected_after_another_catalog_change() {
     let mut state = cluster(1, "");
     let draft = draft_of(&mut state, 1, DdlRequest::CreateTable(table("t")));
-    let commit = draft.commit_request(transaction(1), Vec::new()).resolve(&state).unwrap();
+    let commit = crate::testing::commit_entry(&state, transaction(1), &draft).unwrap();
     run(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
-    assert!(apply(&mut state, RingEntry::Draft(DraftEntry::Commit(Box::new(commit)))).is_err());
+    assert!(apply(&mut state, commit).is_err());
     assert_eq!(state.catalog.tables.len(), 1);
 }
 

@@ -1,4 +1,5 @@
-//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `REASSIGN OWNED` and `DROP OWNED`.
+//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `ALTER DATABASE`, `REASSIGN OWNED` and
+//! `DROP OWNED`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::privilege::RoleAttribute;
@@ -6,7 +7,7 @@ use sqlparser::tokenizer::Token;
 
 use super::schema::role;
 use super::session::{set_value, setting_name};
-use crate::access_ast::{AccessStmt, Password, RoleChange, RoleOptions};
+use crate::access_ast::{AccessStmt, Password, RoleChange, RoleOptions, SessionDefaultStmt};
 use crate::ast::{Definition, RoleName, SetValue};
 use crate::token_cursor::Cursor;
 
@@ -20,10 +21,14 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
         options.attributes.entry(RoleAttribute::Login).or_insert(is_user);
         AccessStmt::CreateRole { name, if_not_exists, options }
     } else if cursor.consume_keywords(&["ALTER", noun]) {
-        if cursor.peek_keywords(&["ALL"]) {
-            return Err(SqlError::unsupported("ALTER ROLE ALL"));
+        alter_role(cursor)?
+    } else if cursor.consume_keywords(&["ALTER", "DATABASE"]) {
+        let database = Some(cursor.name()?);
+        if !begins_setting(cursor) || cursor.peek_keywords(&["SET", "TABLESPACE"]) {
+            return Err(SqlError::unsupported("ALTER DATABASE other than SET and RESET"));
         }
-        AccessStmt::AlterRole { role: role(cursor)?, change: change(cursor)? }
+        let (setting, tag) = (setting(cursor)?, "ALTER DATABASE");
+        AccessStmt::SessionDefault(SessionDefaultStmt { role: None, database, setting, tag })
     } else if cursor.consume_keywords(&["DROP", noun]) {
         let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
         AccessStmt::DropRole { names: cursor.names()?, if_exists }
@@ -58,28 +63,47 @@ pub fn roles(cursor: &mut Cursor<'_>) -> SqlResult<Vec<RoleName>> {
     cursor.list(role)
 }
 
-fn change(cursor: &mut Cursor<'_>) -> SqlResult<RoleChange> {
-    if cursor.consume_keywords(&["RENAME", "TO"]) {
-        return Ok(RoleChange::Rename(cursor.name()?));
+/// Parses the rest of `ALTER ROLE`.
+fn alter_role(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
+    let role = if cursor.consume_keyword("ALL") { None } else { Some(role(cursor)?) };
+    let has_database = cursor.consume_keywords(&["IN", "DATABASE"]);
+    let database = if has_database { Some(cursor.name()?) } else { None };
+    match role {
+        Some(role) if !has_database && !begins_setting(cursor) => {
+            let change = match cursor.consume_keywords(&["RENAME", "TO"]) {
+                true => RoleChange::Rename(cursor.name()?),
+                false => RoleChange::Options(options(cursor, false)?),
+            };
+            Ok(AccessStmt::AlterRole { role, change })
+        }
+        role => {
+            let (setting, tag) = (setting(cursor)?, "ALTER ROLE");
+            Ok(AccessStmt::SessionDefault(SessionDefaultStmt { role, database, setting, tag }))
+        }
     }
-    if cursor.peek_keywords(&["IN", "DATABASE"]) {
-        return Err(SqlError::unsupported("ALTER ROLE … IN DATABASE")
-            .with_hint("There is one database, so leave out the clause."));
-    }
+}
+
+fn begins_setting(cursor: &Cursor<'_>) -> bool {
+    cursor.peek_keywords(&["SET"]) || cursor.peek_keywords(&["RESET"])
+}
+
+/// Parses a `SET` or `RESET` clause. Returns the parameter and its value, or `None` for `RESET ALL`.
+fn setting(cursor: &mut Cursor<'_>) -> SqlResult<Option<(String, SetValue)>> {
     if cursor.consume_keywords(&["RESET", "ALL"]) {
-        return Ok(RoleChange::ResetAll);
+        return Ok(None);
     }
     if cursor.consume_keyword("RESET") {
-        return Ok(RoleChange::Set { name: setting_name(cursor)?, value: SetValue::Default });
+        return Ok(Some((setting_name(cursor)?, SetValue::Default)));
     }
-    if cursor.consume_keyword("SET") {
-        let name = setting_name(cursor)?;
-        if !cursor.consume_keyword("TO") && !cursor.consume_token(&Token::Eq) && name != "role" {
-            return Err(cursor.unexpected());
-        }
-        return Ok(RoleChange::Set { name, value: set_value(cursor)? });
+    cursor.expect_keyword("SET")?;
+    let name = setting_name(cursor)?;
+    if cursor.peek_keywords(&["FROM", "CURRENT"]) {
+        return Err(SqlError::unsupported("SET … FROM CURRENT"));
     }
-    options(cursor, false).map(RoleChange::Options)
+    if !cursor.consume_keyword("TO") && !cursor.consume_token(&Token::Eq) && name != "role" {
+        return Err(cursor.unexpected());
+    }
+    Ok(Some((name, set_value(cursor)?)))
 }
 
 /// Parses role options in any order. The membership clauses are accepted only if `is_new` is set.

@@ -314,8 +314,9 @@ fn plan_node(plan: &Plan) -> Node<'_> {
         Plan::Merge(plan) => ("Merge", &plan.table, &plan.source),
         other => return Node::new(format!("{other:?}"), Vec::new()),
     };
-    Node::new(format!("{label} on {}", table.name), Vec::new())
-        .with_children(vec![operator(source)])
+    let subplan = |query| Node::new("SubPlan", Vec::new()).with_children(vec![operator(query)]);
+    let children = std::iter::once(operator(source)).chain(plan.row_queries().map(subplan));
+    Node::new(format!("{label} on {}", table.name), Vec::new()).with_children(children.collect())
 }
 
 fn operator(plan: &Physical) -> Node<'_> {

@@ -83,10 +83,7 @@ impl Binder<'_> {
             error
         });
         match relation? {
-            Relation::Table(table) => {
-                self.access.alters.push(table.id);
-                Ok(table)
-            }
+            Relation::Table(table) => Ok(table),
             Relation::Virtual(table) => Err(SqlError::new(
                 SqlState::InsufficientPrivilege,
                 format!("permission denied: \"{}\" is a system catalog", table.name),
@@ -217,7 +214,7 @@ impl Binder<'_> {
     /// # Errors
     /// `0A000` if the default calls `nextval`.
     fn backfill_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
-        let value = self.column_default(column)?;
+        let value = self.standalone_default(column, "ADD COLUMN")?;
         let mut calls_nextval = false;
         value.walk(&mut |part| {
             calls_nextval |=

@@ -198,6 +198,7 @@ impl Binder<'_> {
     ) -> SqlResult<String> {
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT expressions");
+        at.is_default = true;
         let subqueries = self.subqueries.len();
         let bound = self.in_definition(|binder| binder.expr(expr, &mut at));
         let bound = bound.map_err(|error| {
@@ -208,11 +209,7 @@ impl Binder<'_> {
             let message = "cannot use column reference in DEFAULT expression";
             SqlError { message: message.into(), state: SqlState::FeatureNotSupported, ..error }
         })?;
-        at.reject_marks()?;
-        if self.subqueries.len() > subqueries {
-            let message = "cannot use subquery in DEFAULT expression";
-            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
-        }
+        self.subqueries.truncate(subqueries);
         let from = bound.ty();
         let converted = self.exprs.coerce(bound, column.ty, column.typmod, CastContext::Assignment);
         match converted {
@@ -374,10 +371,7 @@ impl Binder<'_> {
     fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {
         let name = object_name(&create.table_name)?;
         match self.relation(&name)? {
-            Relation::Table(table) => {
-                self.access.alters.push(table.id);
-                Ok((table.schema.clone(), table))
-            }
+            Relation::Table(table) => Ok((table.schema.clone(), table)),
             Relation::Virtual(table) => Err(SqlError::new(
                 SqlState::InsufficientPrivilege,
                 format!("permission denied: \"{}\" is a system catalog", table.name),
@@ -410,7 +404,6 @@ impl Binder<'_> {
         if to_drop && table.is_constraint(id) {
             return Err(needed_by_constraint(&name.name, &table.name));
         }
-        self.access.alters.push(table.id);
         Ok(Some(ObjectName { schema: table.schema.clone(), name: name.name.clone() }))
     }
 }

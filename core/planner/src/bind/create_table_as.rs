@@ -99,7 +99,6 @@ impl Binder<'_> {
             owner: Some(table.owner),
         };
         let request = (with_data != table.is_populated()).then(|| {
-            self.access.alters.push(table.id);
             let alterations = vec![TableAlteration::SetPopulated(with_data)];
             DdlRequest::AlterTable(self.alter_request(table, false, alterations))
         });

@@ -170,14 +170,45 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if is_default(value) {
-            return self.column_default(column);
+            return self.default_in(column, at);
         }
         let bound = self.expr(value, at)?;
         self.assign(bound, column).map_err(|error| self.with_position(error, value.span()))
     }
 
-    /// Binds the default of a column, falling back to its domain's default and then to NULL.
+    /// Binds the default of a column as an expression that needs no plan around it.
+    ///
+    /// # Errors
+    /// `0A000` if it calls a function that runs a query. `usage` names the operation in the message.
+    pub(super) fn standalone_default(
+        &mut self,
+        column: &ColumnDef,
+        usage: &str,
+    ) -> SqlResult<Expr> {
+        let (scope, subqueries) = (Scope::default(), self.subqueries.len());
+        let mut at = ExprBinder::new(&scope, "DEFAULT");
+        let value = self.default_in(column, &mut at)?;
+        if !at.marks.is_empty() || self.subqueries.len() > subqueries {
+            return Err(SqlError::unsupported(format!("{usage} with a default that runs a query")));
+        }
+        Ok(value)
+    }
+
+    /// Binds the default of a column in order to examine it. The result cannot be evaluated.
     pub(super) fn column_default(&mut self, column: &ColumnDef) -> SqlResult<Expr> {
+        let (scope, subqueries) = (Scope::default(), self.subqueries.len());
+        let value = self.default_in(column, &mut ExprBinder::new(&scope, "DEFAULT"));
+        self.subqueries.truncate(subqueries);
+        value
+    }
+
+    /// Binds the default of a column within the clause `at`, falling back to its domain's default and
+    /// then to NULL.
+    pub(super) fn default_in(
+        &mut self,
+        column: &ColumnDef,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let domain_default = column.domain.as_ref().and_then(|domain| domain.default.as_ref());
         let text = match column.default.as_ref().or(domain_default) {
             Some(text) => text,
@@ -185,14 +216,11 @@ impl Binder<'_> {
             None => return Ok(Expr::null(column.ty)),
         };
         let parsed = parse_expression(text)?;
-        let scope = Scope::default();
-        let mut at = ExprBinder::new(&scope, "DEFAULT");
         // Positions in the default do not refer to the statement's text.
         let edits = self.edits.take();
-        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, &mut at));
+        let bound = self.in_default_of(column, |binder| binder.expr(&parsed, at));
         self.edits = edits;
         let bound = bound?;
-        at.reject_marks()?;
         self.assign(bound, column)
     }
 }

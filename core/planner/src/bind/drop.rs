@@ -1,9 +1,7 @@
 //! Binding of `DROP`. Only names are resolved in the binder. Dependencies between objects are
 //! enforced when the ring applies the request.
 
-use std::collections::BTreeSet;
-
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{DdlRequest, DropRequest, ObjectName};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
@@ -58,26 +56,8 @@ impl Binder<'_> {
                 }
             }
         }
-        if cascade && kind != ObjectKind::Index {
-            self.record_dependent_views();
-        }
         let request = (!request.names.is_empty()).then_some(DdlRequest::Drop(request));
         Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
-    }
-
-    /// Records the views that `CASCADE` drops, directly or transitively, as altered by the
-    /// statement.
-    fn record_dependent_views(&mut self) {
-        let mut visited: BTreeSet<TableId> = self.access.alters.iter().copied().collect();
-        let mut worklist = self.access.alters.clone();
-        while let Some(relation) = worklist.pop() {
-            for view in self.context.catalog.dependent_views(relation) {
-                if visited.insert(view.id) {
-                    self.access.alters.push(view.id);
-                    worklist.push(view.id);
-                }
-            }
-        }
     }
 
     fn undefined_object(&self, kind: ObjectKind, name: &QualifiedName) -> SqlError {
@@ -93,10 +73,9 @@ impl Binder<'_> {
         )
     }
 
-    fn relation_to_drop(&mut self, name: &QualifiedName) -> SqlResult<Option<ObjectName>> {
+    fn relation_to_drop(&self, name: &QualifiedName) -> SqlResult<Option<ObjectName>> {
         match self.find_relation(name) {
             Some(Relation::Table(table)) => {
-                self.access.alters.push(table.id);
                 Ok(Some(ObjectName { schema: table.schema.clone(), name: table.name.clone() }))
             }
             Some(Relation::Virtual(table)) => Err(SqlError::new(

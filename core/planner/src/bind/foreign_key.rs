@@ -246,7 +246,7 @@ impl Binder<'_> {
                     ReferentialAction::Cascade => return Ok(FkAction::Cascade),
                     ReferentialAction::SetNull => Expr::null(column.ty),
                     ReferentialAction::SetDefault => {
-                        self.without_requirements(|binder| binder.column_default(column))?
+                        self.without_requirements(|b| b.standalone_default(column, "SET DEFAULT"))?
                     }
                 },
             ));

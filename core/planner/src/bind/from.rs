@@ -404,6 +404,9 @@ impl Binder<'_> {
         let (conditions, skips_locked) = (Vec::new(), false);
         let sees_own_writes = self.in_volatile_call && self.access.writes.contains(&relation.id());
         self.access.sees_own_writes |= sees_own_writes;
+        if self.in_volatile_call && !sees_own_writes {
+            self.unmarked_reads.push(relation.id());
+        }
         let (alias, index) = (name, None);
         let scan =
             Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes };

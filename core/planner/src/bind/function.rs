@@ -31,6 +31,10 @@ const WAITING_FUNCTIONS: [&str; 6] = [
     "pg_try_advisory_",
 ];
 
+/// The name prefixes of the functions whose effects outlast a statement that fails.
+const LASTING_FUNCTIONS: [&str; 5] =
+    ["pg_advisory_", "pg_cancel_backend", "pg_terminate_backend", "pg_try_advisory_", "setval"];
+
 /// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
 /// first argument, operator).
 const VARIADIC_OPERATORS: &[(&str, SqlType, &str)] = &[
@@ -160,7 +164,10 @@ impl Binder<'_> {
                 }
             }
         }
-        self.access.may_wait |= WAITING_FUNCTIONS.iter().any(|start| name.name.starts_with(start));
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|start| name.name.starts_with(start));
+        self.access.may_wait |= is_in(&WAITING_FUNCTIONS);
+        self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS);
+        self.access.notifies |= name.name == "pg_notify";
         self.access.exports_snapshot |= name.name == "pg_export_snapshot";
         self.access.notifies |= name.name == "pg_notify";
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {

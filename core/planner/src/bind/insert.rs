@@ -21,7 +21,7 @@ use super::from::scope_columns;
 use super::privileges::arbiter_columns;
 use super::scope::{Scope, ScopeTable};
 use super::sequence::check_not_identity;
-use super::statement::{BoundConflict, BoundConflictUpdate, BoundInsert};
+use super::statement::{BoundConflict, BoundInsert};
 use super::updatable_view::DmlTarget;
 use super::update::generated_columns;
 use super::values::{ValuesRow, values_plan};
@@ -96,8 +96,10 @@ impl Binder<'_> {
     ) -> SqlResult<Logical> {
         let table = &target.table;
         let Some(query) = &insert.source else {
-            let row = self.full_row(table, &[], Vec::new())?;
-            return Ok(Logical::Values { width: row.len(), rows: vec![row] });
+            let scope = Scope::default();
+            let mut at = ExprBinder::new(&scope, "VALUES");
+            let row = self.full_row(table, &[], Vec::new(), &mut at)?;
+            return Ok(values_plan(row.len(), vec![ValuesRow::new(row, &mut at)]));
         };
         match plain_values(query) {
             Some(values) => {
@@ -147,13 +149,13 @@ impl Binder<'_> {
         for (value, target) in values.iter().zip(&targets.columns) {
             let column = &table.columns[usize::from(*target)];
             supplied.push(if is_default(value) || targets.takes_default(column) {
-                self.column_default(column)?
+                self.default_in(column, at)?
             } else {
                 targets.check_explicit_value(column)?;
                 self.assigned_value(value, column, at)?
             });
         }
-        self.full_row(table, &targets.columns, supplied)
+        self.full_row(table, &targets.columns, supplied, at)
     }
 
     /// Binds the `INSERT (columns) VALUES (values)` action of a `MERGE`, resolving names in the
@@ -182,11 +184,14 @@ impl Binder<'_> {
         let mut bound = self.untyped_query(query)?;
         targets.check_width(bound.columns.len())?;
         self.require_inserts(target, targets.columns.iter().copied().take(bound.columns.len()));
+        let scope = Scope::default();
+        let mut at = ExprBinder::new(&scope, "DEFAULT");
+        at.allows_marks = true;
         let mut supplied = Vec::with_capacity(bound.columns.len());
         for (index, target) in targets.columns.iter().take(bound.columns.len()).enumerate() {
             let column = &table.columns[usize::from(*target)];
             if targets.takes_default(column) {
-                supplied.push(self.column_default(column)?);
+                supplied.push(self.default_in(column, &mut at)?);
                 continue;
             }
             targets.check_explicit_value(column)?;
@@ -197,8 +202,9 @@ impl Binder<'_> {
             let value = super::query::column_expr(&bound.columns, index);
             supplied.push(self.assign(value, column)?);
         }
-        let exprs = self.full_row(table, &targets.columns, supplied)?;
-        Ok(Logical::Project { input: Box::new(bound.plan), exprs })
+        let mut exprs = self.full_row(table, &targets.columns, supplied, &mut at)?;
+        let input = Box::new(at.attach_subplans(bound.plan, &mut exprs));
+        Ok(Logical::Project { input, exprs })
     }
 
     /// Returns a value for every column in table order: the one in `supplied` for a column in
@@ -208,6 +214,7 @@ impl Binder<'_> {
         table: &TableRef,
         targets: &[ColumnIndex],
         supplied: Vec<Expr>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<Expr>> {
         let mut row: Vec<Option<Expr>> = vec![None; table.columns.len()];
         for (target, value) in targets.iter().zip(supplied) {
@@ -217,7 +224,7 @@ impl Binder<'_> {
         for (value, column) in row.into_iter().zip(&table.columns) {
             full.push(match value {
                 Some(value) => value,
-                None => self.column_default(column)?,
+                None => self.default_in(column, at)?,
             });
         }
         Ok(full)
@@ -270,18 +277,16 @@ impl Binder<'_> {
         };
         self.access.read(table.id);
         scope.append(target.protect(target_scope(table, "excluded")?))?;
-        let mut at = ExprBinder::new(&scope, "ON CONFLICT");
-        let assignments = self.assignments(table, &update.assignments, &mut at)?;
+        let [mut set, mut filter] = [(); 2].map(|()| ExprBinder::new(&scope, "ON CONFLICT"));
+        (set.allows_marks, filter.allows_marks) = (true, true);
+        let assignments = self.assignments(table, &update.assignments, &mut set)?;
         self.require_updates(target, &assignments);
         let condition = match &update.selection {
-            Some(condition) => Some(self.condition(condition, &mut at)?),
+            Some(condition) => Some(self.condition(condition, &mut filter)?),
             None => None,
         };
-        at.reject_marks()?;
-        Ok(BoundConflict::Update {
-            arbiter,
-            change: BoundConflictUpdate { assignments, condition },
-        })
+        let change = self.conflict_update(assignments, &mut set, condition, &mut filter);
+        Ok(BoundConflict::Update { arbiter, change })
     }
 
     /// Resolves an `ON CONFLICT` target to the unique index with exactly the listed columns, or to

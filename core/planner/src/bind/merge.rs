@@ -10,8 +10,12 @@
 //!   ├── Scan s
 //!   └── Scan t
 //! ```
+//! The subqueries of a `WHEN` clause add columns to the joined row. Each is guarded, so that it runs
+//! only for the rows that reach it.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_expr::tree::Truth;
 use basalt_plan::logical::{Join, JoinKind};
 use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
 use basalt_types::privilege::Privileges;
@@ -19,7 +23,6 @@ use basalt_types::schema::TableRef;
 use sqlparser::ast::{self, MergeClauseKind, MergeInsertKind, MergeUpdateKind, TableWithJoins};
 
 use super::foreign_key::DmlKind;
-use super::scope::Scope;
 use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
@@ -54,10 +57,23 @@ impl Binder<'_> {
         let mut at = ExprBinder::new(&scope, "JOIN/ON");
         let on = self.condition(&merge.on, &mut at)?.conjuncts();
         at.reject_marks()?;
-        let source = Logical::Join(Join::new(JoinKind::Left, source, target, on));
-        let mut clauses = Vec::with_capacity(merge.clauses.len());
+        let mut source = Logical::Join(Join::new(JoinKind::Left, source, target, on));
+        let key = target_offset + usize::from(table.primary_key[0]);
+        let key = Box::new(Expr::column(key, scope.columns[key].ty));
+        let mut clauses: Vec<MergeClause> = Vec::with_capacity(merge.clauses.len());
         for clause in &merge.clauses {
-            let clause = self.merge_clause(clause, &table, &source_scope, &scope)?;
+            let is_matched = is_matched(clause)?;
+            let scope = if is_matched { &scope } else { &source_scope };
+            let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
+            at.allows_marks = true;
+            let mut clause = self.merge_clause(clause, &table, &mut at)?;
+            at.guard_marks(0, || {
+                let earlier = clauses.iter().filter(|earlier| earlier.is_matched == is_matched);
+                let skipped = earlier.filter_map(|c| Some(is_true(c.condition.as_ref()?, true)));
+                let applies = Expr::IsNull { input: key.clone(), negated: is_matched };
+                Expr::and(std::iter::once(applies).chain(skipped))
+            });
+            source = at.attach_subplans(source, clause_exprs(&mut clause));
             let leaves_reachable = |earlier: &MergeClause| {
                 earlier.is_matched != clause.is_matched || earlier.condition.is_some()
             };
@@ -71,28 +87,19 @@ impl Binder<'_> {
         Ok(BoundMerge { table, source, target_offset, checks, clauses })
     }
 
-    /// Binds one `WHEN` clause of a `MERGE`. `source_scope` has the source alone, for
-    /// `NOT MATCHED`, and `joined_scope` has the source followed by the target, for `MATCHED`.
+    /// Binds one `WHEN` clause of a `MERGE`. The scope of `at` has the source alone for
+    /// `NOT MATCHED`, and the source followed by the target for `MATCHED`.
     fn merge_clause(
         &mut self,
         clause: &ast::MergeClause,
         table: &TableRef,
-        source_scope: &Scope,
-        joined_scope: &Scope,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<MergeClause> {
-        let is_matched = match clause.clause_kind {
-            MergeClauseKind::Matched => true,
-            MergeClauseKind::NotMatched => false,
-            MergeClauseKind::NotMatchedByTarget | MergeClauseKind::NotMatchedBySource => {
-                return Err(SqlError::unsupported(clause.clause_kind));
-            }
-        };
-        let scope = if is_matched { joined_scope } else { source_scope };
-        let mut at = ExprBinder::new(scope, "MERGE WHEN conditions");
         let condition = match &clause.predicate {
-            Some(condition) => Some(self.condition(condition, &mut at)?),
+            Some(condition) => Some(self.condition(condition, at)?),
             None => None,
         };
+        let first_of_action = at.marks.len();
         let target = DmlTarget::from_table(table.clone());
         let action = match &clause.action {
             ast::MergeAction::DoNothing { .. } => {
@@ -111,7 +118,7 @@ impl Binder<'_> {
                 if update.update_predicate.is_some() || update.delete_predicate.is_some() {
                     return Err(SqlError::unsupported("WHERE in an action of MERGE"));
                 }
-                let assignments = self.assignments(table, assignments, &mut at)?;
+                let assignments = self.assignments(table, assignments, at)?;
                 self.require_updates(&target, &assignments);
                 let assigned = assignments.iter().map(|(column, _)| *column).collect();
                 self.changes.push((table.clone(), DmlKind::Update(assigned)));
@@ -132,11 +139,38 @@ impl Binder<'_> {
                 };
                 self.require_change(&target, Privileges::INSERT);
                 self.changes.push((table.clone(), DmlKind::Insert));
-                let row = self.merge_insert_row(table, &insert.columns, &row.content, &mut at)?;
+                let row = self.merge_insert_row(table, &insert.columns, &row.content, at)?;
                 MergeAction::Insert(row)
             }
         };
-        at.reject_marks()?;
-        Ok(MergeClause { is_matched, condition, action })
+        if let Some(condition) = &condition {
+            at.guard_marks(first_of_action, || is_true(condition, false));
+        }
+        Ok(MergeClause { is_matched: is_matched(clause)?, condition, action })
     }
+}
+
+fn is_matched(clause: &ast::MergeClause) -> SqlResult<bool> {
+    match clause.clause_kind {
+        MergeClauseKind::Matched => Ok(true),
+        MergeClauseKind::NotMatched => Ok(false),
+        MergeClauseKind::NotMatchedByTarget | MergeClauseKind::NotMatchedBySource => {
+            Err(SqlError::unsupported(clause.clause_kind))
+        }
+    }
+}
+
+/// Returns `condition IS TRUE`, or `condition IS NOT TRUE` if `negated` is set.
+fn is_true(condition: &Expr, negated: bool) -> Expr {
+    Expr::IsTruth { input: Box::new(condition.clone()), truth: Truth::True, negated }
+}
+
+/// Returns the condition of `clause` and the values that its action writes.
+fn clause_exprs(clause: &mut MergeClause) -> Vec<&mut Expr> {
+    let values: Vec<&mut Expr> = match &mut clause.action {
+        MergeAction::Nothing | MergeAction::Delete => Vec::new(),
+        MergeAction::Update(assignments) => assignments.iter_mut().map(|(_, to)| to).collect(),
+        MergeAction::Insert(values) => values.iter_mut().collect(),
+    };
+    clause.condition.iter_mut().chain(values).collect()
 }

@@ -49,6 +49,7 @@ mod modifying_cte;
 mod privileges;
 mod query;
 mod recursive_cte;
+mod row_query;
 mod scope;
 mod select;
 mod sequence;
@@ -185,6 +186,8 @@ pub struct Binder<'a> {
     /// Whether the binder is inside the body of a `VOLATILE` function that may be called after the
     /// statement has started to write.
     in_volatile_call: bool,
+    /// The relations that such functions read and that were not known to be written at that point.
+    unmarked_reads: Vec<TableId>,
     /// The owner of the view being expanded, whose privileges apply to the relations that it reads.
     /// `None` outside views.
     view_owner: Option<UserId>,
@@ -264,6 +267,8 @@ pub struct ExprBinder<'s> {
     /// Whether the clause may contain subqueries that are evaluated per row, which requires adding
     /// a mark join to its input.
     allows_marks: bool,
+    /// Whether the clause is a column default, in which only a function's body may be a query.
+    is_default: bool,
     /// The window function calls collected so far. Entry `i` is the placeholder column
     /// [`WINDOW_COLUMN`] + `i`.
     windows: Vec<PendingWindow>,
@@ -290,6 +295,7 @@ impl<'s> ExprBinder<'s> {
             groupings: Vec::new(),
             marks: Vec::new(),
             allows_marks: false,
+            is_default: false,
             windows: Vec::new(),
             named_windows: &[],
             set_calls: Vec::new(),
@@ -326,6 +332,7 @@ impl<'a> Binder<'a> {
             in_cte: false,
             in_branch: false,
             in_volatile_call: false,
+            unmarked_reads: Vec::new(),
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
             view_stack: Vec::new(),
@@ -341,6 +348,13 @@ impl<'a> Binder<'a> {
     /// Returns the declared or inferred type of each statement parameter.
     pub fn param_types(&self) -> SqlResult<Vec<SqlType>> {
         self.exprs.params.clone().finish()
+    }
+
+    /// Returns whether a volatile function was bound before the part of the statement that writes
+    /// the table it reads. `writes` are all written tables. The statement must then be bound again,
+    /// with those writes recorded in advance.
+    pub fn has_missed_writes(&self, writes: &[TableId]) -> bool {
+        self.unmarked_reads.iter().any(|table| writes.contains(table))
     }
 
     /// Runs `bind` one nesting level deeper, or returns `54001` if that would exceed the depth

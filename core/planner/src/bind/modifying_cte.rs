@@ -60,7 +60,7 @@ impl Binder<'_> {
             }
         };
         let has_rows = returning.is_some();
-        let columns = returning.as_ref().map_or(Vec::new(), |(_, columns)| columns.clone());
+        let columns = returning.as_ref().map_or(Vec::new(), |clause| clause.columns.clone());
         let mut bound = BoundQuery { plan: Logical::one_row(), columns };
         self.alias_cte_columns(cte, &mut bound)?;
         let body = SubqueryBody::Dml { change, is_referenced: false };

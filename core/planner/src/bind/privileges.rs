@@ -12,16 +12,18 @@ use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::{Required, Requirement};
+use basalt_catalog::catalog::relation_kind_name;
 use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{SessionStmt, Stmt, object_name};
+use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
 use basalt_types::privilege::Privileges;
-use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
 use sqlparser::ast::LockClause;
 use sqlparser::tokenizer::Span;
 
@@ -171,7 +173,8 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Records the requirements of `LOCK TABLE`. Does nothing for other statements.
+    /// Records the requirements of `LOCK TABLE`, and the tables to lock as the statement's reads.
+    /// Does nothing for other statements.
     pub fn require_table_locks(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
         let SessionStmt::Lock { tables, mode, .. } = stmt else { return Ok(()) };
         let any = match mode.as_str() {
@@ -179,9 +182,33 @@ impl Binder<'_> {
             "ROW EXCLUSIVE" => Privileges::WRITE,
             _ => Privileges::WRITE - Privileges::INSERT,
         };
-        for name in tables {
-            let id = self.relation(name).map_err(without_position)?.id();
-            self.require(Requirement::Relation(id, any));
+        let mut worklist = Vec::new();
+        for name in tables.iter().rev() {
+            let relation = self.relation(name).map_err(without_position)?;
+            if let Relation::Table(table) = &relation
+                && !is_lockable(table)
+            {
+                let message = format!("cannot lock relation \"{}\"", table.name);
+                let kind = relation_kind_name(table);
+                return Err(SqlError::new(SqlState::WrongObjectType, message)
+                    .with_detail(format!("This operation is not supported for {kind}s.")));
+            }
+            worklist.push((relation.id(), None));
+        }
+        // The relations that a view reads are locked too, with the privileges of its owner.
+        let (catalog, mut seen) = (self.context.catalog, BTreeSet::new());
+        while let Some((id, role)) = worklist.pop() {
+            if !seen.insert((id, role)) {
+                continue;
+            }
+            self.access
+                .required
+                .push(Required { role, requirement: Requirement::Relation(id, any) });
+            self.access.read_indirectly(id);
+            let Some(table) = catalog.table(id) else { continue };
+            let sources = table.view().into_iter().flat_map(|view| &view.sources);
+            let sources = sources.filter_map(|id| catalog.table(*id)).filter(|s| is_lockable(s));
+            worklist.extend(sources.map(|source| (source.id, Some(table.owner))));
         }
         Ok(())
     }
@@ -256,13 +283,12 @@ impl Binder<'_> {
         child: &FkTable,
         defaults: &[ColumnIndex],
     ) -> SqlResult<()> {
-        let (calls, subqueries) = (self.access.calls.len(), self.subqueries.len());
+        let calls = self.access.calls.len();
         let mut depends_on_user = child.checks.iter().any(|check| calls_catalog(&check.condition));
         for at in defaults {
             let value = self.column_default(&child.table.columns[usize::from(*at)])?;
             depends_on_user |= calls_catalog(&value);
         }
-        self.subqueries.truncate(subqueries);
         if depends_on_user || self.access.calls.len() > calls {
             self.require(Requirement::TrustOwner(child.table.id));
         }
@@ -332,6 +358,10 @@ impl Binder<'_> {
             None => Ok(()),
         }
     }
+}
+
+fn is_lockable(relation: &TableDef) -> bool {
+    matches!(relation.kind, RelationKind::Table | RelationKind::View(_))
 }
 
 /// Returns whether the user may look up names in `schema`. A session may always use its own

@@ -446,14 +446,12 @@ impl Binder<'_> {
     }
 
     /// Binds a `RETURNING` list and returns its expressions and result columns.
-    pub(super) fn returning(
+    pub(super) fn returning_list(
         &mut self,
         items: &[SelectItem],
-        scope: &Scope,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<(Vec<Expr>, Vec<ResultColumn>)> {
-        let mut at = ExprBinder::new(scope, "RETURNING");
-        let mut outputs = self.select_list(items, &mut at)?;
-        at.reject_marks()?;
+        let mut outputs = self.select_list(items, at)?;
         for (expr, column) in outputs.exprs.iter_mut().zip(&mut outputs.columns) {
             self.unknown_to_text(expr)?;
             (column.ty, column.typmod) = (expr.ty(), expr.typmod());

@@ -192,7 +192,8 @@ impl Binder<'_> {
         }
         let is_volatile = bound.plan.is_volatile();
         let mut correlation = self.pass_arguments(&mut bound.plan, arguments, &args)?;
-        if is_volatile && correlation.arguments.is_empty() && !at.scope.columns.is_empty() {
+        let has_rows = at.allows_marks || !at.scope.columns.is_empty();
+        if is_volatile && correlation.arguments.is_empty() && has_rows {
             // Add an unused correlated parameter, so that the volatile body is evaluated for every
             // row.
             let param = Expr::Param { index: OUTER_PARAM + self.outer_params, ty: SqlType::Bool };

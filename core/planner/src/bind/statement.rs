@@ -3,7 +3,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep};
+use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep, RowQuery};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
 
@@ -29,9 +29,16 @@ pub enum BoundStatement {
     },
 }
 
-/// The expressions and result columns of a `RETURNING` clause, or `None` if there is no such
-/// clause.
-pub type Returning = Option<(Vec<Expr>, Vec<ResultColumn>)>;
+/// A `RETURNING` clause, or `None` if there is no such clause.
+pub type Returning = Option<BoundReturning>;
+
+#[derive(Clone, Debug)]
+pub struct BoundReturning {
+    /// The result values, or the input row of `query` if there is one.
+    pub exprs: Vec<Expr>,
+    pub columns: Vec<ResultColumn>,
+    pub query: Option<RowQuery<Logical>>,
+}
 
 #[derive(Clone, Debug)]
 pub struct BoundInsert {
@@ -55,6 +62,7 @@ pub enum BoundConflict {
 pub struct BoundConflictUpdate {
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub condition: Option<Expr>,
+    pub query: Option<RowQuery<Logical>>,
 }
 
 #[derive(Clone, Debug)]

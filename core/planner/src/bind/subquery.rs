@@ -153,6 +153,10 @@ impl Binder<'_> {
         query: &ast::Query,
         at: &ExprBinder<'_>,
     ) -> SqlResult<SubqueryBinding> {
+        if at.is_default {
+            let message = "cannot use subquery in DEFAULT expression";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
         self.outer.push(OuterScope::new(at.scope));
         let bound = self.outside_from(|binder| binder.with_depth_check(|b| b.query(query)));

@@ -45,7 +45,7 @@ pub fn constraint_definition(
         let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
         return Some(format!("CHECK ({})", domain_condition(check, style)));
     }
-    ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
+    ring.catalog.tables.iter().find_map(|table| {
         let constraints = &table.constraints;
         if let Some(key) = constraints.foreign_keys.iter().find(|key| key.id.0 == oid) {
             let parent = ring.catalog.tables.get(key.references)?;
@@ -63,7 +63,7 @@ pub(super) fn view_definition(view: &ViewDef) -> String {
 }
 
 fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> {
-    ring.catalog.tables.iter().filter(|t| t.operable).find_map(|table| {
+    ring.catalog.tables.iter().find_map(|table| {
         let index = visible_indexes(table).into_iter().find(|i| i.oid == oid)?;
         Some((&**table, index))
     })

@@ -271,10 +271,10 @@ impl RingFunctions<'_> {
     /// Returns the schema and name of a table, index, composite type or system table.
     fn relation_name(&self, oid: u32) -> Option<(&str, &str)> {
         let tables = &self.ring.catalog.tables;
-        if let Some(table) = tables.get(TableId(oid)).filter(|table| table.operable) {
+        if let Some(table) = tables.get(TableId(oid)) {
             return Some((&table.schema, &table.name));
         }
-        for table in tables.iter().filter(|t| t.operable) {
+        for table in tables.iter() {
             if table.primary_key_id.0 == oid {
                 return Some((&table.schema, &table.primary_key_name));
             }

@@ -1,10 +1,12 @@
 //! The system catalogs for server-level objects: databases, schemas, roles, settings and access
 //! methods.
 
+use std::collections::BTreeMap;
+
 use basalt_base::NamespaceId;
 use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::DATABASE;
-use basalt_catalog::roles::{ADMIN, Membership, User};
+use basalt_catalog::roles::{ADMIN, DefaultScope, Membership, User};
 use basalt_types::SqlType::{
     Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
 };
@@ -303,18 +305,23 @@ fn valid_until(role: &User) -> Datum {
     role.valid_until.map_or(Datum::Null, Datum::Timestamp)
 }
 
-/// Returns a role's settings as an array of items such as `search_path=app`, or NULL if it has
-/// none.
-fn config(user: &User) -> Datum {
-    if user.settings.is_empty() {
-        return Datum::Null;
-    }
-    array(user.settings.iter().map(|(name, value)| text(format!("{name}={value}"))))
+/// Returns parameter values as an array of items such as `search_path=app`.
+fn config_array(values: &BTreeMap<String, String>) -> Datum {
+    array(values.iter().map(|(name, value)| text(format!("{name}={value}"))))
+}
+
+/// Returns the values that `ALTER ROLE … SET` has given `role`, or NULL if there are none.
+fn config(view: &VirtualTableContext<'_>, role: &User) -> Datum {
+    let scope = DefaultScope { role: role.id, in_database: false };
+    view.ring.catalog.users.defaults.by_scope.get(&scope).map_or(Datum::Null, config_array)
 }
 
 fn role_settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let users = view.ring.catalog.users.iter().filter(|user| !user.settings.is_empty());
-    users.map(|user| vec![Datum::Oid(0), Datum::Oid(user.id.0), config(user)]).collect()
+    let row = |(scope, values): (&DefaultScope, _)| {
+        let database = if scope.in_database { DATABASE_OID } else { 0 };
+        vec![Datum::Oid(database), Datum::Oid(scope.role.0), config_array(values)]
+    };
+    view.ring.catalog.users.defaults.by_scope.iter().map(row).collect()
 }
 
 fn roles(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -322,7 +329,7 @@ fn roles(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let mut row = vec![text(role.name.as_str())];
         row.extend(flags(role, &[Superuser, Inherit, CreateRole, CreateDb, Login, Replication]));
         row.extend([Datum::Int4(role.connection_limit), text(HIDDEN_PASSWORD), valid_until(role)]);
-        row.extend([Datum::Bool(role.has(BypassRls)), config(role), Datum::Oid(role.id.0)]);
+        row.extend([Datum::Bool(role.has(BypassRls)), config(view, role), Datum::Oid(role.id.0)]);
         row
     };
     view.ring.catalog.users.iter().map(row).collect()
@@ -353,7 +360,7 @@ fn login_roles(view: &VirtualTableContext<'_>, password: fn(&User) -> Datum) -> 
     let row = |role: &User| {
         let mut row = vec![text(role.name.as_str()), Datum::Oid(role.id.0)];
         row.extend(flags(role, &[CreateDb, Superuser, Replication, BypassRls]));
-        row.extend([password(role), valid_until(role), config(role)]);
+        row.extend([password(role), valid_until(role), config(view, role)]);
         row
     };
     view.ring.catalog.users.iter().filter(|role| role.has(Login)).map(row).collect()

@@ -49,21 +49,15 @@ const PORTABLE: [&str; 10] = [
 ];
 
 /// The queries for definitions and access control lists, which Basalt formats in its own way.
-///
-/// The schema with which Basalt qualifies a type in a definition depends on the types of the same
-/// name that other programs have created. The queries therefore remove the qualification.
 const BASALT_ONLY: [&str; 5] = [
-    "select c.relname, c.relacl::text, regexp_replace(case when c.relkind = 'i' \
-     then pg_get_indexdef(c.oid) when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end, \
-     'app[0-9]*_main.', '', 'g') as definition from {relations}",
-    "select c.relname, a.attname, a.attacl::text, \
-     regexp_replace(pg_get_expr(d.adbin, d.adrelid), 'app[0-9]*_main.', '', 'g') \
-     as default_value from {relations} \
+    "select c.relname, c.relacl::text, case when c.relkind = 'i' then pg_get_indexdef(c.oid) \
+     when c.relkind in ('v', 'm') then pg_get_viewdef(c.oid) end as definition from {relations}",
+    "select c.relname, a.attname, a.attacl::text, pg_get_expr(d.adbin, d.adrelid) \
+     from {relations} \
      join pg_attribute a on a.attrelid = c.oid and a.attrelid >= 16384 and c.relkind = 'r' \
      and not a.attisdropped \
      left join pg_attrdef d on d.adrelid = c.oid and d.adnum = a.attnum",
-    "select k.conname, regexp_replace(pg_get_constraintdef(k.oid), 'app[0-9]*_main.', '', 'g') \
-     as definition from pg_constraint k \
+    "select k.conname, pg_get_constraintdef(k.oid) from pg_constraint k \
      join pg_namespace n on n.oid = k.connamespace where starts_with(n.nspname, 'app_')",
     "select n.nspname, n.nspacl::text, d.defaclobjtype, d.defaclacl::text from pg_namespace n \
      left join pg_default_acl d on d.defaclnamespace = n.oid where starts_with(n.nspname, 'app_')",
