@@ -284,6 +284,7 @@ impl Plan {
         let all = [
             (SetupOption::Bulk, self.has_op(|op| op.is_bulk())),
             (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
+            (SetupOption::Events, self.has_op(|op| op.uses_notifications())),
             (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
             (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
             (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),
@@ -311,7 +312,7 @@ impl Plan {
     }
 
     /// Returns whether any client has an operation that satisfies the predicate.
-    pub fn has_op(&self, predicate: fn(&Op) -> bool) -> bool {
+    pub fn has_op(&self, predicate: impl Fn(&Op) -> bool) -> bool {
         self.clients.iter().flat_map(|client| &client.ops).any(predicate)
     }
 

@@ -27,7 +27,7 @@ pub fn check(history: &History) -> Result<(), String> {
     for operation in &operations {
         let Some(rows) = history.rows_read(operation) else { continue };
         match operation.invocation.op {
-            Op::BankRead | Op::Snapshot => {
+            Op::BankRead | Op::Snapshot | Op::ExportSnapshot { .. } => {
                 let balances = parse_balances(rows)?;
                 let (base, pending) = expected_balances(&all_transfers, operation);
                 check_reachable(&balances, base, &pending)

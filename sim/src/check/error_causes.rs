@@ -7,6 +7,7 @@
 //! | cause | explains |
 //! |---|---|
 //! | a fault or a change of leader | any error and any unknown outcome |
+//! | an earlier fault | the disconnection of a listener |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
@@ -212,6 +213,10 @@ impl FailedOperation<'_> {
     /// unnoticed at any time after the client's last successful operation.
     fn exposure(&self) -> Period {
         let during = period(self.operation);
+        // The loss of a notification is reported only when the fault has healed.
+        if self.operation.invocation.op == Op::Listen && self.code == "57P01" {
+            return Period { from_ns: 0, ..during };
+        }
         if self.code.starts_with(|first: char| first.is_ascii_digit()) {
             return during;
         }
@@ -236,7 +241,7 @@ impl FailedOperation<'_> {
     }
 
     fn overlaps_schema_change(&self) -> bool {
-        self.overlaps(|other| matches!(other.invocation.op, Op::Schema { .. }))
+        self.overlaps(|other| other.invocation.op.is_ddl())
     }
 
     /// Returns whether an operation that `is_selected` accepts may have been in progress on the
@@ -275,7 +280,7 @@ fn table_of(op: Op) -> Table {
         | Op::ItemDelete { .. }
         | Op::ItemDeleteGroup { .. } => Table::Items,
         Op::BatchInsert { .. } => Table::Batches,
-        Op::Family { .. } => Table::Family,
+        Op::Family { .. } | Op::Race { .. } => Table::Family,
         Op::ScratchInsert { .. } | Op::ScratchBlock { .. } => Table::Scratch,
         Op::Transaction(_) => Table::Lists,
         _ if op.is_bulk() => Table::Bulk,

@@ -12,6 +12,7 @@ mod cross_check;
 mod ddl;
 mod disturbances;
 mod error_causes;
+mod exported_snapshots;
 mod handovers;
 mod indexes;
 mod leases;
@@ -323,10 +324,11 @@ pub fn check_history(
     waivers: &Waivers,
     causes: Option<&ErrorCauses>,
 ) -> Option<Failure> {
-    let checkers: [(Check, HistoryChecker); 10] = [
+    let checkers: [(Check, HistoryChecker); 11] = [
         (Check::Acks, acknowledged_writes::check),
         (Check::Linearizability, linearizability::check),
         (Check::Invariants, accounts::check),
+        (Check::Invariants, exported_snapshots::check),
         (Check::Invariants, sequences_fk::check),
         (Check::Invariants, read_committed::check),
         (Check::Sql, private_rows::check),

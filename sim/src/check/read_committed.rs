@@ -78,7 +78,7 @@ mod tests {
     use crate::workload::Race;
 
     fn op(action: RaceAction) -> Op {
-        Op::Race { race: Race { action, is_read_committed: true, pause_us: 0 } }
+        Op::Race { race: Race { action, is_read_committed: true, pause_us: 0, ddl: None } }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::plan::{
     SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
-use crate::workload::{Op, SchemaChange, Step};
+use crate::workload::{Op, SchemaChange, Step, TableChange};
 
 /// A subset of the plans of a scenario.
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +101,20 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     // Races at READ COMMITTED.
     (ordinary("clock", |plan| is_alone(plan) && races(plan)), &["SkipParentLock"]),
     (ordinary("txn", |plan| is_sharded(plan) && races(plan)), &["SkipStatementValidation"]),
+    (
+        hot("hot-calm", Rewrites, |plan| {
+            is_alone(plan)
+                && is_plain(plan)
+                && changes_in_block(plan, TableChange::TruncateChildren)
+        }),
+        &["RewriteIgnoresForeignKeys"],
+    ),
+    // Exported snapshots and notifications.
+    (hot("hot-calm", Exports, |plan| is_alone(plan) && is_plain(plan)), &["ImportNewestSnapshot"]),
+    (
+        hot("hot-failover", Notifications, |plan| is_one_set(plan) && has(plan, NetIsolateLeader)),
+        &["ForgetLostNotification"],
+    ),
     // Replication and recovery.
     (
         hot("hot-failover", Inserts, |plan| is_one_set(plan) && has(plan, NetIsolateLeader)),
@@ -345,6 +359,12 @@ fn is_plain(plan: &Plan) -> bool {
 
 fn races(plan: &Plan) -> bool {
     is_plain(plan) && plan.has_op(|op| matches!(op, Op::Race { .. }))
+}
+
+fn changes_in_block(plan: &Plan, change: TableChange) -> bool {
+    plan.has_op(
+        |op| matches!(op, Op::Race { race } if race.ddl.is_some_and(|ddl| ddl.change == change)),
+    )
 }
 
 fn only_migrates(plan: &Plan) -> bool {

@@ -164,7 +164,8 @@ fn generate_limits(
         limits.push((ENTRY_ROWS, rng.range(1, 8)));
     }
     // Time passes between small slices, which would make large tables slow.
-    let has_small_tables = !matches!(contention, Contention::Bulk | Contention::Inserts);
+    let has_small_tables =
+        !matches!(contention, Contention::Bulk | Contention::Inserts | Contention::Notifications);
     if has_small_tables && stress != Stress::Outage && rng.below(5) == 0 {
         limits.push((SLICE_ROWS, rng.range(2, 8)));
     }
@@ -194,7 +195,7 @@ fn generate_limits(
 
 /// Returns `steps`, and the steps of schema changes if `plan` has any.
 fn with_schema_steps(plan: &Plan, steps: &[ProtocolStep]) -> Vec<ProtocolStep> {
-    let changes_schema = Contention::of_seed(plan.seed) == Contention::Schema;
+    let changes_schema = plan.has_op(|op| op.is_ddl());
     [steps, &ProtocolStep::OF_SCHEMA_CHANGES.repeat(if changes_schema { 2 } else { 0 })].concat()
 }
 

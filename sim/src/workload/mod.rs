@@ -9,12 +9,15 @@
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
+mod block_ddl;
 mod bulk_transaction;
 mod client;
 mod ddl;
+mod exported_snapshot;
 mod generate;
 mod history;
 mod multi_statement;
+mod notifications;
 mod op;
 mod pg;
 pub mod program;
@@ -25,6 +28,7 @@ mod snapshot_read;
 mod transaction;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
+pub use block_ddl::TableChange;
 pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
 pub use generate::contended::{Contention, generate_contended, generate_probe};
 pub use generate::{

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::batched_statements::Message;
+use super::exported_snapshot::NO_SUCH_SNAPSHOT;
 use super::read_committed::Race;
 use super::settings::SettingSteps;
 use super::transaction::Transaction;
@@ -135,6 +136,23 @@ pub enum Op {
     Orphans,
     /// Reads all accounts twice in a read-only transaction.
     Snapshot,
+    /// Exports a snapshot under the unique number `name`, and reads all accounts in it.
+    ExportSnapshot {
+        name: i64,
+    },
+    /// Reads all accounts in the snapshot of another client.
+    ImportSnapshot,
+    /// Inserts a row with a new ID into `events` and sends the ID as a notification.
+    Notify {
+        id: i64,
+    },
+    /// Does the same as `Notify` in a transaction block, which commits or rolls back.
+    NotifyBlock {
+        id: i64,
+        commits: bool,
+    },
+    /// Listens for a while and compares the notifications with `events`.
+    Listen,
     /// Runs a transaction block that competes with those of other clients.
     Race {
         race: Race,
@@ -298,6 +316,9 @@ impl Op {
             Op::Write { key, value } => Op::Write { key, value: value + mark },
             Op::PairWrite { pair, value } => Op::PairWrite { pair, value: value + mark },
             Op::Insert { id } => Op::Insert { id: id + mark },
+            Op::ExportSnapshot { name } => Op::ExportSnapshot { name: name + mark },
+            Op::Notify { id } => Op::Notify { id: id + mark },
+            Op::NotifyBlock { id, commits } => Op::NotifyBlock { id: id + mark, commits },
             Op::ScratchInsert { id } => Op::ScratchInsert { id: id + mark },
             Op::ScratchBlock { id, pause_us } => Op::ScratchBlock { id: id + mark, pause_us },
             Op::Message { first, message } => Op::Message { first: first + mark, message },
@@ -328,6 +349,9 @@ impl Op {
                 | Op::BulkReadAll
                 | Op::Orphans
                 | Op::Snapshot
+                | Op::ExportSnapshot { .. }
+                | Op::ImportSnapshot
+                | Op::Listen
                 | Op::ScratchRead
                 | Op::ScratchListed
                 | Op::Settings { .. }
@@ -345,6 +369,10 @@ impl Op {
                 | Op::BulkBlock
                 | Op::Race { .. }
                 | Op::Snapshot
+                | Op::ExportSnapshot { .. }
+                | Op::ImportSnapshot
+                | Op::NotifyBlock { .. }
+                | Op::Listen
                 | Op::Settings { .. }
         )
     }
@@ -405,6 +433,7 @@ impl Op {
         match self {
             Op::Write { .. }
             | Op::Insert { .. }
+            | Op::Notify { .. }
             | Op::OwnUpdate { .. }
             | Op::ItemInsert { .. }
             | Op::ScratchInsert { .. }
@@ -432,6 +461,8 @@ impl Op {
             | Op::ScratchInsert { .. }
             | Op::ScratchBlock { .. }
             | Op::Race { .. }
+            | Op::Notify { .. }
+            | Op::NotifyBlock { .. }
             | Op::Family { .. } => 1,
             Op::Message { message, .. } => message.committed_ids(0).len() as u64,
             Op::BatchInsert { rows, .. } | Op::BulkInsert { rows, .. } => rows,
@@ -468,6 +499,16 @@ impl Op {
         matches!(self, Op::TakeNumber | Op::Family { .. } | Op::Orphans | Op::Race { .. })
     }
 
+    /// Returns whether the operation needs the `events` table.
+    pub fn uses_notifications(self) -> bool {
+        matches!(self, Op::Notify { .. } | Op::NotifyBlock { .. } | Op::Listen)
+    }
+
+    /// Returns whether the operation changes the schema.
+    pub fn is_ddl(self) -> bool {
+        matches!(self, Op::Schema { .. } | Op::Race { race: Race { ddl: Some(_), .. } })
+    }
+
     /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
     /// `code`. The checks verify whether that state was possible.
     pub fn may_fail_with(self, code: &str) -> bool {
@@ -479,6 +520,7 @@ impl Op {
             Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => false,
             Op::Family { .. } => code == "23503",
             Op::Race { race } => race.may_fail_with(code),
+            Op::ImportSnapshot => code == NO_SUCH_SNAPSHOT,
             Op::BulkBlock | Op::Snapshot => matches!(code, "40001" | "40P01"),
             Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,
             Op::Schema { change } => code == change.expected_sqlstate(),

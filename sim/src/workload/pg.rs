@@ -12,6 +12,7 @@
 //! | `bulk` | none | thousands of rows per client, updated together; created only if needed |
 //! | `parents`, `children` | none | a foreign key |
 //! | `counters`, `claims` | three counters | races at READ COMMITTED |
+//! | `events` | none | one row per notification |
 //! | `scratch` | does not exist | a table that is created and dropped during the run |
 //! | `lists` | `id` from 0, `items` empty | list-append transactions, which also add rows |
 //!
@@ -30,10 +31,12 @@ use bytes::{Bytes, BytesMut};
 
 use super::bulk_transaction::{self, BulkScript};
 use super::ddl::ScratchScript;
+use super::exported_snapshot::{ExportScript, ImportScript};
 use super::history::BlockReads;
 use super::multi_statement::{
     AMBIGUOUS_SQLSTATES, MultiStatementOp, ScriptedTransaction, Statement, TRANSIENT_SQLSTATES,
 };
+use super::notifications::{self, ListenScript, NotifyScript};
 use super::op::{
     ACCOUNT_START, ACCOUNTS, BATCH_ROWS_MAX, DUPLICATE_PRIMARY_KEY, ForeignKeyChange, GROUPS, Item,
     ItemChange, ItemKey, OWN_MODULUS, Op, PAIRS, REGISTERS, SchemaChange, UNIQUES, text,
@@ -136,6 +139,8 @@ pub enum Value {
     Null,
     Number(i64),
     Text(String),
+    /// A string that must be part of the SQL text, because its statement takes no parameters.
+    Literal(String),
 }
 
 impl Value {
@@ -143,7 +148,7 @@ impl Value {
         match self {
             Value::Null => None,
             Value::Number(number) => Some(number.to_string()),
-            Value::Text(text) => Some(text.clone()),
+            Value::Text(text) | Value::Literal(text) => Some(text.clone()),
         }
     }
 
@@ -151,7 +156,7 @@ impl Value {
         match self {
             Value::Null => "NULL".to_owned(),
             Value::Number(number) => number.to_string(),
-            Value::Text(text) => format!("'{text}'"),
+            Value::Text(text) | Value::Literal(text) => format!("'{text}'"),
         }
     }
 }
@@ -311,7 +316,8 @@ impl PgWire {
     /// statement. The choice depends on the client ID, so that a run exercises all three.
     fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
-        match client % 4 {
+        let has_literal = parameters.iter().any(|value| matches!(value, Value::Literal(_)));
+        match if has_literal { 0 } else { client % 4 } {
             0 => client::query(out, &inline(sql, &parameters)),
             1 | 2 => {
                 let texts: Vec<_> = parameters.iter().map(Value::text).collect();
@@ -385,6 +391,12 @@ fn start_multi_statement(client: u16, op: Op) -> Box<dyn MultiStatementOp> {
         Op::BulkBlock => Box::new(ScriptedTransaction::new(BulkScript::new(client))),
         Op::Race { race } => Box::new(ScriptedTransaction::new(RaceScript::new(race))),
         Op::Snapshot => Box::new(ScriptedTransaction::new(SnapshotScript::default())),
+        Op::ExportSnapshot { name } => Box::new(ScriptedTransaction::new(ExportScript::new(name))),
+        Op::ImportSnapshot => Box::new(ScriptedTransaction::new(ImportScript::default())),
+        Op::NotifyBlock { id, commits } => {
+            Box::new(ScriptedTransaction::new(NotifyScript { id, commits }))
+        }
+        Op::Listen => Box::new(ScriptedTransaction::new(ListenScript::default())),
         Op::Settings { steps } => Box::new(SettingsOp::new(steps)),
         other => unreachable!("{other:?} is a single request"),
     }
@@ -452,6 +464,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::MovingBuckets, "ALTER SYSTEM SET governor_balance_leaders_period = 1"),
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET governor_handover_timeout = 0"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
+        (SetupOption::Events, notifications::SETUP),
     ];
     let always = always.into_iter().map(|step| (None, step));
     // These run first, so that `IF NOT EXISTS` skips the default definitions.
@@ -553,10 +566,16 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::TakeNumber => ("SELECT nextval('numbers')", vec![]),
         Op::Family { change } => foreign_key_statement(change),
         Op::Orphans => (
-            "SELECT count(*) FROM children c LEFT JOIN parents p ON p.p = c.p WHERE p.p IS NULL",
+            "SELECT count(*) FROM children c LEFT JOIN parents p ON p.p = c.p \
+             WHERE p.p IS NULL AND NOT EXISTS (SELECT FROM counters WHERE k = -1)",
             vec![],
         ),
+        Op::Notify { id } => (notifications::NOTIFY, vec![id]),
         Op::Transaction(_)
+        | Op::ExportSnapshot { .. }
+        | Op::ImportSnapshot
+        | Op::NotifyBlock { .. }
+        | Op::Listen
         | Op::ScratchBlock { .. }
         | Op::BulkBlock
         | Op::Race { .. }

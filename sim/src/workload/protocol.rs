@@ -10,6 +10,8 @@ pub enum SetupOption {
     Bulk,
     /// Creates a sequence and two tables linked by a foreign key.
     SequenceAndForeignKey,
+    /// Creates the table that records notifications.
+    Events,
     /// Creates the insert-only table without a primary key.
     Keyless,
     /// Shards the `items` table across all replica sets.

@@ -8,6 +8,7 @@ use basalt_core::pgwire::client::Reply;
 use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
 
+use super::block_ddl::BlockDdl;
 use super::history::Rows;
 use super::multi_statement::{Script, Statement};
 use super::op::{ForeignKeyChange, Op};
@@ -21,7 +22,7 @@ pub const SETUP: [&str; 3] = [
     "CREATE TABLE IF NOT EXISTS claims (id BIGINT PRIMARY KEY, u BIGINT UNIQUE)",
 ];
 /// The number of counters of each of the two kinds.
-const COUNTERS: u64 = 3;
+pub const COUNTERS: u64 = 3;
 /// The number of clients. The last one uses SERIALIZABLE.
 const CLIENTS: i64 = 3;
 /// The key of the parent row of round 0. Other clients use only lower keys.
@@ -35,6 +36,8 @@ pub struct Race {
     pub is_read_committed: bool,
     /// The average pause between the statements, in microseconds.
     pub pause_us: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ddl: Option<BlockDdl>,
 }
 
 /// The writes of a [`Race`].
@@ -67,6 +70,7 @@ impl Race {
     pub fn may_fail_with(self, code: &str) -> bool {
         match self.action {
             _ if matches!(code, "40001" | "40P01") => true,
+            _ if self.ddl.is_some_and(|ddl| ddl.may_fail_with(code)) => true,
             RaceAction::Increment { .. } => false,
             RaceAction::Claim { .. } => code == "23505",
             RaceAction::AddChild { .. } => matches!(code, "23503" | "23505"),
@@ -88,7 +92,19 @@ impl RaceScript {
         RaceScript { race, counters: Rows::new() }
     }
 
-    /// Returns the statements between `BEGIN` and `COMMIT`.
+    /// Returns `BEGIN` and the other statements that precede the writes.
+    fn prologue(&self) -> Vec<&'static str> {
+        let begin = match self.race.is_read_committed {
+            true => "BEGIN ISOLATION LEVEL READ COMMITTED",
+            false => "BEGIN ISOLATION LEVEL SERIALIZABLE",
+        };
+        [begin]
+            .into_iter()
+            .chain(self.race.ddl.into_iter().flat_map(BlockDdl::before_writes))
+            .collect()
+    }
+
+    /// Returns the statements of the block's action.
     fn body(&self) -> Vec<Statement> {
         let statement = |sql, parameters: &[Option<i64>]| Statement {
             parameters: parameters.iter().copied().map(Value::from).collect(),
@@ -122,15 +138,14 @@ impl RaceScript {
 
 impl Script for RaceScript {
     fn statement(&self, at: usize) -> Option<Statement> {
-        let begin = Statement::plain(match self.race.is_read_committed {
-            true => "BEGIN ISOLATION LEVEL READ COMMITTED",
-            false => "BEGIN ISOLATION LEVEL SERIALIZABLE",
-        });
-        [begin].into_iter().chain(self.body()).chain([Statement::plain("COMMIT")]).nth(at)
+        let epilogue = self.race.ddl.into_iter().flat_map(BlockDdl::after_writes).chain(["COMMIT"]);
+        let prologue = self.prologue().into_iter().map(Statement::plain);
+        prologue.chain(self.body()).chain(epilogue.map(Statement::plain)).nth(at)
     }
 
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
-        if matches!(self.race.action, RaceAction::Increment { .. }) && matches!(at, 1 | 2) {
+        let reads_counter = matches!(at.checked_sub(self.prologue().len()), Some(0 | 1));
+        if matches!(self.race.action, RaceAction::Increment { .. }) && reads_counter {
             match rows(reply)?.as_slice() {
                 [counter] => self.counters.push(*counter),
                 other => return Err(format!("statement {at} of {self:?} returned {other:?}")),
@@ -176,7 +191,7 @@ pub fn generate_race_clients(chaos_ms: u64, topology: &Topology, rng: &mut Rng) 
                 ops.push(Op::Family { change: ForeignKeyChange::AddParent(p) });
             }
             let is_read_committed = client + 1 < CLIENTS;
-            ops.push(Op::Race { race: Race { action, is_read_committed, pause_us } });
+            ops.push(Op::Race { race: Race { action, is_read_committed, pause_us, ddl: None } });
         }
         let dc = rng.below(u64::from(topology.dcs())) as u8;
         ClientPlan { dc, think_us, ops, followers: 0, stays_on: None }

@@ -10,7 +10,9 @@ use super::{
     scratch_read, settings, snapshot, transfer, unique, write,
 };
 use crate::plan::{ClientPlan, Topology};
-use crate::workload::op::{Op, SchemaChange};
+use crate::workload::block_ddl::{BlockDdl, TableChange};
+use crate::workload::op::{ForeignKeyChange, Op, SchemaChange};
+use crate::workload::read_committed::{COUNTERS, Race, RaceAction};
 use crate::workload::transaction::{
     add_long_updates, add_slow_transactions, generate_contended_transactions,
 };
@@ -36,12 +38,32 @@ pub enum Contention {
     ForeignKeys,
     /// Insert-only rows, implicit transactions and settings.
     Inserts,
+    /// Blocks that rewrite or truncate tables or change their foreign key, while other blocks write
+    /// to those tables, mostly at READ COMMITTED.
+    Rewrites,
+    /// Transfers, read by transactions that share an exported snapshot.
+    Exports,
+    /// `LISTEN` and `NOTIFY`.
+    Notifications,
 }
 
 impl Contention {
-    pub const ALL: [Contention; 9] = {
+    pub const ALL: [Contention; 12] = {
         use Contention::*;
-        [Lists, Bank, Schema, Items, SlowLists, Bulk, Registers, ForeignKeys, Inserts]
+        [
+            Lists,
+            Bank,
+            Schema,
+            Items,
+            SlowLists,
+            Bulk,
+            Registers,
+            ForeignKeys,
+            Inserts,
+            Rewrites,
+            Exports,
+            Notifications,
+        ]
     };
 
     /// Returns the workload of `seed`. Workloads take turns, so that a short sweep covers them all.
@@ -73,6 +95,9 @@ impl Contention {
             Contention::Inserts => {
                 vec![(8, insert), (3, message), (1, read_inserted), (1, settings)]
             }
+            Contention::Rewrites => vec![(8, racing_block), (3, restock), (2, orphans)],
+            Contention::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
+            Contention::Notifications => vec![(1, notify)],
         }
     }
 }
@@ -118,8 +143,12 @@ const FOCUSES: &[Focus] = {
 const OPS: u64 = 120;
 /// The maximum number of rows that one statement inserts.
 const ROWS_MAX: u64 = 30;
+/// The number of parent rows that racing blocks compete for.
+const RACE_PARENTS: u64 = 2;
 /// The average pause between schema changes, which leaves time for statements to succeed.
 const DDL_THINK_US: u64 = 25_000;
+/// The average pause between notifications, which keeps their table small.
+const NOTIFY_THINK_US: u64 = 30_000;
 
 /// Generates the clients of a contended workload for a fault phase of `chaos_ms`.
 pub fn generate_contended(
@@ -147,6 +176,14 @@ pub fn generate_contended(
             clients.push(ddl_client(count, focus, rng));
             clients.extend(generate_contended_transactions(focus.list_clients, rng));
         }
+        Contention::Rewrites => clients.push(rewriting_client(count, rng)),
+        Contention::Exports => {
+            clients.push(client_of(|k| Op::ExportSnapshot { name: unique(count, k) }));
+        }
+        Contention::Notifications => {
+            clients.iter_mut().for_each(|client| client.think_us = NOTIFY_THINK_US);
+            clients[..2].fill(client_of(|_| Op::Listen));
+        }
         Contention::Registers | Contention::Inserts => {
             clients.iter_mut().take(2).for_each(|client| client.followers = 1);
         }
@@ -170,8 +207,12 @@ pub fn generate_probe(client: u16, key: u64) -> ClientPlan {
 }
 
 fn client_with(weights: &Weights, client: u16, rng: &mut Rng) -> ClientPlan {
-    let ops = (0..OPS).map(|k| weights.op(client, k, rng)).collect();
-    ClientPlan { dc: 0, think_us: 0, ops, followers: 0, stays_on: None }
+    client_of(|k| weights.op(client, k, rng))
+}
+
+/// Returns a client without think time whose operation number `k` is `op(k)`.
+fn client_of(op: impl FnMut(u64) -> Op) -> ClientPlan {
+    ClientPlan { dc: 0, think_us: 0, ops: (0..OPS).map(op).collect(), followers: 0, stays_on: None }
 }
 
 fn ddl_client(client: u16, focus: &Focus, rng: &mut Rng) -> ClientPlan {
@@ -181,8 +222,68 @@ fn ddl_client(client: u16, focus: &Focus, rng: &mut Rng) -> ClientPlan {
         (_, 0) => schema(client, k, 1, rng),
         _ => Op::Schema { change: *changes.next().expect("a cycle has no end") },
     };
-    let ops = (0..OPS).map(op).collect();
-    ClientPlan { dc: 0, think_us: DDL_THINK_US, ops, followers: 0, stays_on: None }
+    ClientPlan { think_us: DDL_THINK_US, ..client_of(op) }
+}
+
+/// Generates a client whose racing blocks repeat a cycle of schema changes and write to the changed
+/// tables. After each block it looks for orphans, which later writes would soon remove.
+fn rewriting_client(client: u16, rng: &mut Rng) -> ClientPlan {
+    let cycle = *rng.choose(TableChange::CYCLES).expect("not empty");
+    let op = |k: u64| {
+        if k % 2 == 1 {
+            return Op::Orphans;
+        }
+        let change = cycle[k as usize / 2 % cycle.len()];
+        let action = match change {
+            TableChange::RewriteCounters => increment(rng),
+            TableChange::RewriteClaims => claim(client, k),
+            _ => family_action(client, k, rng),
+        };
+        Op::Race { race: Race { ddl: Some(BlockDdl::generate(change, rng)), ..race(action, rng) } }
+    };
+    ClientPlan { think_us: DDL_THINK_US / 2, ..client_of(op) }
+}
+
+fn racing_block(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+    let action = match rng.below(8) {
+        0 | 1 => increment(rng),
+        2 => claim(client, k),
+        _ => family_action(client, k, rng),
+    };
+    Op::Race { race: race(action, rng) }
+}
+
+fn race(action: RaceAction, rng: &mut Rng) -> Race {
+    Race { action, is_read_committed: rng.below(4) != 0, pause_us: 3_000, ddl: None }
+}
+
+fn increment(rng: &mut Rng) -> RaceAction {
+    let (upserted, locked) = (rng.below(COUNTERS), COUNTERS + rng.below(COUNTERS));
+    RaceAction::Increment { upserted: upserted as i64, locked: locked as i64 }
+}
+
+/// Returns a claim of the value that the other clients claim at about the same time.
+fn claim(client: u16, k: u64) -> RaceAction {
+    RaceAction::Claim { id: unique(client, k), u: k as i64 / 8 }
+}
+
+fn family_action(client: u16, k: u64, rng: &mut Rng) -> RaceAction {
+    let (id, p) = (unique(client, k), rng.below(RACE_PARENTS) as i64);
+    if rng.below(2) == 0 { RaceAction::AddChild { id, p } } else { RaceAction::RemoveParent { p } }
+}
+
+/// Generates a write after which a parent can get children or be removed again.
+fn restock(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
+    let change = [ForeignKeyChange::AddParent, ForeignKeyChange::RemoveChildren];
+    let change = change[usize::from(rng.below(3) == 0)];
+    Op::Family { change: change(rng.below(RACE_PARENTS) as i64) }
+}
+
+fn notify(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+    match rng.below(4) {
+        0 | 1 => Op::Notify { id: unique(client, k) },
+        kind => Op::NotifyBlock { id: unique(client, k), commits: kind == 2 },
+    }
 }
 
 fn small_bulk(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {

@@ -1,0 +1,43 @@
+//! Checks that all transactions that share an exported snapshot read the same balances. The
+//! exporter's own read is verified by the `accounts` check.
+
+use std::collections::BTreeMap;
+
+use crate::workload::{History, Op};
+
+/// Checks the reads of all exporters and importers, and returns the first mismatch.
+pub fn check(history: &History) -> Result<(), String> {
+    let mut snapshots = BTreeMap::new();
+    for operation in history.operations() {
+        let Some(rows) = history.rows_read(&operation) else { continue };
+        let (name, balances) = match (operation.invocation.op, rows.as_slice()) {
+            (Op::ExportSnapshot { name }, balances) => (name, balances),
+            (Op::ImportSnapshot, [balances @ .., (name, None)]) => (*name, balances),
+            _ => continue,
+        };
+        let first = *snapshots.entry(name).or_insert(balances);
+        if first != balances {
+            return Err(format!("snapshot {name} was read as {first:?} and as {balances:?}"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::Outcome;
+
+    #[test]
+    fn importer_must_match_its_exporter() {
+        let run = |name, balance| {
+            check(&History::sequential([
+                (0, Op::ExportSnapshot { name: 7 }, Outcome::Ok(vec![(0, Some(100))])),
+                (1, Op::ImportSnapshot, Outcome::Ok(vec![(0, Some(balance)), (name, None)])),
+            ]))
+        };
+        assert_eq!(run(7, 100), Ok(()));
+        assert_eq!(run(8, 99), Ok(()));
+        assert!(run(7, 99).is_err());
+    }
+}
