@@ -99,6 +99,8 @@ impl State {
     pub fn run_maintenance(&mut self) {
         self.shard.iter_mut().for_each(ShardReplica::run_maintenance);
         self.expire_transactions();
+        self.expire_streams();
+        self.expire_held_writes();
         self.transactions.locks.continue_releasing();
         self.abort_orphaned_intents();
         self.sync_schema();

@@ -181,12 +181,13 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
         RequestKind::CommitDraft(_) => return Some(ProtocolStep::Schema),
+        RequestKind::Stream(_) => return Some(ProtocolStep::Read),
         RequestKind::Shard { request, .. } => request,
         _ => return None,
     };
     Some(match request {
         Read { .. } | RunFragment { .. } => ProtocolStep::Read,
-        BufferWrites { .. } | Lock { .. } => ProtocolStep::Write,
+        BufferWrites { .. } | ApplyWrites { .. } | Lock { .. } => ProtocolStep::Write,
         Draft(_) => ProtocolStep::Schema,
         Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
@@ -285,6 +286,7 @@ impl<W> Inspectable for Basalt<W> {
             ("tasks waiting for the ring", usage.ring_waiters, 0),
             ("pending outbound requests", usage.requests, allowed_requests),
             ("inbound requests in progress", usage.serving, 0),
+            ("streams of rows", usage.streams, 0),
             ("governor steps in progress", usage.steps, 0),
             ("statements holding exclusive locks", usage.exclusive_locks, 0),
             ("open transactions", usage.transactions, 0),

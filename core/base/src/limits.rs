@@ -19,8 +19,8 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// The maximum total size in bytes of the keys and rows that one statement writes (54000). They
 /// form a single Raft log entry, which is replicated in one message.
 pub const WRITE_BYTES_MAX: usize = 32 << 20;
-/// The maximum size in bytes of a statement's parameters or result when forwarded between instances
-/// (54000).
+/// The maximum size in bytes of a statement or plan fragment, with its parameters, when it is sent to
+/// another instance (54000).
 pub const FORWARDED_BYTES_MAX: usize = 48 << 20;
 /// The maximum number of elements in an array (54000).
 pub const ARRAY_ELEMENTS_MAX: usize = 1 << 20;

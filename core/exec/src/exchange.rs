@@ -1,62 +1,265 @@
-//! The Gather exchange operator, and the preparation of expressions for evaluation on other
-//! instances.
+//! The operators at the receiving end of motions, and the preparation of expressions for evaluation
+//! on other instances.
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
-use basalt_base::SqlResult;
-use basalt_expr::Expr;
+use basalt_base::{SqlError, SqlResult};
 use basalt_expr::context::NoRow;
-use basalt_plan::physical::Gather;
+use basalt_expr::{EvalContext, Expr, ParamFailure};
+use basalt_plan::distribute::is_closed;
+use basalt_plan::explain::Carrier;
+use basalt_plan::fragment::{Binder, Bindings, FragmentRef};
+use basalt_plan::physical::{Motion, MotionKind, Receive, Sender};
+use basalt_types::{Datum, SqlType, binary_format};
 
-use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row, open};
-use crate::storage_reader::GatheredRows;
+use super::{ExecContext, is_deferrable_error, next_batch};
+use crate::Spool;
+use crate::motion::{Coordinator, MotionReceiver, MotionSender, Stage, StageInput};
 
-/// The operator that returns the rows of a query fragment executed on all replica sets.
+/// The operator that runs a fragment on all replica sets, after the fragments that feed it, and
+/// returns its rows.
 pub struct GatherExec<'p> {
-    plan: &'p Gather,
-    /// The source of the rows, or `None` before the first call.
-    source: Option<GatherSource<'p>>,
+    fragment: FragmentRef<'p>,
+    /// The motions below the fragment whose rows the coordinator has yet to compute, last first.
+    unsent: Vec<&'p Motion>,
+    sending: Option<Box<LocalSender<'p>>>,
+    /// The rows of the other such motions for each replica set, in order.
+    sent: Vec<SqlResult<Vec<Spool>>>,
+    /// The fragment's rows, once it has run.
+    rows: Option<MotionReceiver>,
+    count: u64,
 }
 
-enum GatherSource<'p> {
-    Results(GatheredRows),
-    /// The fragment, running over the tables' rows because its results were too large.
-    Fallback(ExecNode<'p>),
+/// A motion whose input the coordinator is executing.
+struct LocalSender<'p> {
+    /// The input, or `None` once it is exhausted.
+    input: Option<ExecNode<'p>>,
+    sender: MotionSender,
+    /// The bytes that the input's operators have reserved.
+    reserved_bytes: usize,
 }
 
 impl<'p> GatherExec<'p> {
-    pub fn new(plan: &'p Gather) -> GatherExec<'p> {
-        GatherExec { plan, source: None }
+    pub fn new(fragment: FragmentRef<'p>) -> GatherExec<'p> {
+        let mut unsent = Vec::new();
+        collect_local_motions(fragment, &mut unsent);
+        unsent.reverse();
+        GatherExec { fragment, unsent, sending: None, sent: Vec::new(), rows: None, count: 0 }
     }
 
-    fn start(&self, context: &ExecContext<'_>) -> SqlResult<GatherSource<'p>> {
-        let mut fragment = self.plan.fragment.clone();
-        fragment.try_rewrite_exprs(|expr| inline_session_values(expr, context))?;
-        Ok(match context.reader.gather(&fragment.to_bytes(), &self.plan.types)? {
-            Some(rows) => GatherSource::Results(rows),
-            None => GatherSource::Fallback(open(&self.plan.fallback)),
-        })
+    /// Returns the number of rows that a DML fragment has affected on all replica sets.
+    pub fn count(&self) -> u64 {
+        self.count
     }
+
+    /// Computes the rows that the coordinator sends to the fragments.
+    fn send_inputs(
+        &mut self,
+        coordinator: &dyn Coordinator,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<()>> {
+        while let Some(&motion) = self.unsent.last() {
+            let sending = self.sending.get_or_insert_with(|| {
+                let sender = coordinator.sender(&motion.kind);
+                Box::new(LocalSender {
+                    input: Some(open(&motion.input)),
+                    sender,
+                    reserved_bytes: 0,
+                })
+            });
+            let sent = ready!(sending.advance(&motion.kind, context));
+            context.memory.release(sending.reserved_bytes);
+            if let Some(instrumentation) = context.instrumentation {
+                instrumentation.add_traffic(Carrier::Motion(motion), sending.sender.traffic());
+            }
+            // The fragments raise such an error only if they read the input.
+            self.sent.push(match sent {
+                Err(error) if !is_deferrable_error(&error) => return Poll::Ready(Err(error)),
+                sent => sent.map(|()| sending.sender.take_spools()),
+            });
+            self.sending = None;
+            self.unsent.pop();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl LocalSender<'_> {
+    fn advance(&mut self, kind: &MotionKind, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        loop {
+            if self.sender.poll_flush()?.is_pending() {
+                context.memory.wait_for_disk();
+                return Poll::Pending;
+            }
+            let Some(input) = &mut self.input else { return Poll::Ready(Ok(())) };
+            let next = || next_batch(input, context);
+            match ready!(context.memory.track(&mut self.reserved_bytes, next))? {
+                Some(batch) => {
+                    batch.iter().try_for_each(|row| self.sender.send(row, kind, &context.eval))?;
+                }
+                None => {
+                    self.input = None;
+                    self.sender.finish()?;
+                }
+            }
+        }
+    }
+}
+
+/// Appends to `found` the motions that the coordinator sends to `fragment` and to the fragments that
+/// feed it, in the order in which [`build_stage`] needs their rows.
+fn collect_local_motions<'p>(fragment: FragmentRef<'p>, found: &mut Vec<&'p Motion>) {
+    for motion in fragment.inputs() {
+        match motion.sender {
+            Sender::Coordinator => found.push(motion),
+            Sender::ReplicaSets => collect_local_motions(FragmentRef::Motion(motion), found),
+        }
+    }
+}
+
+/// Encodes `fragment` and the fragments that feed it. `sent` has the rows of the motions that the
+/// coordinator sends.
+fn build_stage<'a>(
+    fragment: FragmentRef<'a>,
+    sent: &mut dyn Iterator<Item = SqlResult<Vec<Spool>>>,
+    context: &ExecContext<'a>,
+) -> Stage<'a> {
+    let input = |motion: &'a Motion| match motion.sender {
+        Sender::Coordinator => StageInput::Rows(sent.next().expect("every motion was computed")),
+        Sender::ReplicaSets => {
+            StageInput::Stage(build_stage(FragmentRef::Motion(motion), sent, context))
+        }
+    };
+    let inputs = fragment.inputs().into_iter().map(input).collect();
+    let mut binder = SessionBinder::new(&context.eval);
+    let encoded = fragment.encode(&mut binder);
+    let (uses_settings, instrumentation) = (binder.uses_settings, context.instrumentation);
+    Stage { fragment, encoded, inputs, uses_settings, instrumentation }
 }
 
 impl Operator for GatherExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.slice.is_exhausted() {
-            return Poll::Pending;
+        if let Some(rows) = &mut self.rows {
+            return receive(rows, context);
         }
-        let source = match self.source.take() {
-            Some(source) => source,
-            None => self.start(context)?,
+        let Some(coordinator) = context.reader.coordinator() else {
+            return Poll::Ready(Err(SqlError::internal("motion outside a distributed statement")));
         };
-        let rows = match self.source.insert(source) {
-            GatherSource::Results(rows) => rows,
-            GatherSource::Fallback(operator) => return operator.next(context),
+        ready!(self.send_inputs(coordinator, context))?;
+        let stage = build_stage(self.fragment, &mut self.sent.drain(..), context);
+        let gathered = coordinator.gather(stage)?;
+        self.count = gathered.count;
+        receive(self.rows.insert(MotionReceiver::new(gathered.rows)), context)
+    }
+}
+
+/// The operator that returns the rows that a motion has sent to a fragment.
+pub struct ReceiveExec<'p> {
+    plan: &'p Receive,
+    rows: Option<MotionReceiver>,
+}
+
+impl<'p> ReceiveExec<'p> {
+    pub fn new(plan: &'p Receive) -> ReceiveExec<'p> {
+        ReceiveExec { plan, rows: None }
+    }
+}
+
+impl Operator for ReceiveExec<'_> {
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        let rows = match &mut self.rows {
+            Some(rows) => rows,
+            rows => rows.insert(MotionReceiver::new(context.reader.take_input(self.plan.input)?)),
         };
-        let rows = rows.by_ref().take(context.slice.batch_rows());
-        let batch = rows.collect::<SqlResult<Vec<Row>>>()?;
-        context.slice.charge_rows(batch.len());
-        Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+        receive(rows, context)
+    }
+}
+
+/// Returns the next batch of `rows`, `None` at the end, or `Pending` if the statement must yield.
+fn receive(
+    rows: &mut MotionReceiver,
+    context: &ExecContext<'_>,
+) -> Poll<SqlResult<Option<Vec<Row>>>> {
+    if context.slice.is_exhausted() {
+        return Poll::Pending;
+    }
+    let Poll::Ready(batch) = rows.poll_rows(context.slice.batch_rows())? else {
+        context.memory.wait_for_disk();
+        return Poll::Pending;
+    };
+    context.slice.charge_rows(batch.len());
+    Poll::Ready(Ok((!batch.is_empty()).then_some(batch)))
+}
+
+/// The [`Binder`] that takes a fragment's values from the running statement.
+struct SessionBinder<'a> {
+    eval: &'a EvalContext<'a>,
+    bindings: Bindings,
+    /// Whether a bound expression may depend on the session's format settings.
+    uses_settings: bool,
+}
+
+impl<'a> SessionBinder<'a> {
+    fn new(eval: &'a EvalContext<'a>) -> SessionBinder<'a> {
+        let bindings = Bindings {
+            params: vec![Datum::Null; eval.params.len()],
+            failures: eval.param_failures.to_vec(),
+            transaction_time: eval.transaction_time,
+            statement_time: eval.statement_time,
+        };
+        SessionBinder { eval, bindings, uses_settings: false }
+    }
+
+    /// Replaces `expr`, which is closed, by a new parameter. An error is raised only if the fragment
+    /// evaluates the parameter.
+    fn hoist(&mut self, expr: &mut Expr) {
+        let param = self.bindings.params.len();
+        let value = expr.eval(&NoRow, self.eval).unwrap_or_else(|error| {
+            self.bindings.failures.push(ParamFailure { param, error });
+            Datum::Null
+        });
+        self.bindings.params.push(value);
+        *expr = Expr::Param { index: param, ty: expr.ty() };
+    }
+}
+
+impl Binder for SessionBinder<'_> {
+    fn bind(&mut self, expr: &mut Expr) {
+        let depends_on_session = expr.depends_on_session();
+        match &*expr {
+            Expr::Param { index, .. } => {
+                if let Some(value) = self.eval.params.get(*index) {
+                    self.bindings.params[*index] = value.clone();
+                }
+            }
+            Expr::Constant { value, ty } if !survives_encoding(value, *ty) => self.hoist(expr),
+            _ if depends_on_session && is_closed(expr) => self.hoist(expr),
+            _ => {
+                self.uses_settings |= depends_on_session;
+                expr.children_mut().into_iter().for_each(|child| self.bind(child));
+            }
+        }
+    }
+
+    fn bindings(&self) -> &Bindings {
+        &self.bindings
+    }
+}
+
+/// Returns whether the encoding of a constant preserves `value`. It uses the binary format of the
+/// type `ty`, which has no place for the name of a `regclass`, for example.
+fn survives_encoding(value: &Datum, ty: SqlType) -> bool {
+    let is_named = |value: &Datum| matches!(value, Datum::Object { .. });
+    let mut bytes = Vec::new();
+    match value {
+        Datum::Null => true,
+        Datum::Array(array) if array.iter().any(is_named) => false,
+        value => {
+            !is_named(value)
+                && binary_format::encode(ty, value, &mut bytes).is_ok()
+                && binary_format::decode(ty, &bytes).is_ok_and(|decoded| decoded == *value)
+        }
     }
 }
 

@@ -27,7 +27,8 @@
 //! | `sort`, `external_sort`, `spill_file` | sorting and spilling |
 //! | `subquery`, `recursive_cte`, `project_set` | subqueries, CTEs and set-returning functions |
 //! | `vectorized`, `vectorized_plan` | column-at-a-time execution |
-//! | `exchange`, `prefetch` | gathering the results of fragments, and batching remote reads |
+//! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
+//! | [`spool`] | buffers for results of any size |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
 //! | [`global_index`] | lookups in global unique indexes, and their maintenance |
 //! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
@@ -70,6 +71,7 @@ mod lazy_cte;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
+pub mod motion;
 pub mod operator;
 mod own_writes;
 pub mod point_query;
@@ -83,6 +85,7 @@ pub mod sink;
 mod skip_locked;
 mod sort;
 mod spill_file;
+pub mod spool;
 pub mod storage_reader;
 mod subquery;
 pub mod table_rewrite;
@@ -98,6 +101,7 @@ pub use memory::{Memory, Pool};
 pub use own_writes::OwnWrites;
 pub use prefetch::announce_inserted_nextval;
 pub use sink::{NullSink, RowSink};
+pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
     FirstRows, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
 };
@@ -114,14 +118,16 @@ use basalt_expr::regex::RegexCache;
 use basalt_expr::{EvalContext, ParamFailure};
 use basalt_parser::SessionStmt;
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::explain::{self, Instrumentation};
+use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
+use basalt_plan::fragment::{self, Fragment, FragmentRef};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
 use basalt_types::{Datum, RowWrite};
 
 use dml::DmlExec;
 use dml_finalize::DmlFinisher;
+use exchange::GatherExec;
 use lazy_cte::{CteSource, LazyCtes};
-use operator::{ExecNode, Row, open};
+use operator::{ExecNode, Operator, Row, open};
 use subquery::{SubqueryExec, SubqueryResult};
 use write_set::WriteSet;
 
@@ -264,8 +270,13 @@ pub struct Execution<'p> {
 
 /// The executing main statement, as opposed to its subqueries and CTEs.
 enum MainExec<'p> {
-    Query { operator: ExecNode<'p>, rows: u64 },
+    Query {
+        operator: ExecNode<'p>,
+        rows: u64,
+    },
     Dml(Box<DmlExec<'p>>),
+    /// DML that the owners of the target rows execute.
+    RemoteDml(Box<GatherExec<'p>>),
 }
 
 /// An executing subquery or CTE.
@@ -352,6 +363,29 @@ impl<'p> Execution<'p> {
         })
     }
 
+    /// Creates the execution of a `fragment`. With `is_instrumented`, it collects
+    /// [statistics](Execution::node_stats).
+    pub fn of_fragment(
+        fragment: &'p Fragment,
+        memory: Memory,
+        is_instrumented: bool,
+    ) -> SqlResult<Execution<'p>> {
+        let execution = Execution::new(&fragment.statement, &fragment.bindings.params, memory)?;
+        let failures = fragment.bindings.failures.clone();
+        let instrumentation = is_instrumented.then(Instrumentation::default);
+        Ok(Execution { failures, instrumentation, ..execution })
+    }
+
+    /// Returns the statistics of an instrumented fragment's nodes, in the order of
+    /// [`fragment::nodes_of`].
+    pub fn node_stats(&self) -> Vec<NodeStats> {
+        let (Some(counts), Some(source)) = (&self.instrumentation, self.prepared.plan.source())
+        else {
+            return Vec::new();
+        };
+        fragment::nodes_of(source).into_iter().map(|node| counts.stats(node)).collect()
+    }
+
     /// Sets whether foreign keys are checked at the end of the statement or deferred until commit.
     #[must_use]
     pub fn constraint_modes(self, modes: ConstraintModes) -> Execution<'p> {
@@ -363,8 +397,8 @@ impl<'p> Execution<'p> {
         self.finisher.as_mut().map_or(Vec::new(), DmlFinisher::take_deferred_checks)
     }
 
-    /// Returns whether the statement is blocked on temporary file I/O, and clears that flag. The
-    /// completion wakes the task that last called [`Execution::advance`].
+    /// Returns whether the statement is blocked on temporary file I/O or on the rows of a motion, and
+    /// clears that flag. The completion wakes the task that last called [`Execution::advance`].
     pub fn waits_for_disk(&self) -> bool {
         self.memory.take_disk_wait()
     }
@@ -383,13 +417,20 @@ impl<'p> Execution<'p> {
     ) -> Poll<SqlResult<ExecOutcome>> {
         // Clear the disk wait flag, because the I/O may have completed since the last call.
         self.memory.take_disk_wait();
-        if self.instrumentation.is_none() {
+        if sink.poll_ready()?.is_pending() {
+            self.memory.wait_for_disk();
+            return Poll::Pending;
+        }
+        if self.prepared.analyze.is_none() {
             return self.advance_plan(reader, eval, slice, sink);
         }
         let outcome = ready!(self.advance_plan(reader, eval, slice, &mut NullSink))?;
         if let Some(instrumentation) = &self.instrumentation {
             let rows = if let CommandTag::Select(rows) = outcome.tag { rows } else { 0 };
-            for line in explain::analyze_lines(self.prepared, instrumentation, rows) {
+            instrumentation.add_traffic(Carrier::Statement, traffic_of(&outcome.writes));
+            let is_distributed = reader.coordinator().is_some();
+            for line in explain::analyze_lines(self.prepared, instrumentation, rows, is_distributed)
+            {
                 sink.row(&[Datum::text(line)])?;
             }
         }
@@ -502,6 +543,10 @@ impl<'p> Execution<'p> {
                 Plan::Session(SessionStmt::SetConstraints { .. }) => {
                     return Poll::Ready(Ok(CommandTag::SetConstraints));
                 }
+                _ if prepared.access.writes_at_owners => {
+                    let gather = GatherExec::new(FragmentRef::Dml(prepared));
+                    work.insert(MainExec::RemoteDml(Box::new(gather)))
+                }
                 plan => match DmlExec::new(plan, changes) {
                     Some(change) => work.insert(MainExec::Dml(Box::new(change))),
                     None => {
@@ -528,6 +573,16 @@ impl<'p> Execution<'p> {
                 CommandTag::Select(*rows)
             }
             MainExec::Dml(change) => ready!(change.advance(&context, sink))?,
+            MainExec::RemoteDml(gather) => {
+                while let Some(batch) = ready!(gather.next(&context))? {
+                    batch.iter().try_for_each(|row| sink.row(row))?;
+                }
+                match prepared.plan {
+                    Plan::Insert(_) => CommandTag::Insert(gather.count()),
+                    Plan::Update(_) => CommandTag::Update(gather.count()),
+                    _ => CommandTag::Delete(gather.count()),
+                }
+            }
         };
         if let Some(MainExec::Dml(change)) = self.work.take() {
             self.changes.push(change.into_write_set());
@@ -640,6 +695,11 @@ fn visible_writes<'a>(
     prepared.access.sees_own_writes.then_some(OwnWrites { finished, current: None, ctes })
 }
 
+fn traffic_of(writes: &[RowWrite]) -> Traffic {
+    let bytes = |write: &RowWrite| write.key.len() + write.row.as_ref().map_or(0, |row| row.len());
+    Traffic { rows: writes.len() as u64, bytes: writes.iter().map(bytes).sum::<usize>() as u64 }
+}
+
 fn is_query(subquery: &Subquery) -> bool {
     matches!(subquery.plan, Plan::Query(_))
 }
@@ -647,7 +707,7 @@ fn is_query(subquery: &Subquery) -> bool {
 /// Returns whether a subquery's error can be deferred until its result is used, which holds for
 /// SQLSTATE classes 21, 22 and 42. Other errors, such as out of memory, a timeout or a stale plan,
 /// fail the statement immediately.
-fn is_deferrable_error(error: &SqlError) -> bool {
+pub fn is_deferrable_error(error: &SqlError) -> bool {
     matches!(&error.state.code()[..2], "21" | "22" | "42")
 }
 

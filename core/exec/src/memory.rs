@@ -71,6 +71,11 @@ impl Pool {
         self.used.get()
     }
 
+    /// Returns whether more than half of the pool is reserved.
+    pub fn is_half_used(&self) -> bool {
+        self.used.get() > self.limit.get() / 2
+    }
+
     /// Sets the limit in bytes for future reservations. Existing reservations are unaffected.
     pub fn set_limit(&self, limit: usize) {
         self.limit.set(limit);
@@ -162,8 +167,8 @@ impl Memory {
         done
     }
 
-    /// Records that the statement is blocked on temporary file I/O, whose completion wakes its
-    /// task.
+    /// Records that the statement is blocked on temporary file I/O or on the rows of a motion, whose
+    /// arrival wakes its task.
     pub fn wait_for_disk(&self) {
         self.waits_for_disk.set(true);
     }

@@ -10,6 +10,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
+use basalt_plan::fragment::FragmentRef;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder, RowRef};
 
@@ -23,7 +24,7 @@ use super::skip_locked::LockRowsExec;
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
-use crate::exchange::GatherExec;
+use crate::exchange::{GatherExec, ReceiveExec};
 use crate::mark_join::MarkJoinExec;
 use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
@@ -192,7 +193,8 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
             Some(count) => Box::new(count),
             None => Box::new(HashAggregateExec::new(node)),
         },
-        Physical::Gather(gather) => Box::new(GatherExec::new(gather)),
+        Physical::Motion(motion) => Box::new(GatherExec::new(FragmentRef::Motion(motion))),
+        Physical::Receive(receive) => Box::new(ReceiveExec::new(receive)),
         Physical::Window { input, windows } => Box::new(WindowExec::new(input, windows)),
         Physical::Distinct { input, columns } => Box::new(DistinctExec::new(open(input), columns)),
         Physical::Sort { input, keys, top } => {

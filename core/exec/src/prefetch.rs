@@ -19,7 +19,7 @@ use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::logical::CorrelatedParam;
-use basalt_plan::physical::{Access, TableScan};
+use basalt_plan::physical::TableScan;
 use basalt_plan::{Physical, Plan};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -103,15 +103,11 @@ fn read_scan(scan: &TableScan, params: &[Datum], context: &ExecContext<'_>) -> S
 
 /// Appends the scans of `plan` that look up keys by equality to `scans`.
 fn collect_lookups<'p>(plan: &'p Physical, scans: &mut Vec<&'p TableScan>) {
-    let Physical::Scan(scan) = plan else {
-        return plan.inputs().into_iter().for_each(|input| collect_lookups(input, scans));
-    };
-    let is_lookup = match &scan.access {
-        Access::Get { .. } => true,
-        Access::KeyRange { range, .. } | Access::Index { range, .. } => range.fixed_columns() > 0,
-        Access::Full => false,
-    };
-    scans.extend(is_lookup.then_some(scan));
+    match plan {
+        Physical::Scan(scan) => scans.extend(scan.is_lookup().then_some(scan)),
+        Physical::Motion(_) => {}
+        plan => plan.inputs().into_iter().for_each(|input| collect_lookups(input, scans)),
+    }
 }
 
 /// Announces the `nextval` calls that evaluating each of `exprs` for `rows` rows is certain to

@@ -8,6 +8,7 @@ use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::access_path;
+use basalt_plan::explain::Carrier;
 use basalt_plan::logical::Series;
 use basalt_plan::physical::{Access, BoundExpr, Buckets, RangeExprs, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
@@ -222,11 +223,20 @@ impl<'p> TableScanExec<'p> {
         found: &mut dyn ScanSink<'s>,
         context: &ExecContext<'s>,
     ) -> SqlResult<bool> {
+        let counted = context
+            .instrumentation
+            .and_then(|counts| Some((counts, context.reader.coordinator()?)));
+        // Discard the count of the rows that constraint checks have fetched.
+        counted.inspect(|(_, coordinator)| _ = coordinator.take_fetched());
         let own = context.own_writes.filter(|_| self.plan.sees_own_writes);
-        match own.and_then(|own| own.to_table(self.plan.table.id)) {
+        let has_more = match own.and_then(|own| own.to_table(self.plan.table.id)) {
             Some(changes) => self.fetch_with_changes(changes, found, context),
             None => self.fetch_stored(found, context),
+        };
+        if let Some((instrumentation, coordinator)) = counted {
+            instrumentation.add_traffic(Carrier::Scan(self.plan), coordinator.take_fetched());
         }
+        has_more
     }
 
     /// Passes the next batch of encoded rows to `found`, as the statement's `changes` have left

@@ -1,5 +1,7 @@
 //! Destinations for result rows.
 
+use std::task::Poll;
+
 use basalt_base::SqlResult;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, RowRef};
@@ -14,6 +16,12 @@ pub trait RowSink {
 
     /// Discards the rows received so far, because the statement is being restarted.
     fn restart(&mut self);
+
+    /// Returns `Ready` if the sink can take the rows of another time slice. Otherwise it is writing
+    /// to a temporary file, and wakes the task when it has caught up.
+    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
+        Poll::Ready(Ok(()))
+    }
 
     /// Consumes the given columns of an encoded row as one result row.
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {

@@ -100,7 +100,7 @@ fn track_disk_wait<T>(
 }
 
 /// Converts a disk error to 53100 if the disk is full, and to 58030 otherwise.
-fn to_sql_error(error: DiskError) -> SqlError {
+pub fn to_sql_error(error: DiskError) -> SqlError {
     let state = match error.kind {
         DiskErrorKind::NoSpace => SqlState::DiskFull,
         _ => SqlState::IoError,

@@ -11,11 +11,11 @@
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
+use basalt_types::Datum;
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
-use super::operator::Row;
+use crate::motion::{BlockSource, Coordinator};
 
 /// A consumer of the encoded rows that a scan finds. `'s` is the lifetime of rows borrowed from
 /// storage.
@@ -163,11 +163,18 @@ pub trait Reader {
         !self.supports_filters()
     }
 
-    /// Returns the rows that all replica sets produce for the serialized query `fragment`, whose
-    /// output columns have the given `types`. Returns `None` if the result of a replica set is too
-    /// large for one response.
-    fn gather(&self, _fragment: &Bytes, _types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        Err(SqlError::internal("this reader does not support query fragments"))
+    /// Returns the means to run fragments, or `None` unless this reader belongs to the coordinator
+    /// of a distributed statement.
+    fn coordinator(&self) -> Option<&dyn Coordinator> {
+        None
+    }
+
+    /// Takes the rows that a motion has sent to the running fragment as its input number `input`.
+    ///
+    /// # Errors
+    /// The error that the motion's senders have raised, if any.
+    fn take_input(&self, _input: usize) -> SqlResult<Box<dyn BlockSource>> {
+        Err(SqlError::internal("this reader does not belong to a fragment"))
     }
 }
 
@@ -184,9 +191,6 @@ pub enum Prefetch<'a> {
     /// A call of [`Reader::try_lock`]. The row may be locked even if the call does not follow.
     Lock(BucketId, &'a [u8]),
 }
-
-/// The result rows of a remote fragment. They are decoded lazily, because there may be millions.
-pub type GatheredRows = Box<dyn Iterator<Item = SqlResult<Row>>>;
 
 /// The table, key range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Vectorized execution of plan subtrees: table scans, and hash joins of such subtrees.
+//! Vectorized execution of plan subtrees: table scans, motions, and hash joins of such subtrees.
 
 use std::task::{Poll, ready};
 
@@ -9,8 +9,9 @@ use basalt_types::SqlType;
 use basalt_types::schema::ColumnIndex;
 
 use super::ExecContext;
-use super::operator::Row;
+use super::operator::{Operator, Row};
 use super::scan::TableScanExec;
+use crate::exchange::ReceiveExec;
 use crate::join::vectorized::VectorizedHashJoin;
 use crate::vectorized::Batch;
 
@@ -35,6 +36,8 @@ pub struct BatchInput<'p> {
 
 enum BatchSource<'p> {
     Table(Box<TableScanExec<'p>>),
+    /// The rows of a motion, which the consumer converts to columns if it needs them.
+    Motion(ReceiveExec<'p>),
     /// A hash join, and the positions of the joined row's columns to output.
     Join(Box<VectorizedHashJoin<'p>>, Vec<ColumnIndex>),
 }
@@ -48,6 +51,9 @@ impl<'p> BatchInput<'p> {
                 let types = scan.columns.iter().map(|at| scan.layout.column_type((*at).into()));
                 let types = types.collect::<Option<_>>()?;
                 (BatchSource::Table(Box::new(TableScanExec::new(scan, false))), types)
+            }
+            Physical::Receive(receive) => {
+                (BatchSource::Motion(ReceiveExec::new(receive)), receive.types.clone()?)
             }
             Physical::HashJoin(join) => {
                 let join = VectorizedHashJoin::open(join)?;
@@ -98,6 +104,9 @@ impl<'p> BatchInput<'p> {
         };
         let output = ready!(match &mut self.source {
             BatchSource::Table(scan) => scan.next_with(context, consume),
+            BatchSource::Motion(receive) => {
+                receive.next(context).map_ok(|rows| rows.map(BatchOutput::Rows))
+            }
             BatchSource::Join(join, columns) => join.next_with(columns, context, consume),
         })?;
         if let Some(BatchOutput::Rows(rows)) = &output {

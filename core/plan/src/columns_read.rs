@@ -118,7 +118,6 @@ impl ColumnsRead {
     fn add_scans(&mut self, plan: &Physical) {
         match plan {
             Physical::Scan(scan) => self.add_scan(scan),
-            Physical::Gather(gather) => self.add_scan(&gather.fragment.scan),
             plan => plan.inputs().into_iter().for_each(|input| self.add_scans(input)),
         }
     }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
 //! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
-//! | `distribute`, [`fragment`] | the parts of a plan that each replica set executes |
+//! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
@@ -34,7 +34,7 @@ pub mod catalog;
 mod columns_read;
 pub mod copy;
 pub mod ddl;
-mod distribute;
+pub mod distribute;
 pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
@@ -211,6 +211,9 @@ pub struct TableAccess {
     pub skips_locked: bool,
     /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
     pub skip_locked_mode: Option<RowLock>,
+    /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
+    /// [`Prepared::distributed`] sets this.
+    pub writes_at_owners: bool,
     /// The columns whose concurrent changes invalidate the statement's reads.
     pub columns_read: ColumnsRead,
 }
@@ -311,6 +314,18 @@ impl Plan {
             Plan::Update(plan) => Some(&plan.source),
             Plan::Delete(plan) => Some(&plan.source),
             Plan::Merge(plan) => Some(&plan.source),
+            _ => None,
+        }
+    }
+
+    /// Returns the operator tree that [`Plan::source`] returns, mutably.
+    pub fn source_mut(&mut self) -> Option<&mut Physical> {
+        match self {
+            Plan::Query(plan) => Some(plan),
+            Plan::Insert(plan) => Some(&mut plan.source),
+            Plan::Update(plan) => Some(&mut plan.source),
+            Plan::Delete(plan) => Some(&mut plan.source),
+            Plan::Merge(plan) => Some(&mut plan.source),
             _ => None,
         }
     }

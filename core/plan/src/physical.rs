@@ -13,7 +13,6 @@ use super::logical::{
 };
 use super::window::Windows;
 use crate::catalog::VirtualTable;
-use crate::fragment::Fragment;
 
 /// A node of a physical plan. Output rows have the same layout as in the logical plan.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,7 +39,8 @@ pub enum Physical {
     Mark(MarkJoin),
     ProjectSet(PhysicalProjectSet),
     Aggregate(HashAggregate),
-    Gather(Gather),
+    Motion(Motion),
+    Receive(Receive),
     /// Window functions. The input must be sorted by partition and then by window order.
     Window {
         input: Box<Physical>,
@@ -169,6 +169,11 @@ pub struct RangeExprs {
 }
 
 impl RangeExprs {
+    fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+        let limits = self.lower.iter_mut().chain(&mut self.upper).map(|limit| &mut limit.value);
+        self.equal.iter_mut().chain(&mut self.in_list).chain(limits).collect()
+    }
+
     /// Returns the number of leading columns that are constant within each scanned range.
     pub fn fixed_columns(&self) -> usize {
         self.equal.len() + usize::from(!self.in_list.is_empty())
@@ -309,14 +314,41 @@ pub enum AggregatePhase {
     Final,
 }
 
-/// An exchange that executes a fragment on all replica sets and returns their combined rows.
+/// An exchange, which moves the rows of its input between instances.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Gather {
-    pub fragment: Fragment,
-    pub types: Vec<SqlType>,
-    /// The fragment as a plan for the coordinator, which runs it over the tables' rows if the
-    /// result of a replica set is too large for one response.
-    pub fallback: Box<Physical>,
+pub struct Motion {
+    pub kind: MotionKind,
+    pub input: Box<Physical>,
+    pub sender: Sender,
+}
+
+/// The receivers of a motion's rows.
+#[derive(Clone, Debug, PartialEq)]
+pub enum MotionKind {
+    /// The coordinator receives all rows.
+    Gather,
+    /// Every replica set receives all rows.
+    Broadcast,
+    /// Each row goes to the owner of the bucket that these keys hash to.
+    Repartition(Vec<Expr>),
+}
+
+/// The instances that execute the input of a motion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sender {
+    Coordinator,
+    /// Every replica set, each for its share of the rows.
+    ReplicaSets,
+}
+
+/// The receiving end of a motion, which takes its place in a fragment that was sent to a replica
+/// set.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Receive {
+    /// The position of the motion among the fragment's inputs.
+    pub input: usize,
+    /// The column types, if they are known. Vectorized execution needs them.
+    pub types: Option<Vec<SqlType>>,
 }
 
 impl Physical {
@@ -327,7 +359,7 @@ impl Physical {
             | Physical::VirtualScan(_)
             | Physical::Series(_)
             | Physical::CteScan(_)
-            | Physical::Gather(_)
+            | Physical::Receive(_)
             | Physical::Values { .. } => Vec::new(),
             Physical::RecursiveUnion(node) => vec![&node.first, &node.next],
             Physical::Filter { input, .. }
@@ -338,6 +370,7 @@ impl Physical {
             | Physical::LockRows { input, .. }
             | Physical::Limit { input, .. } => vec![input],
             Physical::Aggregate(node) => vec![&node.input],
+            Physical::Motion(node) => vec![&node.input],
             Physical::ProjectSet(node) => vec![&node.input],
             Physical::HashJoin(join) => vec![&join.left, &join.right],
             Physical::NestedLoop(join) => vec![&join.left, &join.right],
@@ -356,7 +389,7 @@ impl Physical {
             | Physical::VirtualScan(_)
             | Physical::Series(_)
             | Physical::CteScan(_)
-            | Physical::Gather(_)
+            | Physical::Receive(_)
             | Physical::Values { .. } => Vec::new(),
             Physical::RecursiveUnion(node) => vec![&mut node.first, &mut node.next],
             Physical::Filter { input, .. }
@@ -367,6 +400,7 @@ impl Physical {
             | Physical::LockRows { input, .. }
             | Physical::Limit { input, .. } => vec![input],
             Physical::Aggregate(node) => vec![&mut node.input],
+            Physical::Motion(node) => vec![&mut node.input],
             Physical::ProjectSet(node) => vec![&mut node.input],
             Physical::HashJoin(join) => vec![&mut join.left, &mut join.right],
             Physical::NestedLoop(join) => vec![&mut join.left, &mut join.right],
@@ -375,6 +409,124 @@ impl Physical {
             Physical::Append { left, right } | Physical::SetOperation { left, right, .. } => {
                 vec![left, right]
             }
+        }
+    }
+
+    /// Returns the expressions that this node evaluates, excluding those of its children.
+    pub fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+        match self {
+            Physical::Scan(scan) => scan.exprs_mut(),
+            Physical::VirtualScan(scan) => scan.filter.iter_mut().collect(),
+            Physical::Series(series) => vec![&mut series.start, &mut series.stop, &mut series.step],
+            Physical::Values { rows } => rows.iter_mut().flatten().collect(),
+            Physical::Filter { condition, .. } => vec![condition],
+            Physical::Project { exprs, .. }
+            | Physical::ProjectSet(PhysicalProjectSet { arrays: exprs, .. })
+            | Physical::Motion(Motion { kind: MotionKind::Repartition(exprs), .. }) => {
+                exprs.iter_mut().collect()
+            }
+            Physical::HashJoin(join) => {
+                let keys = join.left_keys.iter_mut().chain(&mut join.right_keys);
+                keys.chain(&mut join.condition).collect()
+            }
+            Physical::NestedLoop(join) => join.condition.iter_mut().collect(),
+            Physical::DependentJoin(join) => {
+                let arguments = join.arguments.iter_mut().map(|argument| &mut argument.value);
+                arguments.chain(&mut join.condition).collect()
+            }
+            Physical::Mark(mark) => {
+                let arguments = mark.arguments.iter_mut().map(|argument| &mut argument.value);
+                let mut exprs: Vec<_> = arguments.chain(&mut mark.guard).collect();
+                if let MarkKind::In { keys, matches } = &mut mark.kind {
+                    exprs.extend(keys.iter_mut().chain(matches));
+                }
+                exprs
+            }
+            Physical::Aggregate(node) => {
+                let calls = node.calls.iter_mut().flat_map(AggregateCall::exprs_mut);
+                node.keys.iter_mut().chain(calls).collect()
+            }
+            Physical::Window { windows, .. } => windows.exprs_mut(),
+            Physical::Sort { keys, top, .. } => {
+                let bounds = top.iter_mut().flat_map(TopN::exprs_mut);
+                keys.iter_mut().map(|key| &mut key.expr).chain(bounds).collect()
+            }
+            Physical::LockRows { top, .. } => top.iter_mut().flat_map(TopN::exprs_mut).collect(),
+            Physical::Limit { limit, offset, .. } => limit.iter_mut().chain(offset).collect(),
+            Physical::CteScan(_)
+            | Physical::RecursiveUnion(_)
+            | Physical::Motion(_)
+            | Physical::Receive(_)
+            | Physical::Distinct { .. }
+            | Physical::Append { .. }
+            | Physical::SetOperation { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the types of the output columns, or `None` for a node that does not record them.
+    pub fn output_types(&self) -> Option<Vec<SqlType>> {
+        match self {
+            Physical::Scan(scan) => {
+                scan.columns.iter().map(|at| scan.layout.column_type((*at).into())).collect()
+            }
+            Physical::Project { exprs, .. } => Some(exprs.iter().map(Expr::ty).collect()),
+            Physical::HashJoin(HashJoin { kind, left, right, .. })
+            | Physical::DependentJoin(DependentJoin { kind, left, right, .. }) => {
+                let right = if kind.is_left_only() { Vec::new() } else { right.output_types()? };
+                Some([left.output_types()?, right].concat())
+            }
+            Physical::Motion(Motion { input, .. })
+            | Physical::Filter { input, .. }
+            | Physical::Distinct { input, .. }
+            | Physical::Sort { input, .. }
+            | Physical::Limit { input, .. } => input.output_types(),
+            _ => None,
+        }
+    }
+}
+
+impl TopN {
+    fn exprs_mut(&mut self) -> impl Iterator<Item = &mut Expr> {
+        std::iter::once(&mut self.limit).chain(&mut self.offset)
+    }
+}
+
+impl TableScan {
+    /// Returns all expressions that are evaluated, omitting those kept only for EXPLAIN.
+    fn exprs_mut(&mut self) -> Vec<&mut Expr> {
+        let of_access = match &mut self.access {
+            Access::Get { keys } => keys.iter_mut().flatten().collect(),
+            Access::KeyRange { range, buckets } | Access::Index { range, buckets, .. } => {
+                let mut exprs = range.exprs_mut();
+                if let Buckets::One(values) = buckets {
+                    exprs.extend(values);
+                }
+                exprs
+            }
+            Access::Full => Vec::new(),
+        };
+        of_access.into_iter().chain(&mut self.filter).collect()
+    }
+
+    /// Returns whether the scan reads a sharded table on every replica set.
+    pub fn spans_replica_sets(&self) -> bool {
+        let reads_all_buckets = matches!(
+            self.access,
+            Access::Full
+                | Access::Index { buckets: Buckets::All, .. }
+                | Access::KeyRange { buckets: Buckets::All, .. }
+        );
+        reads_all_buckets && !self.table.distribution_columns().is_empty()
+    }
+
+    /// Returns whether the scan finds its rows by equality on a key or index prefix.
+    pub fn is_lookup(&self) -> bool {
+        match &self.access {
+            Access::Get { .. } => true,
+            Access::KeyRange { range, .. } | Access::Index { range, .. } => {
+                range.fixed_columns() > 0
+            }
+            Access::Full => false,
         }
     }
 }

@@ -181,6 +181,14 @@ canaries! {
     ServeForeignBucket => "acks linearizability serializability invariants sql",
     /// A scan of all replica sets does not verify that they covered every bucket.
     ScanMissesBuckets => "acks linearizability serializability invariants sql",
+    /// A join of two sharded inputs runs without a motion, whatever they are distributed by.
+    AssumeColocation => "sql",
+    /// The input whose unmatched rows a join returns is broadcast, so each replica set returns them.
+    BroadcastPreservedSide => "sql",
+    /// The reads of a fragment are not added to the transaction's read set.
+    ForgetFragmentReads => "serializability invariants linearizability",
+    /// A stream that is not read to its end is never discarded.
+    KeepStreams => "resources",
     /// Read validation succeeds even though the bucket has since migrated in or out.
     IgnoreBucketMoves => "serializability invariants sql",
     /// A transaction that writes to several replica sets commits without validating data that it

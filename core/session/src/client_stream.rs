@@ -16,9 +16,12 @@ use super::handle::SessionShared;
 use super::sessions::Sessions;
 use crate::listen_notify::Notification;
 use crate::output_queue::{CommitBarrier, OutputSegment};
+use crate::spooled_rows::SpooledRows;
 
 /// The size at which buffered replies are moved to the output queue while more are being written.
 const SUBMIT_BYTES: usize = 64 << 10;
+/// The size of the spooled rows that are sent before yielding to other sessions.
+const TURN_BYTES: usize = 1 << 20;
 
 /// An idle timeout, and the reason to report when it ends the session.
 #[derive(Clone, Copy, Debug)]
@@ -396,6 +399,48 @@ impl ClientStream {
         let interrupted = self.shared.interrupt.check();
         self.shared.end_statement();
         interrupted
+    }
+
+    /// Sends up to `wanted` of `rows` as fast as the client reads them, and returns their number.
+    ///
+    /// # Errors
+    /// Fails if the rows cannot be read back or the session ends. If `is_cancelable`, also fails on
+    /// a cancellation.
+    pub async fn send_rows(
+        &mut self,
+        rows: &mut SpooledRows,
+        wanted: usize,
+        is_cancelable: bool,
+    ) -> SqlResult<usize> {
+        let shared = self.shared.clone();
+        let check = || match is_cancelable || shared.ending().is_some() {
+            true => shared.interrupt.check(),
+            false => Ok(()),
+        };
+        shared.begin_statement();
+        let sending = async {
+            let (mut sent, mut turn_bytes) = (0, 0);
+            while sent < wanted && !rows.is_exhausted() && !self.has_failed() {
+                if turn_bytes >= TURN_BYTES || turn_bytes > 0 && self.is_output_full() {
+                    turn_bytes = 0;
+                    self.flush();
+                    let _ = self.sessions.turns.wait_for_turn(&self.sessions.spawner).await;
+                    while check().is_ok() && self.is_output_full() {
+                        self.wait_for_capacity().await;
+                    }
+                    check()?;
+                }
+                let (messages, count) = rows.take(wanted - sent).await?;
+                self.out.bytes.extend_from_slice(&messages);
+                // The output limit bounds these bytes even if the pool has no room for them.
+                drop(self.out.memory.reserve(messages.len()));
+                (sent, turn_bytes) = (sent + count, turn_bytes + messages.len());
+            }
+            Ok(sent)
+        };
+        let sent = sending.await;
+        shared.end_statement();
+        sent
     }
 
     /// Returns whether any reply written so far reports a write whose commit is still unconfirmed.

@@ -17,18 +17,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Memory, RowSink};
+use basalt_exec::RowSink;
 use basalt_parser::{CursorOptions, Fetch};
-use basalt_pgwire::{Encoding, Format, backend};
+use basalt_pgwire::{Encoding, Format};
 use basalt_plan::{Prepared, ResultColumn};
 use basalt_sysviews::virtual_table::CursorRow;
-use basalt_types::{Datum, SqlType, binary_format};
+use basalt_types::{Datum, SqlType};
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, Execution, RowDestination};
 use crate::message_loop::{Session, execution};
 use crate::portal::PortalState;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::spooled_rows::SpooledRows;
 
 /// The format and the client encoding in which result values are encoded.
 #[derive(Clone, Copy)]
@@ -39,6 +40,10 @@ pub(crate) struct WireFormat {
 
 /// The number of rows sent before yielding to other sessions.
 const CHUNK_ROWS: usize = 256;
+/// The size of the rows, in bytes, after which a chunk ends early.
+const CHUNK_BYTES: usize = 1 << 20;
+/// The approximate cost of parsing a byte of SQL relative to skipping a byte of rows.
+const SKIP_TO_PARSE_COST_RATIO: usize = 64;
 /// The format and encoding of materialized rows that the session decodes itself.
 pub(crate) const BINARY: WireFormat =
     WireFormat { format: Format::Binary, encoding: Encoding::UTF8 };
@@ -50,7 +55,7 @@ pub(super) struct Cursor {
     /// The text of the `DECLARE` statement.
     text: Arc<str>,
     options: CursorOptions,
-    rows: MaterializedRows,
+    rows: SpooledRows,
     /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
     position: usize,
     /// Whether the transaction that declared the cursor has committed.
@@ -59,41 +64,6 @@ pub(super) struct Cursor {
     savepoints: usize,
     /// The creation time, in microseconds since 2000-01-01.
     created_at: i64,
-}
-
-/// The materialized result of a statement, stored as `DataRow` messages.
-#[derive(Debug)]
-pub(super) struct MaterializedRows {
-    pub bytes: Vec<u8>,
-    /// The memory accounting for `bytes`.
-    pub memory: Memory,
-    /// The number of rows.
-    pub count: u64,
-    /// The end offset of each row in `bytes`. Empty until [`MaterializedRows::index`] is called.
-    ends: Vec<usize>,
-}
-
-impl MaterializedRows {
-    /// Builds the row offset index that [`MaterializedRows::row`] requires.
-    pub fn index(&mut self) {
-        let mut at = 0;
-        while at < self.bytes.len() {
-            at += backend::leading_messages(&self.bytes[at..], 1).0;
-            self.ends.push(at);
-        }
-    }
-
-    /// Decodes the row with the 1-based `number`, using the types in `columns`. The rows must be in
-    /// binary format, and [`MaterializedRows::index`] must have been called.
-    pub fn row(&self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
-        let start = if number == 1 { 0 } else { self.ends[number - 2] };
-        let values = backend::data_row_values(&self.bytes[start + 5..self.ends[number - 1]]);
-        let value = |(value, column): (Option<&[u8]>, &ResultColumn)| match value {
-            None => Ok(Datum::Null),
-            Some(bytes) => binary_format::decode_sent(column.ty, bytes),
-        };
-        values.zip(columns).map(value).collect()
-    }
 }
 
 /// The cursors of a session, by name.
@@ -181,7 +151,7 @@ impl Cursor {
     /// # Errors
     /// Fails with SQLSTATE 55000 if a `NO SCROLL` cursor would move backward.
     fn advance(&mut self, fetch: Fetch) -> SqlResult<Option<(usize, usize)>> {
-        let (at, count) = (self.position as i64, self.rows.ends.len() as i64);
+        let (at, count) = (self.position as i64, self.rows.count() as i64);
         let (first, target) = match fetch {
             Fetch::Forward(0) => (at, at),
             Fetch::Forward(rows) if rows > 0 => (at + 1, at.saturating_add(rows)),
@@ -215,18 +185,17 @@ impl<E: Engine> Session<E> {
         params: &[Datum],
         wire: WireFormat,
         limit: usize,
-    ) -> SqlResult<MaterializedRows> {
+    ) -> SqlResult<SpooledRows> {
         let WireFormat { format, encoding } = wire;
         let formats = ResultFormats::all(format);
-        let mut bytes = Vec::new();
-        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
-        let to = RowDestination::Portal(&mut bytes, &memory);
+        let mut rows = SpooledRows::new(&self.client.sessions.spools);
+        let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, prepared, params, &formats);
         let execution = Execution { result_bytes: limit, ..execution };
         let own = std::mem::replace(&mut self.client.encoding, encoding);
         let run = execution::run(&mut self.client, &*self.engine, execution, to).await;
         self.client.encoding = own;
-        Ok(MaterializedRows { bytes, memory, count: run?.rows.unwrap_or(0), ends: Vec::new() })
+        run.map(|_| rows)
     }
 
     /// Executes `DECLARE`, creating the cursor `name` for the SQL text `query`. `declared` is the
@@ -258,8 +227,7 @@ impl<E: Engine> Session<E> {
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         self.check_may_run(&prepared)?;
-        let mut rows = self.materialize(&prepared, params, BINARY, usize::MAX).await?;
-        rows.index();
+        let rows = self.materialize(&prepared, params, BINARY, usize::MAX).await?;
         let is_committed = self.block.is_none();
         if is_committed {
             self.wait_for_barriers().await?;
@@ -298,7 +266,7 @@ impl<E: Engine> Session<E> {
         let passed = cursor.advance(fetch);
         let sent = match &passed {
             Ok(Some((first, last))) if !moves => {
-                self.send_cursor_rows(&cursor, *first, *last, formats).await
+                self.send_cursor_rows(&mut cursor, *first, *last, formats).await
             }
             _ => Ok(()),
         };
@@ -319,19 +287,20 @@ impl<E: Engine> Session<E> {
             self.suspend_portal(name, &prepared).await?;
         }
         let mut passed = 0;
-        if let PortalState::Suspended { rows, memory, sent, .. } =
-            &mut self.portals.get_mut(name)?.state
+        while let PortalState::Suspended { rows, .. } = &mut self.portals.get_mut(name)?.state
+            && passed < count
+            && !rows.is_exhausted()
         {
-            let (bytes, found) = backend::leading_messages(&rows[*sent..], count);
-            memory.release(bytes);
-            (*sent, passed) = (*sent + bytes, found);
+            let (messages, found) = rows.take(count - passed).await?;
+            passed += found;
+            self.yield_if_needed(messages.len() / SKIP_TO_PARSE_COST_RATIO).await?;
         }
         Ok(Tag { command: "MOVE", rows: Some(passed as u64) })
     }
 
     async fn send_cursor_rows(
         &mut self,
-        cursor: &Cursor,
+        cursor: &mut Cursor,
         first: usize,
         last: usize,
         formats: &ResultFormats,
@@ -339,8 +308,9 @@ impl<E: Engine> Session<E> {
         let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
         let count = first.abs_diff(last) + 1;
         let number = |nth: usize| if first <= last { first + nth } else { first - nth };
-        for start in (0..count).step_by(CHUNK_ROWS) {
-            if start > 0 {
+        let mut sent = 0;
+        while sent < count {
+            if sent > 0 {
                 self.yield_if_needed(0).await?;
             }
             let (style, encoding) = (&self.context.values.style, self.client.encoding);
@@ -349,8 +319,12 @@ impl<E: Engine> Session<E> {
             let out = &mut self.client.out;
             let mut rows =
                 RowWriter::new(&mut out.bytes, columns, presentation, limit, &out.memory);
-            for nth in start..count.min(start + CHUNK_ROWS) {
-                rows.row(&cursor.rows.row(number(nth), columns)?)?;
+            let (end, mut bytes) = (count.min(sent + CHUNK_ROWS), 0);
+            while sent < end && bytes < CHUNK_BYTES {
+                let values = cursor.rows.row(number(sent) as u64, columns).await?;
+                rows.row(&values)?;
+                bytes += values.iter().map(Datum::memory_bytes).sum::<usize>();
+                sent += 1;
             }
         }
         Ok(())
@@ -364,22 +338,24 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<Datum> {
         let ty_name = basalt_types::typmod::format_type(ty, -1);
         let prepared = self.plan(&format!("SELECT CAST(({text}) AS {ty_name})"), &[]).await?;
-        let rows = self.materialize(&prepared, &[], BINARY, usize::MAX).await?;
-        match backend::data_row_values(rows.bytes.get(5..).unwrap_or_default()).next().flatten() {
-            Some(bytes) => binary_format::decode_sent(ty, bytes),
-            None => Ok(Datum::Null),
+        let mut rows = self.materialize(&prepared, &[], BINARY, usize::MAX).await?;
+        if rows.count() == 0 {
+            return Ok(Datum::Null);
         }
+        let row = rows.row(1, prepared.columns.as_deref().unwrap_or_default()).await?;
+        Ok(row.into_iter().next().unwrap_or(Datum::Null))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use basalt_exec::Pool;
+    use basalt_exec::{Pool, SpoolSpace};
     use basalt_plan::{Plan, TableAccess};
 
-    fn cursor(rows: usize, scroll: Option<bool>) -> Cursor {
-        let memory = Memory::new(0, &Pool::new(0, "All"));
+    fn cursor(count: usize, scroll: Option<bool>) -> Cursor {
+        let mut rows = SpooledRows::new(&SpoolSpace::in_memory(&Pool::new(0, "All")));
+        rows.push_last(&b"D\0\0\0\x06\0\0".repeat(count));
         let prepared = Prepared {
             text: "".into(),
             declared_params: vec![],
@@ -401,7 +377,7 @@ mod tests {
             prepared: Arc::new(prepared),
             text: "".into(),
             options: CursorOptions { scroll, is_binary: false, with_hold: false },
-            rows: MaterializedRows { bytes: vec![], memory, count: 0, ends: vec![0; rows] },
+            rows,
             position: 0,
             is_committed: false,
             savepoints: 0,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::SqlResult;
-use basalt_exec::{Memory, RowSink};
+use basalt_exec::RowSink;
 use basalt_pgwire::backend;
 use basalt_plan::{AnalyzeOptions, Plan, Prepared};
 use basalt_types::Datum;
@@ -15,8 +15,9 @@ use super::engine::{
 };
 use super::handle::SessionShared;
 use super::sessions::Sessions;
-use crate::output_queue::OutputSegment;
+use crate::output_queue::{OutputSegment, outcome_unknown};
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::spooled_rows::SpooledRows;
 
 /// A statement to execute, with its parameters, result formats and limits.
 #[derive(Clone, Copy)]
@@ -26,7 +27,7 @@ pub(super) struct Execution<'a> {
     pub formats: &'a ResultFormats,
     pub context: &'a SessionContext,
     pub timeout: Option<Duration>,
-    /// The maximum result size in bytes for this execution, in addition to the session's limit.
+    /// The maximum result size in bytes for this execution.
     pub result_bytes: usize,
 }
 
@@ -35,7 +36,7 @@ pub(super) enum RowDestination<'a> {
     /// The client's reply buffer.
     Reply,
     /// A portal's buffer, from which the rows are sent incrementally.
-    Portal(&'a mut Vec<u8>, &'a Memory),
+    Portal(&'a mut SpooledRows),
 }
 
 /// Runs a statement, writing its result rows to `rows_to`, and returns its command tag, which the
@@ -45,7 +46,33 @@ pub(super) async fn run<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     execution: Execution<'_>,
-    mut rows_to: RowDestination<'_>,
+    rows_to: RowDestination<'_>,
+) -> SqlResult<Tag> {
+    let (rows, is_kept) = match rows_to {
+        RowDestination::Reply => (&mut SpooledRows::new(&client.sessions.spools), false),
+        RowDestination::Portal(rows) => (rows, true),
+    };
+    let tag = run_into(client, engine, execution, rows, is_kept).await?;
+    if is_kept || rows.is_exhausted() {
+        return Ok(tag);
+    }
+    let has_committed =
+        execution.context.transaction.is_none() && !execution.prepared.access.writes.is_empty();
+    match Box::pin(client.send_rows(rows, usize::MAX, !has_committed)).await {
+        Ok(_) => Ok(tag),
+        Err(_) if has_committed => Err(outcome_unknown()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Runs a statement and leaves all its rows in `spooled`, or all in the reply buffer if they are
+/// less than a block and `always_spools` is not set.
+async fn run_into<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    execution: Execution<'_>,
+    spooled: &mut SpooledRows,
+    always_spools: bool,
 ) -> SqlResult<Tag> {
     let Execution { prepared, params, formats, context, timeout, result_bytes } = execution;
     let shared = client.shared.clone();
@@ -66,8 +93,9 @@ pub(super) async fn run<E: Engine>(
     }
     // EXPLAIN ANALYZE must wait, because the clock only advances in the next turn.
     let must_wait = client.is_in_doubt() || prepared.analyze.is_some();
-    let (buffer, memory) = rows_to.buffer(&mut client.out);
-    let mut rows = RowWriter::new(buffer, columns, presentation, limit, memory);
+    let OutputSegment { bytes, memory, .. } = &mut client.out;
+    let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
+        .with_overflow(spooled, result_bytes);
     let attempt =
         if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
     let mut outcome = match attempt {
@@ -77,8 +105,9 @@ pub(super) async fn run<E: Engine>(
             // Replies to earlier statements do not have to wait for this one.
             client.submit_output();
             mark = client.out.bytes.len();
-            let (buffer, memory) = rows_to.buffer(&mut client.out);
-            let mut rows = RowWriter::new(buffer, columns, presentation, limit, memory);
+            let OutputSegment { bytes, memory, .. } = &mut client.out;
+            let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
+                .with_overflow(spooled, result_bytes);
             let running = async {
                 let began = engine.now();
                 let outcome = engine.execute(&call, &mut rows).await;
@@ -93,6 +122,10 @@ pub(super) async fn run<E: Engine>(
             wait(engine, &shared, &client.sessions, timeout, running).await
         }
     };
+    if always_spools || spooled.count() > 0 {
+        spooled.push_last(&client.out.bytes[mark..]);
+        client.out.truncate(mark);
+    }
     match &context.transaction {
         None => client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok()),
         Some(transaction) if outcome.result.is_ok() && prepared.access.locks_any_rows() => {
@@ -224,13 +257,4 @@ pub(super) fn complete(client: &mut ClientStream, tag: Tag) {
     client.sessions.counters.borrow_mut().statements += 1;
     backend::command_complete(&mut client.out.bytes, tag.command, tag.rows);
     client.end_reply();
-}
-
-impl RowDestination<'_> {
-    fn buffer<'b>(&'b mut self, reply: &'b mut OutputSegment) -> (&'b mut Vec<u8>, &'b Memory) {
-        match self {
-            RowDestination::Reply => (&mut reply.bytes, &reply.memory),
-            RowDestination::Portal(buffer, memory) => (buffer, memory),
-        }
-    }
 }

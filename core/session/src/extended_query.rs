@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
-use basalt_exec::Memory;
 use basalt_pgwire::backend::{self, Field};
 use basalt_pgwire::frontend::{Oids, Parameters, utf8};
 use basalt_pgwire::{Bind, Encoding, Format, Formats, Target};
@@ -15,6 +14,7 @@ use super::client_stream::ClientStream;
 use super::engine::Engine;
 use super::execution::{self, RowDestination, complete};
 use super::planning::ReplanDeadline;
+use super::spooled_rows::SpooledRows;
 use crate::message_loop::{Session, execution};
 use crate::portal::{Portal, PortalState};
 use crate::query_text;
@@ -165,10 +165,7 @@ impl<E: Engine> Session<E> {
                 let message = format!("portal \"{name}\" cannot be run");
                 Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
             }
-            PortalState::Suspended { .. } => {
-                send_rows(&mut self.client, portal, max_rows);
-                Ok(())
-            }
+            PortalState::Suspended { .. } => send_rows(&mut self.client, portal, max_rows).await,
             PortalState::Fresh => self.run_portal(name, max_rows).await,
         }
     }
@@ -228,8 +225,7 @@ impl<E: Engine> Session<E> {
             return Ok(());
         }
         self.suspend_portal(name, prepared).await?;
-        send_rows(&mut self.client, self.portals.get_mut(name)?, max_rows);
-        Ok(())
+        send_rows(&mut self.client, self.portals.get_mut(name)?, max_rows).await
     }
 
     /// Runs `prepared`, the query of the portal `name`, and buffers all its rows in the portal,
@@ -241,12 +237,11 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<()> {
         self.check_may_run(prepared)?;
         let Portal { params, formats, state, .. } = self.portals.get_mut(name)?;
-        let mut rows = Vec::new();
-        let memory = Memory::new(usize::MAX, &self.client.sessions.results);
-        let to = RowDestination::Portal(&mut rows, &memory);
+        let mut rows = Box::new(SpooledRows::new(&self.client.sessions.spools));
+        let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-        *state = PortalState::Suspended { rows, memory, sent: 0, tag };
+        *state = PortalState::Suspended { rows, tag };
         self.queue_channel_actions(None).await
     }
 
@@ -263,19 +258,14 @@ impl<E: Engine> Session<E> {
 
 /// Sends the next `max_rows` rows of a suspended portal, or all of them if `max_rows` is 0. As in
 /// PostgreSQL, the portal stays suspended if the limit is reached exactly at the last row.
-fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
-    let PortalState::Suspended { rows, memory, sent, tag } = &mut portal.state else { return };
-    let rest = &rows[*sent..];
+async fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) -> SqlResult<()> {
+    let PortalState::Suspended { rows, tag } = &mut portal.state else { return Ok(()) };
     let wanted = if max_rows == 0 { usize::MAX } else { max_rows as usize };
-    let (len, count) = backend::leading_messages(rest, wanted);
-    client.out.memory.transfer_from(memory, len);
-    client.out.bytes.extend_from_slice(&rest[..len]);
-    *sent += len;
+    let count = Box::pin(client.send_rows(rows, wanted, true)).await?;
     if count == wanted {
-        discard_sent(rows, sent);
         backend::portal_suspended(&mut client.out.bytes);
         client.end_reply();
-        return;
+        return Ok(());
     }
     let mut tag = *tag;
     if tag.command == "SELECT" {
@@ -283,17 +273,7 @@ fn send_rows(client: &mut ClientStream, portal: &mut Portal, max_rows: u32) {
     }
     portal.state = PortalState::Finished;
     complete(client, tag);
-}
-
-/// Frees the first `sent` bytes of `rows`, which the client was already sent, once they make up at
-/// least half of the buffer, and then resets `sent` to 0. Sent bytes are no longer accounted for,
-/// so this bounds the unaccounted memory while keeping the copying amortized.
-pub(super) fn discard_sent(rows: &mut Vec<u8>, sent: &mut usize) {
-    if *sent >= rows.len() - *sent {
-        rows.drain(..*sent);
-        rows.shrink_to_fit();
-        *sent = 0;
-    }
+    Ok(())
 }
 
 /// Returns the type for a parameter OID declared by the client. User-defined types are treated as
@@ -372,25 +352,5 @@ pub(super) fn decode_binary(
             "a binary array of text in {}",
             encoding.name()
         ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn portal_retains_no_more_sent_than_unsent_bytes() {
-        let mut rows: Vec<u8> = (0..100).collect();
-        let (mut sent, mut max_slack) = (0, 0);
-        while sent < rows.len() {
-            let left = rows.len() - sent;
-            assert_eq!(usize::from(rows[sent]), 100 - left, "unsent bytes are unchanged");
-            sent += 1;
-            discard_sent(&mut rows, &mut sent);
-            max_slack = max_slack.max(rows.capacity() - (rows.len() - sent));
-            assert!(rows.capacity() <= 2 * left, "{} for {left}", rows.capacity());
-        }
-        assert_eq!(max_slack, 49, "compaction is amortized");
     }
 }

@@ -24,7 +24,7 @@
 //! | `lifecycle`, `message_loop`, `client_stream` | the session task and message dispatch |
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
 //! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
-//! | `planning`, `execution`, [`result_rows`] | planning, execution and result encoding |
+//! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
@@ -75,6 +75,7 @@ pub mod session_changes;
 pub mod sessions;
 pub mod settings;
 mod simple_query;
+mod spooled_rows;
 mod statement_metadata;
 mod temporary_tables;
 #[cfg(test)]

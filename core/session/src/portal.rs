@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::Memory;
 use basalt_plan::Prepared;
 use basalt_sysviews::virtual_table::{CursorRow, PreparedRow};
 use basalt_types::Datum;
 
 use super::engine::Tag;
 use crate::result_rows::ResultFormats;
+use crate::spooled_rows::SpooledRows;
 
 /// A prepared statement. `None` is the empty statement.
 type Statement = Option<Arc<Prepared>>;
@@ -130,13 +130,9 @@ pub(super) struct Portal {
 pub(super) enum PortalState {
     #[default]
     Fresh,
-    /// The statement has run. The `DataRow` messages in `rows` from offset `sent` on are waiting
-    /// for the next `Execute`.
+    /// The statement has run, and the rest of its `rows` are waiting for the next `Execute`.
     Suspended {
-        rows: Vec<u8>,
-        /// The memory accounting for `rows`.
-        memory: Memory,
-        sent: usize,
+        rows: Box<SpooledRows>,
         tag: Tag,
     },
     Finished,

@@ -4,6 +4,8 @@
 //! Storage uses PostgreSQL's binary format, so a stored value is copied directly to a binary
 //! column, and a stored string also to a text column, without an intermediate `Datum`.
 
+use std::task::Poll;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
 use basalt_pgwire::backend::DataRow;
@@ -11,6 +13,8 @@ use basalt_pgwire::{Encoding, Format, Formats};
 use basalt_plan::ResultColumn;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, FormatSettings, RowRef, SqlType, binary_format, text_format};
+
+use crate::spooled_rows::SpooledRows;
 
 /// The number of bytes of a result that are exempt from memory accounting. Beyond it, memory is
 /// reserved in steps of this size.
@@ -64,6 +68,15 @@ pub struct RowWriter<'a> {
     memory: &'a Memory,
     rows: u64,
     start: usize,
+    overflow: Option<Overflow<'a>>,
+}
+
+/// The destination of the rows that fill a block of a [`RowWriter`]'s buffer.
+#[derive(Debug)]
+struct Overflow<'a> {
+    rows: &'a mut SpooledRows,
+    /// The maximum size of `rows` in bytes.
+    limit: usize,
 }
 
 impl<'a> RowWriter<'a> {
@@ -79,7 +92,14 @@ impl<'a> RowWriter<'a> {
         let start = out.len();
         let limit = start.saturating_add(limit);
         let reserved = limit.min(start + UNCOUNTED_BYTES);
-        RowWriter { out, columns, presentation, limit, reserved, memory, rows: 0, start }
+        let overflow = None;
+        RowWriter { out, columns, presentation, limit, reserved, memory, rows: 0, start, overflow }
+    }
+
+    /// Makes the writer move each full block of rows from its buffer to `rows`, up to `limit` bytes.
+    /// The buffer then ends up with only the last rows of a large result.
+    pub(crate) fn with_overflow(self, rows: &'a mut SpooledRows, limit: usize) -> RowWriter<'a> {
+        RowWriter { overflow: Some(Overflow { rows, limit }), ..self }
     }
 
     /// Returns the number of rows written so far.
@@ -105,7 +125,23 @@ impl<'a> RowWriter<'a> {
             return Err(error);
         }
         self.rows += 1;
+        let block = &self.out[self.start..];
+        if let Some(Overflow { rows, limit }) = &mut self.overflow
+            && block.len() >= rows.block_bytes()
+        {
+            if rows.bytes() + block.len() > *limit {
+                return Err(too_large());
+            }
+            rows.push(block)?;
+            self.clear_buffer();
+        }
         Ok(())
+    }
+
+    fn clear_buffer(&mut self) {
+        self.out.truncate(self.start);
+        self.memory.shrink_to(self.start);
+        self.reserved = self.limit.min(self.start + UNCOUNTED_BYTES);
     }
 
     /// Writes the values of the `DataRow` message `data` by calling `column` with each column
@@ -224,14 +260,15 @@ pub fn may_have_text(ty: SqlType) -> bool {
         || matches!(ty, SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Unknown)
 }
 
-/// Returns the error (SQLSTATE 54000) for a result that exceeds the size limit.
+/// Returns the error (SQLSTATE 54000) for rows that exceed a writer's limit. A client sees it only
+/// for a single row.
 fn too_large() -> SqlError {
     SqlError::new(SqlState::ProgramLimitExceeded, "the result of the statement is too large")
-        .with_hint("Select fewer rows with LIMIT or a more selective condition.")
+        .with_hint("Select fewer or shorter values per row.")
 }
 
 impl RowSink for RowWriter<'_> {
-    /// Appends a row. Fails with SQLSTATE 54000 if this result is too large, 53200 if all buffered
+    /// Appends a row. Fails with SQLSTATE 54000 if a limit is exceeded, 53200 if all buffered
     /// results together are, and XX000 if the row has the wrong number of columns.
     fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
         self.check_width(values.len())?;
@@ -239,10 +276,13 @@ impl RowSink for RowWriter<'_> {
     }
 
     fn restart(&mut self) {
-        self.out.truncate(self.start);
-        self.memory.shrink_to(self.start);
-        self.reserved = self.limit.min(self.start + UNCOUNTED_BYTES);
+        self.clear_buffer();
+        self.overflow.iter_mut().for_each(|overflow| overflow.rows.clear());
         self.rows = 0;
+    }
+
+    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
+        self.overflow.as_mut().map_or(Poll::Ready(Ok(())), |overflow| overflow.rows.poll_flush())
     }
 
     fn stored(&mut self, row: RowRef<'_>, columns: &[ColumnIndex]) -> SqlResult<()> {

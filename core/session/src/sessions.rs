@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use basalt_base::{ConnId, InstanceId, SqlState};
 use basalt_cluster::activity::Backend;
-use basalt_exec::Pool;
+use basalt_exec::{Pool, SpoolSpace};
 use basalt_pgwire::CancelKey;
 use basalt_runtime::{ConnKind, Rng, Spawner};
 use bytes::Bytes;
@@ -30,7 +30,8 @@ pub struct SessionLimits {
     pub input_bytes: usize,
     /// The amount of unsent output above which the next message waits.
     pub output_bytes: usize,
-    /// The maximum size of one result. A larger one fails with SQLSTATE 54000.
+    /// The maximum size of the result rows that are being encoded, and thus of one row. A larger one
+    /// fails with SQLSTATE 54000.
     pub result_bytes: usize,
     /// The maximum number of named prepared statements. More fail with SQLSTATE 53400.
     pub statements: usize,
@@ -61,6 +62,8 @@ pub struct Sessions {
     pub(super) limits: SessionLimits,
     /// The memory pool for results that clients have not read yet.
     pub(super) results: Rc<Pool>,
+    /// The space for large results, whose memory is part of `results`.
+    pub(super) spools: SpoolSpace,
     pub(super) rng: RefCell<Rng>,
     flush: FlushList,
     pub(super) turns: TurnQueue,
@@ -105,14 +108,14 @@ struct RegisteredSession {
 }
 
 impl Sessions {
-    /// Creates the registry. `results` limits the total memory of unread results, beyond which
-    /// statements fail with SQLSTATE 53200.
+    /// Creates the registry. The pool of `spools` limits the total memory of unread results, beyond
+    /// which statements fail with SQLSTATE 53200.
     pub fn new(
         instance: InstanceId,
         spawner: Spawner,
         rng: Rng,
         limits: SessionLimits,
-        results: Rc<Pool>,
+        spools: SpoolSpace,
     ) -> Rc<Sessions> {
         // Start at a random number, so that a process ID from before a restart is unlikely to match
         // a new session.
@@ -120,7 +123,8 @@ impl Sessions {
         Rc::new(Sessions {
             spawner,
             limits,
-            results,
+            results: spools.pool().clone(),
+            spools,
             rng: RefCell::new(rng),
             flush: FlushList::default(),
             turns: TurnQueue::default(),

@@ -14,6 +14,7 @@ use basalt_base::{
 };
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
+use basalt_exec::motion::BlockSource;
 use basalt_exec::{
     KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point_query,
 };
@@ -55,7 +56,11 @@ pub struct StoreReader<'a> {
     conflicting_row: RefCell<Option<LockKey>>,
     /// The cluster activity and session objects that virtual tables expose.
     view_context: Option<(&'a Activity, &'a SessionObjects)>,
+    inputs: Option<FragmentInputs<'a>>,
 }
+
+/// The function that takes a fragment's input by its number. See [`Reader::take_input`].
+pub type FragmentInputs<'a> = &'a dyn Fn(usize) -> SqlResult<Box<dyn BlockSource>>;
 
 /// The set of buckets that a full table scan covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -122,6 +127,7 @@ impl<'a> StoreReader<'a> {
             lock_mode: RowLock::Update,
             conflicting_row,
             view_context,
+            inputs: None,
         }
     }
 
@@ -160,6 +166,11 @@ impl<'a> StoreReader<'a> {
     /// local.
     pub fn with_coverage(self, coverage: BucketCoverage) -> StoreReader<'a> {
         StoreReader { coverage, ..self }
+    }
+
+    /// Sets the source of the rows that motions have sent to the running fragment.
+    pub fn with_inputs(self, inputs: FragmentInputs<'a>) -> StoreReader<'a> {
+        StoreReader { inputs: Some(inputs), ..self }
     }
 
     /// Sets the cluster activity and session objects that virtual tables expose.
@@ -372,6 +383,10 @@ impl Reader for StoreReader<'_> {
             self.record_range(request, resume, position);
         }
         Ok(scanned)
+    }
+
+    fn take_input(&self, input: usize) -> SqlResult<Box<dyn BlockSource>> {
+        self.inputs.ok_or_else(|| SqlError::internal("motion input outside a fragment"))?(input)
     }
 
     fn prefers_bucket(&self, bucket: BucketId) -> bool {

@@ -157,13 +157,12 @@ fn new_sessions(state: &mut State) -> Rc<Sessions> {
         result_bytes: state.config.limits.statement_memory,
         ..SessionLimits::default()
     };
-    let results = state.query.resources.results.clone();
     Sessions::new(
         state.instance_id(),
         state.spawner.clone(),
         state.rng.fork("sessions"),
         limits,
-        results,
+        state.spool_space(),
     )
 }
 

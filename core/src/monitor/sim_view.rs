@@ -59,6 +59,8 @@ pub struct HeldResources {
     pub requests: u64,
     /// The number of incoming requests being executed.
     pub serving: u64,
+    /// The number of streams, and of DML fragments' write sets, that await a request.
+    pub streams: u64,
     /// The number of governor steps in flight.
     pub steps: u64,
     /// The number of exclusive table locks held by statements.
@@ -127,6 +129,7 @@ impl Instance {
             ring_waiters: state.ring.as_ref().map_or(0, |r| r.waiter_count() as u64),
             requests: state.rpc.requests.len() as u64,
             serving: state.rpc.inflight.len() as u64,
+            streams: (state.rpc.streams.count() + state.query.held_writes.len()) as u64,
             steps: state.current_governor().map_or(0, |governor| governor.steps_in_flight() as u64),
             exclusive_locks: state.query.scheduler.exclusive_locks() as u64,
             transactions: (state.transactions.count() + state.transactions.begun()) as u64,

@@ -42,6 +42,7 @@ use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::stream_reader::read_result;
 use crate::rpc::{client, notifications};
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, exported_snapshot, forwarded_write, table_admission};
@@ -586,18 +587,33 @@ async fn execute_on_leader(
             let pending = client::call_leader_once(instance, group, request, deadline);
             unless_interrupted(call.interrupt, pending).await
         };
-        let Some(response) = response else {
+        let Some(mut response) = response else {
             // The request was already sent, so a write may have been executed despite the
             // interrupt.
             let error = if commits { Err(outcome_unknown()) } else { call.interrupt.check() };
             return failed(error.err().unwrap_or_else(outcome_unknown));
         };
+        let mut delivered = Ok(());
+        if let RpcOutcome::Response(ResponseKind::Rows { types, rows: result, .. }) = &response {
+            // A cancellation comes too late for a write that has committed.
+            let interrupt = if commits { &Interrupt::default() } else { call.interrupt };
+            delivered = Box::pin(read_result(instance, result, types, interrupt, rows)).await;
+            if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure)
+            {
+                rows.restart();
+                response = RpcOutcome::Unknown;
+                attempts += 1;
+                if attempts < ATTEMPTS_MAX {
+                    deadline = instance.borrow().now.mono + timeout;
+                }
+            }
+        }
         match response {
             RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
                 let state = instance.borrow();
                 let session =
                     CallContext::new(CallMode::FastPath(&state), statement_of(call, effects));
-                let result = process_response(call, &session, group, response, rows);
+                let result = process_response(call, &session, group, response, delivered);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
@@ -635,9 +651,9 @@ async fn execute_on_leader(
     }
 }
 
-/// Processes the response of `group`'s leader to a forwarded statement: sends the rows to `sink`
-/// and updates the transaction's progress. The statement's changes to its session are repeated
-/// through `session`.
+/// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's
+/// progress, unless the rows could not be `delivered`. The statement's changes to its session are
+/// repeated through `session`.
 ///
 /// # Errors
 /// `08007` if an autocommit write was executed but its result rows cannot be delivered.
@@ -646,17 +662,15 @@ fn process_response(
     session: &CallContext<'_>,
     group: GroupId,
     response: ResponseKind,
-    sink: &mut RowWriter<'_>,
+    delivered: SqlResult<()>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes } = response
-    else {
+    let ResponseKind::Rows { tag, count, warnings, sequences, changes, .. } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
         *session.statement.side_effects.change_sequences(call.context) = sequences;
     }
-    let delivered =
-        changes.apply(session).and_then(|()| forward::write_rows_to_client(sink, &types, &rows));
+    let delivered = changes.apply(session).and(delivered);
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
         Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),

@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, limits};
 use basalt_consensus::group::commit_waiters::EntryOutcome;
-use basalt_exec::{CommandTag, Memory, RowSink};
+use basalt_exec::{CommandTag, Spool};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
-use basalt_session::{
-    Call, Interrupt, RowWriter, SessionContext, SessionSequences, depends_on_schema,
-};
+use basalt_session::{Call, Interrupt, SessionContext, SessionSequences, depends_on_schema};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
@@ -24,7 +22,9 @@ use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
-use crate::rpc::row_codec::{ResultRows, ResultWriter};
+use crate::rpc::row_codec::ResultWriter;
+use crate::rpc::stream_message::Shipment;
+use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::InstanceHandle;
 
 /// Builds the request that forwards a statement to the leader of `group`.
@@ -86,16 +86,6 @@ pub fn build_request(
     Ok(RequestKind::Statement { group, statement })
 }
 
-/// Decodes the result `rows` of a forwarded statement, whose column types are `types`, and writes
-/// them to the client through `sink`.
-pub fn write_rows_to_client(
-    sink: &mut RowWriter<'_>,
-    types: &[SqlType],
-    rows: &ResultRows,
-) -> SqlResult<()> {
-    rows.for_each_row(types, |row| sink.row(row))
-}
-
 /// Executes a statement forwarded by another instance, and returns the response once everything
 /// that it reflects is committed. `id` identifies an autocommit write in the log.
 pub async fn run_forwarded(
@@ -107,7 +97,7 @@ pub async fn run_forwarded(
     let side_effects = &SideEffects::default();
     side_effects.random.start(forwarded.random_seed);
     side_effects.sequence_values.borrow_mut().clone_from(&forwarded.sequence_values);
-    let PendingResponse { response, wait, commits, _memory } =
+    let PendingResponse { mut response, wait, commits, spool } =
         match run_request(instance, forwarded, id, side_effects, interrupt).await {
             Ok(Some(pending)) => pending,
             Ok(None) => return ResponseKind::NotLeader(None),
@@ -118,17 +108,20 @@ pub async fn run_forwarded(
         let spawner = state.spawner.clone();
         state.shard.as_mut().map(|shard| shard.wait_committed(&spawner, index))
     });
-    match wait {
-        Some(wait) => match wait.await {
-            Some(EntryOutcome::Committed) => response,
+    if let Some(wait) = wait {
+        match wait.await {
+            Some(EntryOutcome::Committed) => {}
             // The entry was overwritten, so the statement had no effect and is retried on the next
             // leader.
-            Some(EntryOutcome::Overwritten) => ResponseKind::NotLeader(None),
-            _ if !commits => ResponseKind::NotLeader(None),
-            _ => ResponseKind::Failed(outcome_unknown()),
-        },
-        None => response,
+            Some(EntryOutcome::Overwritten) => return ResponseKind::NotLeader(None),
+            _ if !commits => return ResponseKind::NotLeader(None),
+            _ => return ResponseKind::Failed(outcome_unknown()),
+        }
     }
+    if let (ResponseKind::Rows { rows, .. }, Some(spool)) = (&mut response, spool) {
+        *rows = instance.borrow().ship(spool, BATCH_BYTES_MAX, Lifetime::WhileFetched);
+    }
+    response
 }
 
 /// A response that may have to wait for a log entry to commit.
@@ -138,8 +131,8 @@ struct PendingResponse {
     wait: Option<LogIndex>,
     /// Whether the statement's own writes commit at that index.
     commits: bool,
-    /// The memory reservation for the rows, held while the response waits.
-    _memory: Option<Memory>,
+    /// The result rows, which are not yet part of `response`.
+    spool: Option<Spool>,
 }
 
 impl PendingResponse {
@@ -153,10 +146,10 @@ impl PendingResponse {
     ) -> PendingResponse {
         let (tag, count) = tag.to_wire();
         let types = rows.types().to_vec();
-        let (rows, memory) = rows.finish();
+        let (spool, rows) = (Some(rows.finish()), Shipment::default());
         let (warnings, changes) = (side_effects.take_warnings(), side_effects.session_changes());
         let response = ResponseKind::Rows { tag, count, types, rows, warnings, sequences, changes };
-        PendingResponse { response, wait, commits, _memory: Some(memory) }
+        PendingResponse { response, wait, commits, spool }
     }
 }
 
@@ -177,7 +170,7 @@ async fn run_request(
     }
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
     let types = columns.iter().map(|column| column.ty).collect();
-    let rows = RefCell::new(ResultWriter::new(types, &instance.borrow().query.resources.results));
+    let rows = RefCell::new(ResultWriter::new(types, instance.borrow().spool_space().spool()));
     let sequences = prepared.access.uses_sequences.then_some(&*context.sequences);
     let statement = Statement {
         prepared: &prepared,
@@ -208,7 +201,7 @@ async fn run_request(
         }
         Err(error) => {
             let response = ResponseKind::Failed(error);
-            PendingResponse { response, wait, commits: false, _memory: None }
+            PendingResponse { response, wait, commits: false, spool: None }
         }
     }))
 }

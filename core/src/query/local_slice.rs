@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::task::Poll;
 
 use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
-use basalt_exec::storage_reader::GatheredRows;
+use basalt_exec::motion::{BlockSource, Coordinator};
 use basalt_exec::{
     ExecOutcome, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
 };
@@ -16,8 +16,8 @@ use basalt_session::Interrupt;
 use basalt_shard::reader::StoreReader;
 use basalt_shard::row_locks::LockKey;
 use basalt_sysviews::virtual_table::SettingRow;
+use basalt_types::Datum;
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
@@ -230,8 +230,12 @@ impl Reader for LocalReader<'_, '_> {
         true
     }
 
-    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        self.read(|reader| reader.gather(fragment, types))
+    fn coordinator(&self) -> Option<&dyn Coordinator> {
+        None
+    }
+
+    fn take_input(&self, input: usize) -> SqlResult<Box<dyn BlockSource>> {
+        self.read(|reader| reader.take_input(input))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The response to a forwarded autocommit write, in the form in which it is logged with the rows.
 
 use std::cell::RefCell;
+use std::task::Poll;
 
 use basalt_base::SqlResult;
 use basalt_exec::{CommandTag, RowSink};
@@ -12,6 +13,7 @@ use super::side_effects::SideEffects;
 use crate::errors::outcome_unknown;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::row_codec::ResultWriter;
+use crate::rpc::stream_message::Shipment;
 
 /// The maximum size of the `RETURNING` rows that are logged, in bytes.
 const LOGGED_ROWS_BYTES_MAX: usize = 4 << 10;
@@ -35,11 +37,11 @@ impl ReceiptSource<'_> {
         let (tag, count) = tag.to_wire();
         let response =
             match writer.copy_rows(LOGGED_ROWS_BYTES_MAX) {
-                Some(rows) => ResponseKind::Rows {
+                Some(first) => ResponseKind::Rows {
                     tag,
                     count,
                     types: writer.types().to_vec(),
-                    rows,
+                    rows: Shipment { first, rest: None },
                     warnings: Vec::new(),
                     sequences: self.sequences.map(|sequences| sequences.borrow().clone()),
                     changes: self.side_effects.session_changes(),
@@ -62,5 +64,9 @@ impl RowSink for SharedResultWriter<'_> {
 
     fn restart(&mut self) {
         self.0.borrow_mut().restart();
+    }
+
+    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
+        self.0.borrow_mut().poll_ready()
     }
 }

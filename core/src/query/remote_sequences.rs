@@ -3,7 +3,7 @@
 
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_runtime::Mono;
-use basalt_session::SessionContext;
+use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::sequences;
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{Datum, SqlType, quote_identifier};
@@ -15,6 +15,7 @@ use crate::errors::{self, outcome_unknown};
 use crate::rpc::client;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
+use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
 
@@ -105,15 +106,15 @@ async fn query_sequence(
     let request = RequestKind::Statement { group, statement };
     match client::call_leader(instance, group, request, deadline).await {
         RpcOutcome::Response(ResponseKind::Rows { rows, .. }) => {
-            let mut values = Vec::new();
-            rows.for_each_row(&[SqlType::Int8], |row| {
-                values.extend(row.iter().filter_map(|value| match value {
-                    Datum::Int8(value) => Some(*value),
-                    _ => None,
-                }));
-                Ok(())
-            })?;
-            Ok(values)
+            let mut values: Vec<Vec<Datum>> = Vec::new();
+            read_result(instance, &rows, &[SqlType::Int8], &Interrupt::default(), &mut values)
+                .await
+                .map_err(|_| outcome_unknown())?;
+            let integer = |value: &Datum| match value {
+                Datum::Int8(value) => Some(*value),
+                _ => None,
+            };
+            Ok(values.iter().flatten().filter_map(integer).collect())
         }
         RpcOutcome::Response(ResponseKind::Failed(error)) => Err(error),
         RpcOutcome::NotExecuted => Err(errors::no_leader(group)),

@@ -1,13 +1,16 @@
 //! The state of statement execution.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
 use basalt_fiber::StackPool;
 use basalt_shard::sequences::Sequences;
 use basalt_storage::Store;
 
+use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
 
@@ -23,6 +26,7 @@ pub struct QueryState {
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
+    pub held_writes: BTreeMap<TransactionId, HeldWrites>,
 }
 
 impl QueryState {
@@ -34,6 +38,7 @@ impl QueryState {
             empty_write_buffer: Store::new(),
             stacks: StackPool::new(STACK_BYTES),
             clock_time: Cell::default(),
+            held_writes: BTreeMap::new(),
         }
     }
 }

@@ -61,6 +61,11 @@ impl BucketMap {
         range.map_or(&[GroupId::FIRST], |(_, owner)| std::slice::from_ref(owner))
     }
 
+    /// Returns the last bucket and the owner of each range, in order.
+    pub fn ranges(&self) -> impl Iterator<Item = (BucketId, GroupId)> {
+        self.ranges.iter().map(|(last, owner)| (BucketId(*last), *owner))
+    }
+
     /// Returns the replica sets that store a copy of the global tables.
     pub fn global_copies(&self) -> &[GroupId] {
         &self.global

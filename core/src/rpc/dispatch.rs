@@ -11,12 +11,13 @@ use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::Interrupt;
 use bytes::Bytes;
 
-use super::inflight_requests;
 use super::message::{Body, RequestKind, Response, ResponseKind, ShardRequest};
+use super::{inflight_requests, stream_sender};
 use crate::advisory::service;
 use crate::ddl::{self, decision};
 use crate::errors::outcome_unknown;
 use crate::monitor::signals;
+use crate::query::distributed::apply_writes;
 use crate::query::forward;
 use crate::replication::ring_replica::ProposalOutcome;
 use crate::state::{InstanceHandle, State};
@@ -39,8 +40,9 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     instance.borrow_mut().rpc.inflight.end(&from, id);
-    let body = Body::Response(Response { id, kind });
-    instance.borrow_mut().send(from, Lane::Fast, body);
+    // A long result must not delay heartbeats and commits.
+    let lane = if matches!(kind, ResponseKind::Batch(_)) { Lane::Bulk } else { Lane::Fast };
+    instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
 }
 
 /// Executes a request and returns its response. A request for a group's leader returns `NotLeader`
@@ -118,9 +120,13 @@ pub async fn dispatch(
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
             ddl::participant::handle_request(instance, request).await
         }
+        RequestKind::Shard {
+            request: ShardRequest::ApplyWrites { transaction, waiter }, ..
+        } => apply_writes::run(instance, transaction, waiter, interrupt).await,
         RequestKind::Shard { request: kind, .. } => {
             participant::handle_request(instance, kind, interrupt).await
         }
+        RequestKind::Stream(request) => stream_sender::handle_request(instance, request).await,
         RequestKind::Advisory(kind) => service::handle_request(instance, kind, interrupt).await,
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);

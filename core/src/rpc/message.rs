@@ -324,7 +324,8 @@ impl Recorded for Msg {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::row_codec::{ResultRows, ResultWriter};
+    use crate::rpc::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
+    use crate::txn::fragment_message::FragmentResponse;
     use basalt_base::TransactionProgress;
     use basalt_base::{BucketId, CatalogVersion, SqlState, TableId, Term, TransactionId, UserId};
     use basalt_cluster::activity::Activity;
@@ -332,11 +333,10 @@ mod tests {
         ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
         RequestedRowLock, RoutingCounters, StatementWait, WaitEvent,
     };
-    use basalt_exec::{Pool, RowSink};
     use basalt_runtime::Lane;
     use basalt_runtime::memory::MemoryUse;
     use basalt_shard::row_locks::RowWait;
-    use basalt_types::{Datum, SqlType};
+    use basalt_types::SqlType;
     use proptest::prelude::*;
 
     fn progress() -> TransactionProgress {
@@ -465,16 +465,15 @@ mod tests {
                 changes: vec![raft::MemberChange::AddLearner(InstanceId(2))],
             },
         }));
-        let pool = Pool::new(usize::MAX, "All");
-        let mut rows = ResultWriter::new(vec![SqlType::Int4, SqlType::Text], &pool);
-        rows.row(&[Datum::Null, Datum::text("x")]).unwrap();
+        let rest = Some(StreamRef { instance: InstanceId(2), id: 1 << 60 });
+        let rows = Shipment { first: Bytes::from_static(b"rows"), rest };
         round_trip(Body::Response(Response {
             id: 4,
             kind: ResponseKind::Rows {
                 tag: 1,
                 count: 1,
                 types: vec![SqlType::Int4],
-                rows: rows.finish().0,
+                rows: rows.clone(),
                 warnings: vec![SqlError::new(SqlState::Warning, "careful")],
                 sequences: None,
                 changes: basalt_session::SessionChanges::default(),
@@ -533,16 +532,31 @@ mod tests {
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));
         }
         let after = Some((BucketId(4), b"key".to_vec()));
-        let rows = vec![Bytes::from_static(b"row")];
-        let found =
-            LookupResult { rows, after, done: false, buckets: 5, schema: CatalogVersion(3) };
+        let found = LookupResult {
+            rows: vec![Bytes::from_static(b"row")],
+            after,
+            done: false,
+            buckets: 5,
+            schema: CatalogVersion(3),
+        };
         let kind = ResponseKind::LookupResults(vec![found]);
         round_trip(Body::Response(Response { id: 6, kind }));
         let kind = ResponseKind::Prepared { has_read: true };
         round_trip(Body::Response(Response { id: 6, kind }));
-        let rows = ResultRows::default();
-        let kind = ResponseKind::FragmentRows { rows, buckets: 3, schema: CatalogVersion(4) };
+        let response = FragmentResponse { shipments: vec![rows], buckets: 3, ..Default::default() };
+        let kind = ResponseKind::Fragment(Box::new(response));
         round_trip(Body::Response(Response { id: 6, kind }));
+        let batch = StreamBatch { bytes: "rows".into(), ends_block: true, ends_stream: false };
+        round_trip(Body::Response(Response { id: 6, kind: ResponseKind::Batch(batch) }));
+        for kind in
+            [StreamRequest::Fetch { id: 7, number: 2 }, StreamRequest::Close { ids: vec![7] }]
+        {
+            round_trip(Body::Request(Request {
+                id: 6,
+                boot: None,
+                kind: RequestKind::Stream(kind),
+            }));
+        }
         let id = progress().id;
         let kind = ResponseKind::Transactions(vec![id]);
         round_trip(Body::Response(Response { id: 6, kind }));

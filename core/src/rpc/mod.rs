@@ -6,7 +6,8 @@
 //! ([`pending_requests`]). A caller gets a response, learns that the request was not executed, or learns
 //! that its outcome is unknown.
 //!
-//! If the link between two instances is down, a third can [`relay`] their messages.
+//! If the link between two instances is down, a third can [`relay`] their messages. Rows that
+//! do not fit in a response are pulled in [streams](stream_message).
 
 pub(crate) mod broadcast;
 pub mod cancel_request;
@@ -22,3 +23,7 @@ pub(crate) mod relay_state;
 pub mod request;
 pub mod row_codec;
 pub(crate) mod state;
+pub mod stream_message;
+pub(crate) mod stream_reader;
+pub(crate) mod stream_sender;
+pub(crate) mod streams;

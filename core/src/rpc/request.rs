@@ -18,9 +18,10 @@ use basalt_types::SqlType;
 use bytes::Bytes;
 
 use super::cancel_request::{Signal, SignalOutcome};
-use super::row_codec::ResultRows;
+use super::stream_message::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::membership::message::{read_pair, write_pair};
+use crate::txn::fragment_message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
 
 /// An RPC request to another instance.
@@ -118,6 +119,8 @@ pub enum RequestKind {
         group: GroupId,
         id: WriteId,
     },
+    /// Fetches from or closes streams of the recipient, which need not be a leader.
+    Stream(StreamRequest),
 }
 
 impl RequestKind {
@@ -193,6 +196,10 @@ impl RequestKind {
                 w.u8(16);
                 group.write(w);
             }
+            RequestKind::Stream(inner) => {
+                w.u8(60);
+                inner.write(w);
+            }
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Write { group, id, request } => {
                 w.u8(31);
@@ -238,6 +245,7 @@ impl RequestKind {
             14 => RequestKind::Advisory(Wire::read(r)?),
             15 => RequestKind::Notify(Wire::read(r)?),
             16 => RequestKind::CommitIndex { group: Wire::read(r)? },
+            60 => RequestKind::Stream(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
             31 => {
                 let (group, id) = Wire::read(r)?;
@@ -350,7 +358,7 @@ pub enum ResponseKind {
         tag: u8,
         count: u64,
         types: Vec<SqlType>,
-        rows: ResultRows,
+        rows: Shipment,
         warnings: Vec<SqlError>,
         /// The session's updated sequence state, if the statement used sequences.
         sequences: Option<SessionSequences>,
@@ -390,12 +398,10 @@ pub enum ResponseKind {
     Transactions(Vec<TransactionId>),
     /// The row lock waits at a leader.
     Waits(Vec<RowWait>),
-    /// The output of a plan fragment. `buckets` and `schema` are as in [`LookupResult`].
-    FragmentRows {
-        rows: ResultRows,
-        buckets: u16,
-        schema: CatalogVersion,
-    },
+    /// The outcome of a plan fragment.
+    Fragment(Box<FragmentResponse>),
+    /// The next part of a stream.
+    Batch(StreamBatch),
     /// Whether an advisory lock was acquired or released.
     Locked(bool),
     /// An instance's advisory lock claims.
@@ -488,11 +494,13 @@ impl ResponseKind {
                 w.u8(12);
                 transactions.write(w);
             }
-            ResponseKind::FragmentRows { rows, buckets, schema } => {
+            ResponseKind::Fragment(response) => {
                 w.u8(13);
-                rows.write(w);
-                buckets.write(w);
-                schema.write(w);
+                response.write(w);
+            }
+            ResponseKind::Batch(batch) => {
+                w.u8(60);
+                batch.write(w);
             }
             ResponseKind::Waits(waits) => {
                 w.u8(14);
@@ -528,7 +536,7 @@ impl ResponseKind {
                 tag: r.u8()?,
                 count: r.varint()?,
                 types: Wire::read(r)?,
-                rows: ResultRows::read(r)?,
+                rows: Wire::read(r)?,
                 warnings: Wire::read(r)?,
                 sequences: Wire::read(r)?,
                 changes: Wire::read(r)?,
@@ -547,11 +555,8 @@ impl ResponseKind {
             10 => ResponseKind::LookupResults(Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()? },
             12 => ResponseKind::Transactions(Wire::read(r)?),
-            13 => ResponseKind::FragmentRows {
-                rows: ResultRows::read(r)?,
-                buckets: Wire::read(r)?,
-                schema: Wire::read(r)?,
-            },
+            13 => ResponseKind::Fragment(Wire::read(r)?),
+            60 => ResponseKind::Batch(Wire::read(r)?),
             14 => ResponseKind::Waits(Wire::read(r)?),
             15 => ResponseKind::Locked(r.bool()?),
             16 => ResponseKind::Claims(Wire::read(r)?),

@@ -1,89 +1,36 @@
-//! The encoding of result rows that are sent between instances. Rows are encoded as they are
-//! produced and decoded as they are consumed.
+//! The encoding of a forwarded statement's result rows. Rows are encoded as they are produced and
+//! decoded as they are consumed.
 //!
 //! ```text
-//! rows    varint count, count × row
+//! block   rows, up to its end
 //! row     varint number of values, then for each value:
 //!           0                      NULL
 //!           1, varint length, …    the value in PostgreSQL's binary format
 //! ```
-//! Rows are buffered in this form, so a result uses no more memory than its wire size. A result is
-//! limited to [`FORWARDED_BYTES_MAX`], and a statement that exceeds the limit fails before it
-//! changes anything.
 
-use std::rc::Rc;
+use std::task::Poll;
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::limits::FORWARDED_BYTES_MAX;
-use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{Memory, Pool, RowSink};
+use basalt_base::codec::{Reader, Writer};
+use basalt_base::{SqlError, SqlResult};
+use basalt_exec::{RowSink, Spool};
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-/// The granularity of memory accounting for a result, in bytes. Smaller results are not accounted.
-const UNCOUNTED_BYTES: usize = 64 << 10;
+/// The smallest size in bytes at which a block ends. A result below it is never split.
+const BLOCK_BYTES_MIN: usize = 8 << 10;
 
-/// Encoded result rows. The column types are transmitted separately.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResultRows {
-    count: u64,
-    /// The encoding of exactly `count` rows.
-    encoded: Bytes,
-}
-
-impl ResultRows {
-    pub fn write(&self, w: &mut Writer) {
-        w.varint(self.count);
-        w.raw(&self.encoded);
+/// Decodes the rows of `block` and sends them to `sink`.
+///
+/// # Errors
+/// Any error of `sink`, or `XX000` if the values do not match `types`.
+pub fn decode_rows(block: Bytes, types: &[SqlType], sink: &mut dyn RowSink) -> SqlResult<()> {
+    let mut reader = Reader::new(block, "result rows");
+    let mut row = Vec::with_capacity(types.len());
+    while reader.remaining() > 0 {
+        read_row(&mut reader, types, &mut row)?;
+        sink.row(&row)?;
     }
-
-    pub fn read(r: &mut Reader) -> CodecResult<ResultRows> {
-        let count = r.varint()?;
-        let mut encoded = r.clone();
-        for _ in 0..count {
-            let values = r.varint()?;
-            for _ in 0..values {
-                r.option(Reader::bytes)?;
-            }
-        }
-        let len = encoded.remaining() - r.remaining();
-        Ok(ResultRows { count, encoded: encoded.raw(len)? })
-    }
-
-    /// Decodes the rows and calls `visit` for each.
-    ///
-    /// # Errors
-    /// Any error of `visit`, or `XX000` if the values do not match `types`.
-    pub fn for_each_row(
-        &self,
-        types: &[SqlType],
-        mut visit: impl FnMut(&[Datum]) -> SqlResult<()>,
-    ) -> SqlResult<()> {
-        let mut reader = self.reader();
-        let mut row = Vec::with_capacity(types.len());
-        for _ in 0..self.count {
-            read_row(&mut reader, types, &mut row)?;
-            visit(&row)?;
-        }
-        Ok(())
-    }
-
-    /// Returns an iterator that decodes the rows. It ends with an `XX000` error if the values do
-    /// not match `types`.
-    pub fn rows(&self, types: &[SqlType]) -> impl Iterator<Item = SqlResult<Vec<Datum>>> + use<> {
-        let (mut reader, types, mut left) = (self.reader(), types.to_vec(), self.count);
-        std::iter::from_fn(move || {
-            left = left.checked_sub(1)?;
-            let mut row = Vec::with_capacity(types.len());
-            let read = read_row(&mut reader, &types, &mut row);
-            left = if read.is_ok() { left } else { 0 };
-            Some(read.map(|()| row))
-        })
-    }
-
-    fn reader(&self) -> Reader {
-        Reader::new(self.encoded.clone(), "result rows")
-    }
+    Ok(())
 }
 
 fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> SqlResult<()> {
@@ -109,35 +56,34 @@ fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> Sql
 #[derive(Debug)]
 pub struct ResultWriter {
     types: Vec<SqlType>,
-    count: u64,
-    encoded: Writer,
-    /// The memory reservation for `encoded`. It may lag behind the encoded size but never exceeds
-    /// it.
-    memory: Memory,
+    /// The finished blocks.
+    spool: Spool,
+    block: Writer,
     /// A scratch buffer for one value, reused to avoid allocations.
     value: Vec<u8>,
 }
 
 impl ResultWriter {
-    /// Creates a writer for rows of `types`, whose memory is charged to the pool `results`.
-    pub fn new(types: Vec<SqlType>, results: &Rc<Pool>) -> ResultWriter {
-        let memory = Memory::new(usize::MAX, results);
-        ResultWriter { types, count: 0, encoded: Writer::new(), memory, value: Vec::new() }
+    /// Creates a writer that adds rows of `types` to the empty `spool`.
+    pub fn new(types: Vec<SqlType>, spool: Spool) -> ResultWriter {
+        ResultWriter { types, spool, block: Writer::new(), value: Vec::new() }
     }
 
     pub fn types(&self) -> &[SqlType] {
         &self.types
     }
 
-    /// Returns a copy of the rows so far, or `None` if their encoding exceeds `bytes_max`.
-    pub fn copy_rows(&self, bytes_max: usize) -> Option<ResultRows> {
-        let encoded = Some(self.encoded.as_slice()).filter(|encoded| encoded.len() <= bytes_max)?;
-        Some(ResultRows { count: self.count, encoded: Bytes::copy_from_slice(encoded) })
+    /// Returns a copy of the rows so far as one block, or `None` if they exceed a block or
+    /// `bytes_max`.
+    pub fn copy_rows(&self, bytes_max: usize) -> Option<Bytes> {
+        let fits = self.spool.is_empty() && self.block.len() <= bytes_max;
+        fits.then(|| Bytes::copy_from_slice(self.block.as_slice()))
     }
 
-    /// Returns the encoded rows and their memory reservation.
-    pub fn finish(self) -> (ResultRows, Memory) {
-        (ResultRows { count: self.count, encoded: self.encoded.into_bytes() }, self.memory)
+    /// Returns the blocks of all rows.
+    pub fn finish(mut self) -> Spool {
+        self.spool.push_last(self.block.into_bytes());
+        self.spool
     }
 }
 
@@ -149,53 +95,45 @@ impl RowSink for ResultWriter {
                 "row has {values} values for {columns} columns"
             )));
         }
-        self.encoded.varint(values.len() as u64);
+        self.block.varint(values.len() as u64);
         for (ty, value) in self.types.iter().zip(values) {
-            self.encoded.bool(!value.is_null());
+            self.block.bool(!value.is_null());
             if !value.is_null() {
                 self.value.clear();
                 binary_format::encode(*ty, value, &mut self.value)?;
-                self.encoded.bytes(&self.value);
-            }
-            // Check after each value. Values have a size limit, so the overshoot is bounded.
-            if self.encoded.len() > FORWARDED_BYTES_MAX {
-                return Err(too_large());
-            }
-            let uncounted = self.encoded.len() - self.memory.used();
-            if uncounted > UNCOUNTED_BYTES {
-                self.memory.reserve(uncounted)?;
+                self.block.bytes(&self.value);
             }
         }
-        self.count += 1;
-        Ok(())
+        if self.block.len() < self.spool.block_bytes().max(BLOCK_BYTES_MIN) {
+            return Ok(());
+        }
+        let mut block = std::mem::replace(&mut self.block, Writer::new()).into_vec();
+        block.shrink_to_fit();
+        self.spool.push(block.into())
     }
 
     fn restart(&mut self) {
-        (self.count, self.encoded) = (0, Writer::new());
-        self.memory.shrink_to(0);
+        self.block = Writer::new();
+        self.spool.clear();
     }
-}
 
-fn too_large() -> SqlError {
-    let message = format!(
-        "result exceeds the maximum of {FORWARDED_BYTES_MAX} bytes for a forwarded statement"
-    );
-    SqlError::new(SqlState::ProgramLimitExceeded, message)
-        .with_hint("Connect to the leader of the replica set.")
+    fn poll_ready(&mut self) -> Poll<SqlResult<()>> {
+        self.spool.poll_flush()
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use basalt_base::SqlState;
+    use basalt_exec::{Pool, SpoolSpace};
+
     use super::*;
 
-    fn writer(types: &[SqlType]) -> ResultWriter {
-        ResultWriter::new(types.to_vec(), &Pool::new(usize::MAX, "All"))
-    }
-
-    fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> ResultRows {
-        let mut writer = writer(types);
+    fn written(rows: &[Vec<Datum>], types: &[SqlType]) -> Bytes {
+        let spool = SpoolSpace::in_memory(&Pool::new(usize::MAX, "All")).spool();
+        let mut writer = ResultWriter::new(types.to_vec(), spool);
         rows.iter().for_each(|row| writer.row(row).unwrap());
-        writer.finish().0
+        writer.finish().pop_small(usize::MAX).unwrap()
     }
 
     #[test]
@@ -206,65 +144,36 @@ mod tests {
             vec![Datum::Null, Datum::text("")],
             vec![Datum::Int4(-1), Datum::Null],
         ];
-        let result = written(&rows, &types);
-        let mut w = Writer::new();
-        result.write(&mut w);
-        w.u8(99);
-        let mut r = Reader::new(w.into_bytes(), "a test");
-        let read = ResultRows::read(&mut r).unwrap();
-        assert_eq!((&read, r.remaining()), (&result, 1), "trailing bytes are not consumed");
-        let mut seen = Vec::new();
-        read.for_each_row(&types, |row| seen.row(row)).unwrap();
+        let (block, mut seen) = (written(&rows, &types), Vec::new());
+        decode_rows(block.clone(), &types, &mut seen).unwrap();
         assert_eq!(seen, rows);
-        let error = read.for_each_row(&types[..1], |_| Ok(())).unwrap_err();
+        let error = decode_rows(block, &types[..1], &mut seen).unwrap_err();
         assert_eq!(error.state, SqlState::InternalError, "column count mismatch");
     }
 
     #[test]
     fn result_without_columns_keeps_its_row_count() {
-        let result = written(&[vec![], vec![]], &[]);
-        let mut count = 0;
-        let mut visit = |_: &[Datum]| {
-            count += 1;
-            Ok(())
-        };
-        result.for_each_row(&[], &mut visit).unwrap();
-        assert_eq!(count, 2);
+        let mut seen: Vec<Vec<Datum>> = Vec::new();
+        decode_rows(written(&[vec![], vec![]], &[]), &[], &mut seen).unwrap();
+        assert_eq!(seen.len(), 2);
     }
 
     #[test]
-    fn restart_discards_rows_and_memory() {
-        let mut writer = writer(&[SqlType::Text]);
-        writer.row(&[Datum::text("x".repeat(1 << 20))]).unwrap();
-        writer.restart();
-        let (rows, memory) = writer.finish();
-        assert_eq!((rows, memory.used()), (ResultRows::default(), 0));
-    }
-
-    #[test]
-    fn result_size_is_limited() {
-        let mut writer = writer(&[SqlType::Text]);
-        let row = [Datum::text("x".repeat(1 << 20))];
-        let accepted = (0..100).take_while(|_| writer.row(&row).is_ok()).count();
-        assert_eq!(accepted, FORWARDED_BYTES_MAX / (1 << 20) - 1);
-        assert!(writer.encoded.len() < FORWARDED_BYTES_MAX + (2 << 20));
-    }
-
-    #[test]
-    fn results_share_a_memory_limit() {
+    fn results_share_a_memory_limit_and_a_restart_releases_theirs() {
         let pool = Pool::new(3 << 20, "Results");
         let row = [Datum::text("x".repeat(1 << 20))];
-        let mut first = ResultWriter::new(vec![SqlType::Text], &pool);
-        let mut second = ResultWriter::new(vec![SqlType::Text], &pool);
+        let writer =
+            || ResultWriter::new(vec![SqlType::Text], SpoolSpace::in_memory(&pool).spool());
+        let (mut first, mut second) = (writer(), writer());
         first.row(&row).unwrap();
         second.row(&row).unwrap();
         assert_eq!(second.row(&row).unwrap_err().state, SqlState::OutOfMemory);
         second.restart();
-        second.row(&[Datum::text("short")]).unwrap();
         first.row(&row).unwrap();
-        let (_, memory) = first.finish();
+        assert!(second.finish().is_empty());
+        let spool = first.finish();
         assert!((2 << 20..3 << 20).contains(&pool.used()), "{}", pool.used());
-        drop((memory, second));
+        drop(spool);
         assert_eq!(pool.used(), 0);
     }
 }

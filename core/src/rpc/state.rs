@@ -10,12 +10,14 @@ use super::inflight_requests::InflightRequests;
 use super::message::BootId;
 use super::pending_requests::{PendingRequests, RequestDedup};
 use super::relay_state::Reachability;
+use super::streams::Streams;
 
 /// An instance's outstanding requests and its knowledge of peers.
 pub struct RpcState {
     pub requests: PendingRequests,
     pub request_dedup: RequestDedup,
     pub inflight: InflightRequests,
+    pub streams: Rc<Streams>,
     /// The peer addresses learned from incoming messages and gossip. They take precedence over
     /// those in the ring.
     pub addresses: BTreeMap<InstanceId, PeerAddr>,
@@ -69,6 +71,7 @@ impl RpcState {
             requests: PendingRequests::new(boot.0),
             request_dedup: RequestDedup::new(boot),
             inflight: InflightRequests::default(),
+            streams: Rc::new(Streams::new(boot.0)),
             addresses: BTreeMap::new(),
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),

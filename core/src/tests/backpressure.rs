@@ -1,9 +1,10 @@
-//! Tests of backpressure on results. Unread results of all clients share one memory budget, which
-//! is freed as they are read.
+//! Tests of backpressure on results. Unread results of all clients share one memory budget, beyond
+//! which they wait in temporary files. Both are freed as the results are read.
 
 use basalt_pgwire::client::{self, BindRequest};
 use bytes::BytesMut;
 
+use super::spill::temporary_files;
 use super::*;
 
 const STALLED: ConnId = ConnId(7);
@@ -31,40 +32,42 @@ fn buffered_bytes(world: &World) -> usize {
     world.state(0, |s| s.query.resources.results.used())
 }
 
-/// Asserts that the stalled client's result is still buffered, so that the other client's large
-/// query fails while a small one succeeds.
-fn assert_budget_exhausted(world: &mut World) {
-    assert!((28 << 20..31 << 20).contains(&buffered_bytes(world)), "{}", buffered_bytes(world));
-    assert!(world.returns(0, OTHER, LONG, "C53200"), "{:?}", world.response(0, OTHER));
-    assert!(world.returns(0, OTHER, "select 1", "SELECT 1"));
-    assert!(
-        (28 << 20..31 << 20).contains(&buffered_bytes(world)),
-        "the failed query should hold no memory"
-    );
+/// Asserts that the stalled client's result is still buffered, partly on disk, and that this does
+/// not keep the other client from getting a large result.
+fn assert_result_waits(world: &mut World) {
+    assert!(world.returns(0, OTHER, LONG, "SELECT 30"));
+    assert!((10 << 20..25 << 20).contains(&buffered_bytes(world)), "{}", buffered_bytes(world));
+    assert!(temporary_files(world) > 0);
 }
 
 fn assert_budget_free(world: &mut World) {
     world.run(Duration::from_secs(1));
-    assert_eq!(buffered_bytes(world), 0);
-    assert!(world.returns(0, OTHER, LONG, "SELECT 30"));
-    world.run(Duration::from_secs(1));
-    assert_eq!(buffered_bytes(world), 0);
+    assert_eq!((buffered_bytes(world), temporary_files(world)), (0, 0));
 }
 
 #[test]
 fn unread_results_count_against_the_shared_budget() {
     let mut world = two_clients();
-    assert!(world.returns(0, STALLED, LONG, "SELECT 30"));
-    assert_budget_exhausted(&mut world);
+    assert!(!world.returns(0, STALLED, LONG, "SELECT 30"));
+    assert_result_waits(&mut world);
     world.resume_reading(0, STALLED);
+    assert_budget_free(&mut world);
+    assert!(world.received(0, STALLED, "SELECT 30"));
+}
+
+#[test]
+fn result_that_exceeds_the_temporary_files_fails_and_leaves_nothing() {
+    let mut world = two_clients();
+    world.nodes[0].fail_spill_open = true;
+    assert!(world.returns(0, OTHER, LONG, "C53100"), "{:?}", world.response(0, OTHER));
     assert_budget_free(&mut world);
 }
 
 #[test]
 fn disconnect_frees_unread_results() {
     let mut world = two_clients();
-    assert!(world.returns(0, STALLED, LONG, "SELECT 30"));
-    assert_budget_exhausted(&mut world);
+    assert!(!world.returns(0, STALLED, LONG, "SELECT 30"));
+    assert_result_waits(&mut world);
     world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: STALLED })));
     assert_budget_free(&mut world);
 }
@@ -79,7 +82,7 @@ fn suspended_portal_rows_count_until_it_completes() {
     client::flush(&mut message);
     world.send(0, STALLED, message.to_vec());
     world.run(Duration::from_secs(1));
-    assert_budget_exhausted(&mut world);
+    assert_result_waits(&mut world);
     let mut resume = |world: &mut World, max_rows| {
         message.clear();
         client::execute(&mut message, "p", max_rows);
@@ -88,7 +91,7 @@ fn suspended_portal_rows_count_until_it_completes() {
         world.run(Duration::from_secs(1));
     };
     resume(&mut world, 2);
-    assert_budget_exhausted(&mut world);
+    assert_result_waits(&mut world);
     world.resume_reading(0, STALLED);
     resume(&mut world, 0);
     assert!(world.received(0, STALLED, "SELECT 27"), "the rows should be accounted only once");

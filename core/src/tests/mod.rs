@@ -32,6 +32,7 @@ mod lost_responses;
 mod membership;
 mod memory_limit;
 mod missed_notifications;
+mod motions;
 mod notifications;
 mod online_migration;
 mod placement;

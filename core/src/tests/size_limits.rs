@@ -37,7 +37,7 @@ fn statement_may_write_more_than_one_log_entry_holds() {
 }
 
 #[test]
-fn forwarded_requests_and_results_have_a_size_limit() {
+fn forwarded_requests_have_a_size_limit_and_results_have_none() {
     const { assert!(3 * ROW_BYTES < FORWARDED_BYTES_MAX && 4 * ROW_BYTES > FORWARDED_BYTES_MAX) };
     let mut world = three_instances();
     let leader = world.leaders(GroupId(1))[0];
@@ -49,12 +49,7 @@ fn forwarded_requests_and_results_have_a_size_limit() {
     for first in [1, 3] {
         assert!(world.returns(other, CONN, &insert(first, 2), "INSERT 0 2"));
     }
-    assert!(world.returns(leader, CONN, "select * from t", "SELECT 4"), "nothing is forwarded");
-    assert!(world.returns(other, CONN, "select * from t", "C54000"));
-    assert!(world.returns(other, CONN, "select * from t where id < 4", "SELECT 3"));
-    let endless = "select repeat('x', 1000) from generate_series(1, 2000000000) where (select count(*) from t) > 0";
-    let hit_limit = world.returns(other, CONN, endless, "C54000");
-    assert!(hit_limit, "the query should stop at the limit: {:?}", world.response(other, CONN));
+    assert!(world.returns(other, CONN, "select * from t", "SELECT 4"));
     assert!(accepts_large_parameters(&mut world, leader, 4), "nothing is forwarded");
     assert!(!accepts_large_parameters(&mut world, other, 4));
     assert!(accepts_large_parameters(&mut world, other, 3));

@@ -24,7 +24,7 @@ fn one_with_low_spill_threshold() -> World {
 
 /// Returns the number of temporary files on disk plus the number of open files other than WAL
 /// segments.
-fn temporary_files(world: &mut World) -> usize {
+pub fn temporary_files(world: &mut World) -> usize {
     let disk = &mut world.nodes[0].disk;
     let named = disk.paths().iter().filter(|path| path.starts_with("temporary/")).count();
     // The WAL keeps the current and the next segment open.

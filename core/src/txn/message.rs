@@ -15,6 +15,7 @@ use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
+use super::fragment_message::FragmentRequest;
 use crate::ddl::message::DraftRequest;
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
@@ -37,7 +38,13 @@ pub enum ShardRequest {
         lookups: Vec<Lookup>,
     },
     /// Executes an encoded plan fragment at the transaction's snapshot.
-    RunFragment { transaction: TransactionProgress, waiter: WaitingSession, part: Bytes },
+    RunFragment {
+        transaction: TransactionProgress,
+        waiter: WaitingSession,
+        request: Box<FragmentRequest>,
+    },
+    /// Locks and buffers the writes that the attempt's DML fragment has computed on this leader.
+    ApplyWrites { transaction: TransactionProgress, waiter: WaitingSession },
     /// Buffers one batch of a statement's writes in the transaction. Batches are numbered from 0.
     BufferWrites {
         transaction: TransactionProgress,
@@ -304,9 +311,10 @@ impl Wire for ShardRequest {
             ShardRequest::TryLock { transaction, mode, rows } => {
                 put!(w, 21, transaction, mode, rows);
             }
-            ShardRequest::RunFragment { transaction, waiter, part } => {
-                put!(w, 16, transaction, waiter, part)
+            ShardRequest::RunFragment { transaction, waiter, request } => {
+                put!(w, 16, transaction, waiter, request)
             }
+            ShardRequest::ApplyWrites { transaction, waiter } => put!(w, 60, transaction, waiter),
             ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
                 put!(w, 50, transaction, ring_index)
             }
@@ -400,8 +408,9 @@ impl Wire for ShardRequest {
             16 => ShardRequest::RunFragment {
                 transaction: Wire::read(r)?,
                 waiter: Wire::read(r)?,
-                part: Wire::read(r)?,
+                request: Wire::read(r)?,
             },
+            60 => ShardRequest::ApplyWrites { transaction: Wire::read(r)?, waiter: Wire::read(r)? },
             50 => ShardRequest::BeginGlobalWrites {
                 transaction: Wire::read(r)?,
                 ring_index: Wire::read(r)?,
@@ -464,7 +473,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Decide { transaction: id, others: vec![other] },
         ShardRequest::End { transaction: id, commit: true },
         ShardRequest::ResolveOutcome { transaction: id },
-        ShardRequest::RunFragment { transaction, waiter, part: Bytes::from_static(b"part") },
+        ShardRequest::RunFragment { transaction, waiter, request: Box::default() },
+        ShardRequest::ApplyWrites { transaction, waiter },
         ShardRequest::Freeze { transaction: id, tables: vec![TableId(9)] },
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },

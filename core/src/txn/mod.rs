@@ -18,6 +18,7 @@ pub mod deadlocks;
 pub mod deferred_fk;
 pub mod exported_snapshot;
 pub mod forwarded_write;
+pub mod fragment_message;
 pub mod global_snapshot;
 pub mod in_doubt;
 pub mod large_commit;

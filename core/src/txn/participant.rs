@@ -58,8 +58,8 @@ pub async fn handle_request(
             let mode = ReadMode::Unchecked(mode);
             return read(instance, transaction, waiter, lookups, mode, interrupt).await;
         }
-        ShardRequest::RunFragment { transaction, waiter, part: batch_number } => {
-            return fragment::run(instance, transaction, waiter, &batch_number, interrupt).await;
+        ShardRequest::RunFragment { transaction, waiter, request } => {
+            return fragment::run(instance, transaction, waiter, &request, interrupt).await;
         }
         ShardRequest::BufferWrites {
             transaction,
@@ -123,7 +123,9 @@ pub async fn handle_request(
             // The validation may depend on uncommitted entries, so respond only after they commit.
             state.validate(transaction).map(|()| state.last_uncommitted_index())
         }
-        ShardRequest::Draft(_) => Err(SqlError::internal("misrouted schema change request")),
+        ShardRequest::Draft(_) | ShardRequest::ApplyWrites { .. } => {
+            Err(SqlError::internal("misrouted request"))
+        }
         ShardRequest::Decide { transaction, others } => {
             write_admission::wait_until_thawed(instance).await;
             if !instance.borrow().is_shard_leader() {

@@ -158,6 +158,13 @@ impl SpillFile {
         self.poll_writes(0)
     }
 
+    /// Makes [`SpillFile::poll_next`] continue with the block at position `block`.
+    pub fn seek(&mut self, block: usize) {
+        if block != self.next {
+            (self.next, self.read) = (block, None);
+        }
+    }
+
     /// Returns the next block in write order, or `None` after the last.
     ///
     /// # Errors

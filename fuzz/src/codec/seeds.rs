@@ -13,13 +13,12 @@ use basalt_core::cluster::ring_entry::Bootstrap;
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};
-use basalt_core::exec::{Pool, RowSink};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::{
     Body, Envelope, ForwardedStatement, GroupReport, Hello, HelloRow, Join, JoinReply, Msg, Report,
     Request, RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
 };
-use basalt_core::rpc::row_codec::ResultWriter;
+use basalt_core::rpc::stream_message::{Shipment, StreamRef};
 use basalt_core::runtime::memory::MemoryUse;
 use basalt_core::runtime::{
     ConnKind, Event, Lane, Mono, Now, RecordingHeader, RecordingWriter, Wall,
@@ -29,7 +28,7 @@ use basalt_core::shard::schema_change::{SchemaChange, StorageOp};
 use basalt_core::shard::txn::entry::ShardEntry;
 use basalt_core::storage::snapshot::SnapshotMeta;
 use basalt_core::types::schema::TableRef;
-use basalt_core::types::{Datum, RowWrite, SqlType};
+use basalt_core::types::{RowWrite, SqlType};
 use bytes::Bytes;
 
 use super::{REPAIR, encode_expr};
@@ -73,11 +72,8 @@ pub fn seeds() -> Seeds {
 }
 
 fn message_bodies() -> Vec<(&'static str, Body)> {
-    let pool = Pool::new(usize::MAX, "All");
-    let mut rows = ResultWriter::new(vec![SqlType::Int4], &pool);
-    for row in [Datum::Null, Datum::Int4(0)] {
-        rows.row(&[row]).expect("a short row");
-    }
+    let rest = Some(StreamRef { instance: InstanceId(2), id: 300 });
+    let rows = Shipment { first: Bytes::from_static(&[1, 0, 1, 1, 4, 0, 0, 0, 0]), rest };
     let (group, id, index) = (GroupId(1), InstanceId(2), LogIndex(300));
     let error = SqlError::new(SqlState::UniqueViolation, "no").with_detail("because");
     let expel_error = error.clone();
@@ -145,7 +141,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 tag: 1,
                 count: 1,
                 types: vec![SqlType::Int4],
-                rows: rows.finish().0,
+                rows,
                 warnings: vec![error.clone()],
                 sequences: None,
             }),

@@ -24,6 +24,9 @@ pub struct Table {
 }
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
+/// The distribution clauses, repeated according to their frequency. All sharded tables are
+/// co-located by `id`.
+const DISTRIBUTIONS: [&str; 4] = ["", "", " distributed by (id)", " distributed globally"];
 const ROWS_MAX: usize = 14;
 /// The largest key that a program inserts. It bounds the size of the tables.
 pub const STATEFUL_ID_MAX: usize = 48;
@@ -62,6 +65,16 @@ impl Table {
         };
         format!("({})", columns.iter().map(value).collect::<Vec<_>>().join(", "))
     }
+}
+
+/// Returns the SQL `text` without Basalt's distribution clauses, which PostgreSQL does not have.
+pub fn without_distribution(text: &str) -> String {
+    let mut text = text.replace(" distributed globally", "");
+    while let Some(start) = text.find(" distributed by (") {
+        let length = text[start..].find(')').map_or(text.len() - start, |end| end + 1);
+        text.replace_range(start..start + length, "");
+    }
+    text
 }
 
 /// Generates the tables for the round with this `seed`.
@@ -124,7 +137,8 @@ fn table(name: &str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
     if generator.rng.percent(25) {
         parts.push(check(&table, generator));
     }
-    table.definition.push(format!("create table {name} ({})", parts.join(", ")));
+    let distribution = *generator.rng.pick(&DISTRIBUTIONS);
+    table.definition.push(format!("create table {name} ({}){distribution}", parts.join(", ")));
     for _ in 0..generator.rng.below(3) {
         table.definition.push(index(&table, generator));
     }

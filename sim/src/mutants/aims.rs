@@ -8,7 +8,7 @@ use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
     ENTRY_ROWS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
-    SPREADS_ITEMS,
+    SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step, TableChange};
@@ -266,6 +266,16 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         }),
         &["SnapshotOmitsTransactions"],
     ),
+    // Fragments and motions.
+    (
+        ordinary("sql", |plan| is_sharded(plan) && plan.faults.is_empty()),
+        &["AssumeColocation", "BroadcastPreservedSide"],
+    ),
+    (
+        ordinary("sql", |plan| is_sharded(plan) && plan.limits.contains_key(SPILL_BYTES)),
+        &["KeepStreams"],
+    ),
+    (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_plain(plan)), &["ForgetFragmentReads"]),
     // Global tables.
     (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_global(plan)), &["SkipGlobalCopy"]),
     (ordinary("membership", |plan| is_sharded(plan) && is_global(plan)), &["MissNewGlobalCopy"]),

@@ -81,7 +81,9 @@ impl Servers {
 
     /// Runs the statements on both servers and returns `[PostgreSQL, Basalt]` responses for each.
     fn run(&mut self, statements: &[String]) -> Result<Vec<[QueryResponse; 2]>> {
-        self.postgres.send_queries(statements)?;
+        let plain: Vec<String> =
+            statements.iter().map(|text| schema::without_distribution(text)).collect();
+        self.postgres.send_queries(&plain)?;
         self.basalt.send_queries(statements).context("Basalt")?;
         let both = |_: &String| {
             Ok([

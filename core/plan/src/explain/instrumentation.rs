@@ -2,8 +2,11 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::AddAssign;
 
-use crate::Physical;
+use basalt_base::wire_struct;
+
+use crate::physical::{Motion, Physical, TableScan};
 
 /// The execution statistics of one plan node.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -17,6 +20,45 @@ pub struct NodeStats {
     pub disk_bytes: u64,
 }
 
+wire_struct!(NodeStats { rows, loops, disk_bytes });
+
+/// An amount of rows that were sent, and their encoded size.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct Traffic {
+    pub rows: u64,
+    pub bytes: u64,
+}
+
+wire_struct!(Traffic { rows, bytes });
+
+impl AddAssign for Traffic {
+    fn add_assign(&mut self, other: Traffic) {
+        self.rows = self.rows.saturating_add(other.rows);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+/// The part of a plan to which [`Traffic`] is attributed.
+#[derive(Clone, Copy, Debug)]
+pub enum Carrier<'p> {
+    Motion(&'p Motion),
+    /// A scan whose rows the coordinator fetches.
+    Scan(&'p TableScan),
+    /// The writes that the coordinator routes to their owners, or the `RETURNING` rows that it
+    /// gathers if the owners compute the writes.
+    Statement,
+}
+
+impl Carrier<'_> {
+    fn address(self) -> usize {
+        match self {
+            Carrier::Motion(motion) => std::ptr::from_ref(motion).addr(),
+            Carrier::Scan(scan) => std::ptr::from_ref(scan).addr(),
+            Carrier::Statement => 0,
+        }
+    }
+}
+
 /// The statistics of all nodes of an executing plan.
 ///
 /// Nodes are identified by address. This is safe because a plan does not move while it executes,
@@ -24,6 +66,7 @@ pub struct NodeStats {
 #[derive(Debug, Default)]
 pub struct Instrumentation {
     nodes: RefCell<BTreeMap<usize, NodeStats>>,
+    traffic: RefCell<BTreeMap<usize, Traffic>>,
 }
 
 impl Instrumentation {
@@ -38,6 +81,24 @@ impl Instrumentation {
     /// Records the number of bytes that a node has written to temporary files in its current loop.
     pub fn record_disk_bytes(&self, node: &Physical, bytes: u64) {
         self.update(node, |stats| stats.disk_bytes = stats.disk_bytes.max(bytes));
+    }
+
+    /// Adds the statistics that a replica set has reported for a node of a fragment.
+    pub fn add_remote(&self, node: &Physical, remote: NodeStats) {
+        self.update(node, |stats| {
+            stats.rows = stats.rows.saturating_add(remote.rows);
+            stats.loops = stats.loops.saturating_add(remote.loops);
+            stats.disk_bytes = stats.disk_bytes.max(remote.disk_bytes);
+        });
+    }
+
+    pub fn add_traffic(&self, carrier: Carrier<'_>, traffic: Traffic) {
+        *self.traffic.borrow_mut().entry(carrier.address()).or_default() += traffic;
+    }
+
+    /// Returns the total traffic of `carrier` over all loops and senders.
+    pub fn traffic(&self, carrier: Carrier<'_>) -> Traffic {
+        self.traffic.borrow().get(&carrier.address()).copied().unwrap_or_default()
     }
 
     /// Returns the statistics of a node, which are all zero if it never ran.

@@ -8,10 +8,19 @@
 //!           Buckets: one, by (id)
 //! ```
 //!
-//! A *motion* describes how rows reach the instance that needs them. `local` means that they are
-//! already there, and `gather` means that each replica set sends them to the client's instance. If
-//! data is distributed over several replica sets, the last lines list the participating replica
-//! sets and the sequential round trips:
+//! A *motion* describes how rows reach the instance that needs them:
+//!
+//! | motion | the rows |
+//! |---|---|
+//! | `local` | are already there |
+//! | `gather` | go from every replica set to the coordinator |
+//! | `broadcast` | go to every replica set |
+//! | `repartition` | go to the owner of the bucket that their key hashes to |
+//! | `lookup` | are requested by the coordinator, in batches, from the replica sets that store them |
+//! | `route` | are written by the coordinator, which sends each to its owner |
+//!
+//! A join shows the motions that deliver its inputs. If data is distributed over several replica
+//! sets, the last lines list the participating replica sets and the sequential round trips:
 //!
 //! ```text
 //!   Finalize Aggregate
@@ -24,13 +33,13 @@
 //!   Round Trips: 2 (gather, validate)
 //! ```
 //!
-//! `EXPLAIN ANALYZE` executes the statement and reports the rows and loops of each node. Nodes that
-//! run remotely as part of a fragment have no counts.
+//! `EXPLAIN ANALYZE` executes the statement and reports the rows and loops of each node, where each
+//! replica set counts as one loop, and the rows and bytes that each motion has moved.
 
 mod expr;
 mod instrumentation;
 
-pub use instrumentation::Instrumentation;
+pub use instrumentation::{Carrier, Instrumentation, NodeStats, Traffic};
 
 use std::fmt::Write as _;
 
@@ -41,13 +50,12 @@ use basalt_types::schema::{ColumnIndex, Distribution, TableDef};
 
 use crate::logical::{CorrelatedParam, JoinKind, MarkKind, SetKind, SortKey, WORKING_TABLE};
 use crate::physical::{
-    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop,
-    Physical, TableScan,
+    Access, AggregatePhase, Buckets, DependentJoin, HashAggregate, HashJoin, MarkJoin, Motion,
+    MotionKind, NestedLoop, Physical, Sender, TableScan,
 };
 use crate::window::WindowKind;
 use crate::{AnalyzeOptions, Explain, Plan, PointPlan, Prepared, SubqueryKind};
 use expr::{format_expr, format_exprs};
-use instrumentation::NodeStats;
 
 /// The replica sets and round trips that a statement needs in a cluster with several replica sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,14 +89,11 @@ impl Placement {
     }
 }
 
-/// Returns the output lines of EXPLAIN. `placement` is `None` if one replica set holds all data.
+/// Returns the output lines of EXPLAIN. `placement` is `None` if one replica set holds all data. If
+/// it lists several replica sets, the statement must be the one that the coordinator executes.
 pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
     let is_distributed = placement.is_some_and(|placement| placement.replica_sets.len() > 1);
-    let distributed = if is_distributed { explain.statement.distributed() } else { None };
-    let mut root = statement(distributed.as_ref().unwrap_or(&explain.statement));
-    if is_distributed {
-        root.mark_gather_motions();
-    }
+    let root = statement(&explain.statement, is_distributed);
     if explain.json {
         let mut json = serde_json::Map::from_iter([("Plan".to_owned(), root.json())]);
         json.extend(placement.into_iter().flat_map(Placement::json));
@@ -105,10 +110,15 @@ pub fn lines(explain: &Explain, placement: Option<&Placement>) -> Vec<String> {
 
 /// Returns the output lines of `EXPLAIN ANALYZE` for `prepared`, with the per-node statistics
 /// `actual` that its execution collected. `rows` is the result row count, which is needed for point
-/// plans because they have no operators.
-pub fn analyze_lines(prepared: &Prepared, actual: &Instrumentation, rows: u64) -> Vec<String> {
-    let mut root = statement(prepared);
-    root.add_actual(&|part| actual.stats(part));
+/// plans because they have no operators. `is_distributed` tells whether a coordinator executed it.
+pub fn analyze_lines(
+    prepared: &Prepared,
+    actual: &Instrumentation,
+    rows: u64,
+    is_distributed: bool,
+) -> Vec<String> {
+    let mut root = statement(prepared, is_distributed);
+    root.add_actual(actual);
     if let Plan::Point(_) = prepared.plan {
         root.actual = Some(NodeStats { rows, loops: 1, disk_bytes: 0 });
     }
@@ -125,25 +135,16 @@ pub fn analyze_lines(prepared: &Prepared, actual: &Instrumentation, rows: u64) -
     lines
 }
 
-/// The source of an EXPLAIN node's rows. It determines whether the node shows a `Motion` line,
-/// which marks rows sent from the replica sets to the coordinator.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum RowOrigin {
-    /// The rows are computed from the node's children on the same instance.
-    Children,
-    /// A table scan, whose rows are gathered if several replica sets participate.
-    Table,
-    /// A fragment, shown as the node's children, that the replica sets execute.
-    Gathered,
-}
-
 /// A node of the EXPLAIN tree.
 struct Node<'p> {
     title: String,
-    /// The corresponding plan node, if it executes on this instance.
+    /// The corresponding plan node, if there is one.
     plan: Option<&'p Physical>,
     actual: Option<NodeStats>,
-    origin: RowOrigin,
+    /// The part of the plan that moves this node's rows between instances, if any.
+    carrier: Option<Carrier<'p>>,
+    /// The traffic of `carrier`, for `EXPLAIN ANALYZE`.
+    moved: Option<Traffic>,
     /// The `Name: text` lines printed under the title.
     notes: Vec<(&'static str, String)>,
     children: Vec<Node<'p>>,
@@ -166,33 +167,51 @@ impl<'p> Node<'p> {
             title: title.into(),
             plan,
             actual,
-            origin: RowOrigin::Children,
+            carrier: None,
+            moved: None,
             notes,
             children,
             columns,
         }
     }
 
-    /// Returns this EXPLAIN subtree without its references to plan nodes and without statistics, so
-    /// that a fragment that executes remotely is shown without row counts.
-    fn without_counts<'q>(self) -> Node<'q> {
-        let children = self.children.into_iter().map(Node::without_counts).collect();
-        let Node { title, origin, notes, columns, .. } = self;
-        Node { title, plan: None, actual: None, origin, notes, children, columns }
+    /// Adds the `Motion` lines to this subtree, and returns the motions that have delivered its rows
+    /// since the last join. `fetches` tells whether it runs on a coordinator, which must fetch the
+    /// rows of its scans.
+    fn add_motions(&mut self, fetches: bool) -> Vec<&'static str> {
+        let children_fetch = match self.plan {
+            Some(Physical::Motion(motion)) => motion.sender == Sender::Coordinator,
+            _ => fetches,
+        };
+        let below = self.children.iter_mut().flat_map(|child| child.add_motions(children_fetch));
+        let below: Vec<&'static str> = below.collect();
+        let (motion, carrier) = match self.plan {
+            Some(Physical::Motion(motion)) => (motion_name(motion), Carrier::Motion(motion)),
+            Some(Physical::Scan(scan)) if fetches => ("lookup", Carrier::Scan(scan)),
+            Some(
+                Physical::HashJoin(_)
+                | Physical::NestedLoop(_)
+                | Physical::DependentJoin(_)
+                | Physical::Mark(_),
+            ) => {
+                let names =
+                    below.iter().enumerate().filter(|(at, name)| !below[..*at].contains(name));
+                let names: Vec<&str> = names.map(|(_, name)| *name).collect();
+                let text = if names.is_empty() { "local".to_owned() } else { names.join(", ") };
+                self.notes.push(("Motion", text));
+                return Vec::new();
+            }
+            _ => return below,
+        };
+        self.notes.push(("Motion", motion.to_owned()));
+        self.carrier = Some(carrier);
+        vec![motion]
     }
 
-    /// Adds `Motion: gather` to every table scan that is not inside a fragment.
-    fn mark_gather_motions(&mut self) {
-        match self.origin {
-            RowOrigin::Children => self.children.iter_mut().for_each(Node::mark_gather_motions),
-            RowOrigin::Table => self.notes.push(("Motion", "gather".to_owned())),
-            RowOrigin::Gathered => {}
-        }
-    }
-
-    fn add_actual(&mut self, of: &dyn Fn(&Physical) -> NodeStats) {
-        self.actual = self.plan.map(of);
-        self.children.iter_mut().for_each(|child| child.add_actual(of));
+    fn add_actual(&mut self, actual: &Instrumentation) {
+        self.actual = self.plan.map(|plan| actual.stats(plan));
+        self.moved = self.carrier.map(|carrier| actual.traffic(carrier));
+        self.children.iter_mut().for_each(|child| child.add_actual(actual));
     }
 
     /// Formats the `(actual …)` suffix of the title, as PostgreSQL does with `TIMING OFF`.
@@ -246,6 +265,9 @@ impl<'p> Node<'p> {
         for (name, text) in &self.notes {
             lines.push(format!("{}{name}: {text}", " ".repeat(notes)));
         }
+        if let Some(Traffic { rows, bytes }) = self.moved {
+            lines.push(format!("{}Moved: rows={rows} bytes={bytes}", " ".repeat(notes)));
+        }
         if let Some(kilobytes) = self.disk_kilobytes() {
             let label =
                 if self.is_sort() { "Sort Method: external merge  Disk" } else { "Disk Usage" };
@@ -265,6 +287,10 @@ impl<'p> Node<'p> {
         if let Some(NodeStats { rows, loops, .. }) = self.actual {
             map.insert("Actual Rows".into(), rows_per_loop(rows, loops).into());
             map.insert("Actual Loops".into(), loops.into());
+        }
+        if let Some(Traffic { rows, bytes }) = self.moved {
+            map.insert("Moved Rows".into(), rows.into());
+            map.insert("Moved Bytes".into(), bytes.into());
         }
         if let Some(kilobytes) = self.disk_kilobytes() {
             if self.is_sort() {
@@ -288,8 +314,19 @@ fn rows_per_loop(rows: u64, loops: u64) -> u64 {
     (rows + loops / 2) / loops
 }
 
-fn statement(prepared: &Prepared) -> Node<'_> {
+/// Returns the EXPLAIN tree of `prepared`. `is_distributed` tells whether a coordinator executes it.
+fn statement(prepared: &Prepared, is_distributed: bool) -> Node<'_> {
+    let at_owners = prepared.access.writes_at_owners;
     let mut node = plan_node(&prepared.plan);
+    node.add_motions(is_distributed && !at_owners);
+    if is_distributed && !matches!(prepared.plan, Plan::Query(_) | Plan::Point(_)) {
+        if at_owners {
+            node = node.note("Motion", "local");
+            node = Node::new("Gather", Vec::new()).with_children(vec![node]);
+        }
+        node = node.note("Motion", if at_owners { "gather" } else { "route" });
+        node.carrier = Some(Carrier::Statement);
+    }
     for (at, subquery) in prepared.subqueries.iter().enumerate() {
         let name = match subquery.kind {
             SubqueryKind::Scalar => "InitPlan",
@@ -297,8 +334,9 @@ fn statement(prepared: &Prepared) -> Node<'_> {
             SubqueryKind::Rows => "CTE",
         };
         let number = prepared.params.len() + at + 1;
-        let init = Node::new(format!("{name} (returns ${number})"), Vec::new())
+        let mut init = Node::new(format!("{name} (returns ${number})"), Vec::new())
             .with_children(vec![plan_node(&subquery.plan)]);
+        init.add_motions(is_distributed);
         node.children.insert(at, init);
     }
     node
@@ -398,12 +436,17 @@ fn describe(plan: &Physical) -> Node<'_> {
             Node::new(format!("SetOp {name}{all}"), below).with_children(children)
         }
         Physical::Aggregate(node) => aggregate(node, below).with_children(children),
-        Physical::Gather(gather) => {
-            let part = gather.fragment.clone().into_physical();
-            let part = operator(&part).without_counts();
-            let node = Node::new("Gather", part.columns.clone()).note("Motion", "gather");
-            Node { origin: RowOrigin::Gathered, ..node }.with_children(vec![part])
+        Physical::Motion(motion) => {
+            let (title, key) = match &motion.kind {
+                MotionKind::Gather => ("Gather", None),
+                MotionKind::Broadcast => ("Broadcast", None),
+                MotionKind::Repartition(key) => {
+                    ("Repartition", Some(format_exprs(key, &below).join(", ")))
+                }
+            };
+            Node::new(title, below).note_some("Hash Key", key).with_children(children)
         }
+        Physical::Receive(_) => Node::new("Receive", Vec::new()),
         Physical::HashJoin(join) => hash_join(join, children),
         Physical::NestedLoop(join) => nested_loop(join, children),
         Physical::DependentJoin(join) => dependent_join(join, children),
@@ -418,6 +461,14 @@ fn describe(plan: &Physical) -> Node<'_> {
     }
 }
 
+fn motion_name(motion: &Motion) -> &'static str {
+    match motion.kind {
+        MotionKind::Gather => "gather",
+        MotionKind::Broadcast => "broadcast",
+        MotionKind::Repartition(_) => "repartition",
+    }
+}
+
 fn hash_join<'p>(join: &HashJoin, children: Vec<Node<'p>>) -> Node<'p> {
     let [left, right] = columns_of_sides(&children);
     let keys = join.left_keys.iter().zip(&join.right_keys);
@@ -428,7 +479,6 @@ fn hash_join<'p>(join: &HashJoin, children: Vec<Node<'p>>) -> Node<'p> {
     Node::new(format!("Hash {}Join", join.kind.name()), columns)
         .note("Hash Cond", pairs.join(" AND "))
         .note_some("Join Filter", filter)
-        .note("Motion", "local")
         .with_children(children)
 }
 
@@ -438,10 +488,7 @@ fn nested_loop<'p>(join: &NestedLoop, children: Vec<Node<'p>>) -> Node<'p> {
         "" => "Nested Loop".to_owned(),
         kind => format!("Nested Loop {kind}Join"),
     };
-    Node::new(title, columns)
-        .note_some("Join Filter", filter)
-        .note("Motion", "local")
-        .with_children(children)
+    Node::new(title, columns).note_some("Join Filter", filter).with_children(children)
 }
 
 fn dependent_join<'p>(join: &DependentJoin, children: Vec<Node<'p>>) -> Node<'p> {
@@ -451,7 +498,6 @@ fn dependent_join<'p>(join: &DependentJoin, children: Vec<Node<'p>>) -> Node<'p>
     Node::new(format!("Nested Loop {}Join", join.kind.name()), columns)
         .note_some("Join Filter", filter)
         .note("Parameters", arguments)
-        .note("Motion", "local")
         .with_children(children)
 }
 
@@ -472,7 +518,6 @@ fn mark_join<'p>(mark: &MarkJoin, children: Vec<Node<'p>>) -> Node<'p> {
     Node::new(title, columns)
         .note("Output", condition)
         .note_some("Parameters", (!arguments.is_empty()).then_some(arguments))
-        .note("Motion", "local")
         .with_children(children)
 }
 
@@ -584,11 +629,10 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
     let ensured: Vec<String> = scan.enforced.iter().map(|e| format_expr(e, &names)).collect();
     let condition = (!ensured.is_empty()).then(|| ensured.join(" AND "));
     let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
-    let node = Node::new(scan_title(&title, &table.name, &scan.alias), columns)
+    Node::new(scan_title(&title, &table.name, &scan.alias), columns)
         .note_some("Index Cond", condition)
         .note_some("Filter", filter)
-        .note("Buckets", scan_buckets(table, &scan.access));
-    Node { origin: RowOrigin::Table, ..node }
+        .note("Buckets", scan_buckets(table, &scan.access))
 }
 
 fn point(plan: &PointPlan) -> Node<'_> {

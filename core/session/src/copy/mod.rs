@@ -21,7 +21,7 @@
 //! one, which is NULL.
 //!
 //! Server-side files and programs are not supported. The result of a query is materialized before
-//! its first row is sent, so the usual result size limit applies. Copying a table has no such limit
+//! its first row is sent, in a temporary file if it is large. Copying a table needs no such file
 //! ([`pagination`]).
 
 mod fields;
@@ -41,13 +41,12 @@ use basalt_plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
 use basalt_plan::{Plan, Prepared};
 use basalt_types::TextContext;
 
-use super::cursors::MaterializedRows;
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination};
-use super::extended_query::discard_sent;
 use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
+use crate::spooled_rows::SpooledRows;
 use input::{CopyBatch, CopyParser};
 use output::CopyWriter;
 
@@ -59,6 +58,8 @@ const VALUES_MAX: usize = 4_096;
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of result bytes written before yielding to other sessions.
 const CHUNK_BYTES: usize = 32 << 10;
+/// The row size in bytes by which the size of a page is converted to a number of rows.
+const SHORT_ROW_BYTES: usize = 32;
 /// The approximate cost of parsing input relative to writing output. `COPY TO` divides its output
 /// bytes by this ratio before charging them to the session's per-turn parsing quota.
 const READ_TO_WRITE_COST_RATIO: usize = 8;
@@ -234,7 +235,11 @@ impl<E: Engine> Session<E> {
     /// Sends the result of a query to the client and returns the row count.
     async fn copy_out(&mut self, copy: &CopyOut) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
-        let prepared = self.plan(&copy.query, &[]).await.map_err(without_position)?;
+        // The limit keeps other instances from buffering a whole table that turns out to need pages.
+        let rows_max = copy.pages.as_ref().map(|_| (self.page_bytes() / SHORT_ROW_BYTES) as u64);
+        let suffix = rows_max.map_or(String::new(), |rows| format!(" LIMIT {rows}"));
+        let query = format!("{}{suffix}", copy.query);
+        let prepared = self.plan(&query, &[]).await.map_err(without_position)?;
         self.check_may_run(&prepared)?;
         let Some(columns) = &prepared.columns else {
             let message = "COPY query must have a RETURNING clause";
@@ -252,13 +257,15 @@ impl<E: Engine> Session<E> {
             .materialize(&prepared, &[], WireFormat { format, encoding }, limit)
             .await
         {
-            Ok(rows) => Some(rows),
+            Ok(rows) => Some(rows).filter(|rows| Some(rows.count()) != rows_max),
             Err(error) if error.state == SqlState::ProgramLimitExceeded && copy.pages.is_some() => {
-                self.roll_back_statement();
                 None
             }
             Err(error) => return Err(without_position(error)),
         };
+        if rows.is_none() {
+            self.roll_back_statement();
+        }
         let out = &mut self.client.out.bytes;
         backend::copy_response(out, CopyDirection::Out, format, columns.len())?;
         out.extend_from_slice(&header);
@@ -277,19 +284,19 @@ impl<E: Engine> Session<E> {
 
     async fn send_copied(
         &mut self,
-        rows: MaterializedRows,
+        mut rows: SpooledRows,
         output: &CopyWriter<'_>,
     ) -> SqlResult<u64> {
-        let MaterializedRows { bytes: mut rows, memory, count, .. } = rows;
-        let mut sent = 0;
-        while sent < rows.len() {
-            let chunk_bytes = self.write_copied(output, &rows[sent..], CHUNK_BYTES);
-            sent += chunk_bytes;
-            discard_sent(&mut rows, &mut sent);
-            memory.shrink_to(rows.len());
-            self.yield_if_needed(chunk_bytes / READ_TO_WRITE_COST_RATIO).await?;
+        while !rows.is_exhausted() {
+            let (block, _) = rows.take(usize::MAX).await?;
+            let mut sent = 0;
+            while sent < block.len() {
+                let chunk_bytes = self.write_copied(output, &block[sent..], CHUNK_BYTES);
+                sent += chunk_bytes;
+                self.yield_if_needed(chunk_bytes / READ_TO_WRITE_COST_RATIO).await?;
+            }
         }
-        Ok(count)
+        Ok(rows.count())
     }
 
     /// Sends about `limit` bytes of the `DataRow` messages in `rows` to the client as `CopyData`

@@ -1,4 +1,4 @@
-//! Keyset pagination for `COPY TO` of a table that exceeds the result size limit.
+//! Keyset pagination for `COPY TO` of a large table.
 //!
 //! Each page is a query for the rows after the last primary key sent, and all pages are read in one
 //! transaction. The session holds only one page at a time, regardless of the table's size and where
@@ -21,10 +21,11 @@ use basalt_types::{Datum, SqlType};
 
 use super::output::CopyWriter;
 use super::{CHUNK_BYTES, READ_TO_WRITE_COST_RATIO};
-use crate::cursors::{BINARY, MaterializedRows, WireFormat};
+use crate::cursors::{BINARY, WireFormat};
 use crate::engine::Engine;
 use crate::message_loop::Session;
 use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
+use crate::spooled_rows::SpooledRows;
 
 /// The approximate maximum size of a page. A smaller table is sent as an ordinary result.
 pub const PAGE_BYTES: usize = 16 << 20;
@@ -92,17 +93,16 @@ impl<E: Engine> Session<E> {
                 }
                 gathered => gathered?,
             };
-            rows.index();
             let columns = page.columns.as_deref().unwrap_or_default();
             let width = columns.len() - pages.key.len();
-            self.send_page(&rows, columns, width, output, wire).await?;
+            self.send_page(&mut rows, columns, width, output, wire).await?;
             let before = leading_integer(&after);
-            if rows.count > 0 {
-                after = rows.row(rows.count as usize, columns)?.split_off(width);
+            if rows.count() > 0 {
+                after = rows.row(rows.count(), columns).await?.split_off(width);
             }
             types = columns[width..].iter().map(|column| column.ty).collect();
-            sent += rows.count;
-            if rows.count < rows_per_page {
+            sent += rows.count();
+            if rows.count() < rows_per_page {
                 if end.take().is_none() {
                     return Ok(sent);
                 }
@@ -111,7 +111,7 @@ impl<E: Engine> Session<E> {
             end = before.zip(leading_integer(&after)).and_then(|(before, now)| {
                 now.checked_add(now.checked_sub(before)?.max(1).checked_mul(2)?)
             });
-            if rows.bytes.len() < limit / 4 {
+            if rows.bytes() < limit / 4 {
                 rows_per_page = (2 * rows_per_page).min(ROWS_MAX);
             }
         }
@@ -121,7 +121,7 @@ impl<E: Engine> Session<E> {
     /// `columns` describes the rows, and only the first `width` columns are sent.
     async fn send_page(
         &mut self,
-        rows: &MaterializedRows,
+        rows: &mut SpooledRows,
         columns: &[ResultColumn],
         width: usize,
         output: &CopyWriter<'_>,
@@ -130,7 +130,7 @@ impl<E: Engine> Session<E> {
         let WireFormat { format, encoding } = wire;
         let formats = ResultFormats::all(format);
         let mut number = 0;
-        while number < rows.count as usize {
+        while number < rows.count() {
             let mut chunk = Vec::new();
             let memory = Memory::new(usize::MAX, &self.client.sessions.results);
             let presentation =
@@ -138,9 +138,9 @@ impl<E: Engine> Session<E> {
             let mut writer =
                 RowWriter::new(&mut chunk, &columns[..width], presentation, usize::MAX, &memory);
             let mut written = 0;
-            while number < rows.count as usize && written < CHUNK_BYTES {
+            while number < rows.count() && written < CHUNK_BYTES {
                 number += 1;
-                let values = rows.row(number, columns)?;
+                let values = rows.row(number, columns).await?;
                 writer.row(&values[..width])?;
                 written += values.iter().map(Datum::memory_bytes).sum::<usize>();
             }

@@ -46,7 +46,8 @@ impl World {
     pub fn new(kind: ConnKind, limits: SessionLimits) -> World {
         let executor = Executor::new();
         let spawner = executor.spawner();
-        let results = Pool::new(2 * limits.result_bytes, "Results");
+        let results =
+            basalt_exec::SpoolSpace::in_memory(&Pool::new(2 * limits.result_bytes, "Results"));
         let sessions =
             Sessions::new(InstanceId(0), spawner.clone(), Rng::from_u64(3), limits, results);
         let engine = FakeEngine::new(spawner);

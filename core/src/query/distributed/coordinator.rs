@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   scan       fetches the next page of a range, at first from all replica sets at once
-//!   fragment   runs on every replica set
+//!   gather     runs a fragment, and those that feed it, on every replica set
 //!   lookup     fetches a row by key, together with the reads that operators have announced
 //! ```
 //!
@@ -347,8 +347,7 @@ async fn run_once(
     let mut cache = RemoteRowCache::new(&instance.borrow(), transaction);
     cache.locks_rows = touches.locks_rows.is_some();
     cache.skips_locked = touches.skips_locked;
-    let distributed =
-        if touches.locks_any_rows() { None } else { statement.prepared.distributed() };
+    let distributed = instance.borrow().distribute(statement.prepared, statement.context);
     // An autocommit statement uses the default constraint modes.
     let constraint_modes = statement
         .context
@@ -383,6 +382,7 @@ async fn run_once(
     executor.lock(&cache, touches).await?;
     executor.lock_constraints(&cache, std::mem::take(&mut outcome.locks)).await?;
     executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
+    executor.apply_held_writes(&cache).await?;
     free_in_background(instance, cache);
     transaction.defer(deferred_checks);
     Ok(outcome)

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use basalt_base::{BucketId, GroupId, SqlResult};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_plan::explain::{self, Placement};
-use basalt_plan::physical::Physical;
-use basalt_plan::{Explain, Plan, Prepared};
-use basalt_session::{Call, CommandCompletion, Outcome};
+use basalt_plan::physical::{MotionKind, Physical, Sender};
+use basalt_plan::{Explain, Prepared};
+use basalt_session::{Call, CommandCompletion, Outcome, SessionContext};
 
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
@@ -21,23 +21,35 @@ impl State {
     /// Executes `EXPLAIN` locally, without reading table data, and sends each line of the rendered
     /// `plan` to `rows`.
     pub fn explain(&self, call: &Call<'_>, plan: &Explain, rows: &mut dyn RowSink) -> Outcome {
-        let result = self.placement(call, &plan.statement).and_then(|placement| {
-            let lines = explain::lines(plan, Some(&placement));
+        let result = self.explain_lines(call, plan).and_then(|lines| {
             lines.into_iter().try_for_each(|line| rows.row(&[basalt_types::Datum::text(line)]))
         });
         let done = CommandCompletion { tag: CommandTag::Explain.into(), notices: Vec::new() };
         Outcome { result: result.map(|()| done), barrier: None }
     }
 
-    fn placement(&self, call: &Call<'_>, of: &Prepared) -> SqlResult<Placement> {
+    fn explain_lines(&self, call: &Call<'_>, plan: &Explain) -> SqlResult<Vec<String>> {
         let (params, context, side_effects) = (call.params, call.context, &SideEffects::default());
         let accessed = self.predicted_access(&Statement {
-            prepared: of,
+            prepared: &plan.statement,
             params,
             context,
             side_effects,
             receipt: None,
         })?;
+        let distributed = self.distribute(&plan.statement, context).filter(|_| accessed.len() > 1);
+        let distributed =
+            distributed.map(|statement| Explain { statement: statement.into(), ..plan.clone() });
+        let plan = distributed.as_ref().unwrap_or(plan);
+        Ok(explain::lines(plan, Some(&self.placement(context, &plan.statement, &accessed))))
+    }
+
+    fn placement(
+        &self,
+        context: &SessionContext,
+        of: &Prepared,
+        accessed: &BTreeMap<GroupId, BucketAccess>,
+    ) -> Placement {
         let name = |group: &GroupId| {
             let sets = self.ring.as_ref().map(|ring| &ring.state.replicasets);
             let name = sets.and_then(|sets| sets.get(group)).map(|set| set.name.clone());
@@ -58,14 +70,14 @@ impl State {
             }
             Some(_) => round_trips(of, accessed.len(), commit),
         };
-        Ok(Placement {
+        Placement {
             replica_sets: accessed
                 .iter()
                 .map(|(group, accessed)| (name(group), accessed.describe()))
                 .collect(),
             is_lower_bound: round_trips.contains(&"read"),
             round_trips,
-        })
+        }
     }
 
     /// Returns the buckets that a statement is predicted to access, by replica set.
@@ -137,12 +149,14 @@ enum CommitMode {
 /// coordinator makes to execute the statement `of` on `sets` replica sets. `commit` determines
 /// which validation and commit round trips are included.
 fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static str> {
-    let distributed = of.distributed().filter(|_| !of.access.locks_any_rows());
-    let of = distributed.as_ref().unwrap_or(of);
     let mut trips = Vec::new();
-    let plans = of.subqueries.iter().map(|subquery| &subquery.plan).chain([&of.plan]);
-    plans.filter_map(Plan::source).for_each(|source| add_reads(source, &mut trips));
-    if !of.access.writes.is_empty() && !trips.contains(&"read") {
+    let subqueries = of.subqueries.iter().filter_map(|subquery| subquery.plan.source());
+    subqueries.for_each(|source| add_reads(source, Sender::Coordinator, &mut trips));
+    let place = if of.access.writes_at_owners { Sender::ReplicaSets } else { Sender::Coordinator };
+    of.plan.source().into_iter().for_each(|source| add_reads(source, place, &mut trips));
+    if of.access.writes_at_owners {
+        trips.push("execute");
+    } else if !of.access.writes.is_empty() && !trips.contains(&"read") {
         // A write first reads its keys to check for duplicates.
         trips.push("read");
     }
@@ -162,12 +176,21 @@ fn round_trips(of: &Prepared, sets: usize, commit: CommitMode) -> Vec<&'static s
     trips
 }
 
-/// Appends to `trips` the labels of the round trips that read the input of `plan`: one `gather` per
-/// plan fragment, and a single `read` for all scans that fetch raw rows.
-fn add_reads(plan: &Physical, trips: &mut Vec<&'static str>) {
+/// Appends to `trips` the labels of the round trips that produce the rows of `plan`, which runs at
+/// `place`: one per fragment, and a single `read` for all scans on the coordinator.
+fn add_reads(plan: &Physical, place: Sender, trips: &mut Vec<&'static str>) {
     match plan {
-        Physical::Gather(_) => trips.push("gather"),
-        Physical::Scan(_) if !trips.contains(&"read") => trips.push("read"),
-        _ => plan.inputs().into_iter().for_each(|input| add_reads(input, trips)),
+        Physical::Motion(motion) => {
+            add_reads(&motion.input, motion.sender, trips);
+            trips.extend((motion.sender == Sender::ReplicaSets).then_some(match motion.kind {
+                MotionKind::Gather => "gather",
+                MotionKind::Broadcast => "broadcast",
+                MotionKind::Repartition(_) => "repartition",
+            }));
+        }
+        Physical::Scan(_) if place == Sender::Coordinator && !trips.contains(&"read") => {
+            trips.push("read");
+        }
+        _ => plan.inputs().into_iter().for_each(|input| add_reads(input, place, trips)),
     }
 }

@@ -1,8 +1,7 @@
 //! The coordinator's requests to replica sets during a distributed statement: fetching rows,
-//! running fragments, locking rows and buffering writes.
+//! locking rows and buffering writes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
 use basalt_exec::ConstraintLocks;
@@ -19,7 +18,6 @@ use crate::rebalance::global_copies::locks_all_copies;
 use crate::rpc::client;
 use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
-use crate::rpc::row_codec::ResultRows;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
 use crate::wait::{self, next_turn, unless_interrupted};
@@ -40,7 +38,8 @@ pub struct RemoteExecutor<'a> {
 }
 
 impl RemoteExecutor<'_> {
-    async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
+    /// Sends `request` to the leader of `group`, and returns its response unless that is an error.
+    pub async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
         self.transaction.record_request(group);
         let deadline = self.instance.borrow().leader_wait_deadline();
         let pending = client::call_shard(self.instance, group, request, deadline);
@@ -98,40 +97,6 @@ impl RemoteExecutor<'_> {
             Ok(())
         };
         wait::join(cache.take_batches().into_iter().map(read)).await.into_iter().collect()
-    }
-
-    /// Executes the encoded plan fragment `part` on every replica set, stores the results in
-    /// `cache` and returns them. Fails with a retryable error if they do not cover all buckets.
-    pub async fn run_fragment(
-        &self,
-        cache: &RemoteRowCache,
-        part: &Bytes,
-    ) -> SqlResult<Rc<[ResultRows]>> {
-        let run = async |group: GroupId| {
-            let transaction = self.transaction.progress(group);
-            let response = self.call(
-                group,
-                ShardRequest::RunFragment { transaction, waiter: self.waiter, part: part.clone() },
-            );
-            self.transaction.record_response(group);
-            response.await
-        };
-        let responses = wait::join(cache.groups.iter().map(|group| run(*group))).await;
-        let (mut all, mut served) = (Vec::new(), Vec::new());
-        for outcome in responses {
-            let ResponseKind::FragmentRows { rows, buckets, schema } = outcome? else {
-                return Err(SqlError::internal("unexpected response type"));
-            };
-            served.push((buckets, schema));
-            all.push(rows);
-        }
-        if !cache.covers_all_buckets(served.iter()) {
-            return Err(SqlError::bucket_not_owned());
-        }
-        basalt_runtime::sometimes!("statement: fragment executed on every replica set");
-        let all: Rc<[ResultRows]> = all.into();
-        cache.fragment_results.borrow_mut().insert(part.clone(), all.clone());
-        Ok(all)
     }
 
     /// Tries the row locks that are queued in `cache`, and stores the results there.

@@ -2,186 +2,348 @@
 //! coordinator.
 //!
 //! A fragment reads at the transaction's local snapshot, in time slices like any statement, and its
-//! reads are added to the transaction's read set. Its output is returned in a single response.
+//! reads are added to the transaction's read set. It pulls its inputs from their senders, and leaves
+//! its own rows in streams. A DML fragment only computes its writes, which the leader then holds for
+//! the coordinator's next request.
 
-use crate::txn::table_admission::wait_for_tables;
-use basalt_types::lock_tag::TableLockMode;
 use std::cell::RefCell;
 use std::task::Poll;
 
 use basalt_base::{
-    CatalogVersion, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp,
-    TransactionId, TransactionProgress, UserId,
+    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp, TransactionId,
+    TransactionProgress, UserId,
 };
-use basalt_exec::operator::{ExecNode, open};
-use basalt_exec::{Memory, RowSink, Slice};
-use basalt_plan::ColumnsRead;
+use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
+use basalt_exec::{ExecOutcome, Execution, Slice, is_deferrable_error};
+use basalt_expr::{EvalContext, SessionValues};
+use basalt_parser::SetScope;
 use basalt_plan::fragment::Fragment;
-use basalt_session::Interrupt;
+use basalt_plan::physical::MotionKind;
+use basalt_runtime::Mono;
+use basalt_session::settings::{LoginInfo, Settings};
+use basalt_session::{Interrupt, session_values};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
+use basalt_shard::row_locks::LockKey;
 use basalt_shard::transactions::{BucketHold, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_storage::{AsOf, GcPin};
+use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
+use super::held_writes::HeldWrites;
 use crate::rpc::message::{ResponseKind, WaitingSession};
-use crate::rpc::row_codec::{ResultRows, ResultWriter};
+use crate::rpc::stream_reader::StreamReader;
+use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::{InstanceHandle, State};
+use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
+use crate::txn::table_admission::wait_for_tables;
 use crate::txn::write_admission::wait_for_resolution;
 use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent};
 
-/// Executes an encoded plan fragment in a transaction, waiting for conflicting prepared
-/// transactions to be resolved.
+/// The largest block, in bytes, that travels to another replica set by way of the coordinator. That
+/// saves a round trip for a few rows.
+const RELAYED_BYTES_MAX: usize = 4 << 10;
+/// The number of computed writes whose working memory is freed per turn.
+const FREED_ROWS_PER_TURN: usize = 5_000;
+
+/// Executes a fragment in the transaction that `progress` identifies. Responds once everything that
+/// it has read is committed.
 pub async fn run(
     instance: &InstanceHandle,
     progress: TransactionProgress,
     waiter: WaitingSession,
-    fragment: &Bytes,
+    request: &FragmentRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let deadline = instance.borrow().leader_wait_deadline();
-    loop {
-        yield_if_slice_spent(instance).await;
-        let uses =
-            Fragment::table_of(fragment).map(|table| (table, TableLockMode::Read)).into_iter();
-        if let Err(error) =
-            wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await
-        {
-            return ResponseKind::Failed(error);
-        }
-        match run_once(instance, progress, fragment, interrupt).await {
-            Ok(FragmentOutcome::Finished { rows, buckets, schema, observed }) => {
-                let index = instance.borrow().uncommitted_index(observed);
-                return respond_when_committed(
-                    instance,
-                    index,
-                    ResponseKind::FragmentRows { rows, buckets, schema },
-                )
-                .await;
-            }
-            Ok(FragmentOutcome::InDoubt(id)) => {
-                if let Err(error) = wait_for_resolution(instance, id, deadline, interrupt).await {
-                    return ResponseKind::Failed(error);
-                }
-            }
-            Err(error) => return ResponseKind::Failed(error),
-        }
-        if !instance.borrow().is_shard_leader() {
-            return ResponseKind::NotLeader(None);
-        }
+    let runner = FragmentRunner { instance, progress, request, interrupt };
+    let finished = match runner.run_until_settled(waiter).await {
+        Ok(Some(finished)) => finished,
+        Ok(None) => return ResponseKind::NotLeader(None),
+        Err(error) => return ResponseKind::Failed(error),
+    };
+    let index = instance.borrow().uncommitted_index(finished.observed);
+    match respond_when_committed(instance, index, ResponseKind::Done).await {
+        ResponseKind::Done => match instance.borrow_mut().respond_with(progress, finished) {
+            Ok(response) => ResponseKind::Fragment(Box::new(response)),
+            Err(error) => ResponseKind::Failed(error),
+        },
+        refusal => refusal,
     }
 }
 
-enum FragmentOutcome {
-    Finished {
-        rows: ResultRows,
-        buckets: u16,
-        schema: CatalogVersion,
-        observed: LogIndex,
-    },
-    /// The fragment read rows that this prepared transaction may change.
-    InDoubt(TransactionId),
+#[derive(Clone, Copy)]
+struct FragmentRunner<'a> {
+    instance: &'a InstanceHandle,
+    progress: TransactionProgress,
+    request: &'a FragmentRequest,
+    interrupt: &'a Interrupt,
 }
 
 /// The snapshot that a fragment reads, and the versions that must not change while it runs.
 struct FragmentSnapshot {
     progress: TransactionProgress,
-    table: TableId,
-    columns: ColumnsRead,
     at: Timestamp,
     _hold: GcPin,
     _buckets: BucketHold,
     term: Option<Term>,
-    /// The table's definition version (`Store::definition_epoch`) when the fragment started.
-    table_version: Option<u64>,
+    /// The definition version (`Store::definition_epoch`) of each table when the fragment started.
+    table_versions: Vec<(TableId, Option<u64>)>,
     /// The bucket ownership change count when the fragment started.
     ownership_changes: u64,
 }
 
-async fn run_once(
-    instance: &InstanceHandle,
-    progress: TransactionProgress,
-    fragment: &Bytes,
-    interrupt: &Interrupt,
-) -> SqlResult<FragmentOutcome> {
-    let (fragment, snapshot) = instance.borrow_mut().begin_fragment(progress, fragment)?;
-    let (mut rows, memory, slice_rows) = {
-        let state = instance.borrow();
-        let memory = state.statement_memory();
-        let rows = ResultWriter::new(fragment.types(), &state.query.resources.results);
-        (rows, memory, state.config.limits.slice_rows)
-    };
-    let plan = fragment.into_physical();
-    let mut operator = open(&plan);
-    let reads = RefCell::default();
-    let mut observed = LogIndex(0);
-    loop {
-        interrupt.check()?;
-        let slice = Slice::new(slice_rows);
-        let (advanced, seen) = instance.borrow().advance_fragment(
-            &snapshot,
-            &mut operator,
-            &memory,
-            &slice,
-            &reads,
-            &mut rows,
-        )?;
-        observed = observed.max(seen);
-        match advanced {
-            Poll::Ready(ended) => break ended?,
-            Poll::Pending => {
-                if memory.take_disk_wait() {
-                    wait::suspend_once().await;
+/// The state of a running fragment, apart from its operators.
+struct RunningFragment<'a> {
+    fragment: &'a Fragment,
+    snapshot: &'a FragmentSnapshot,
+    session: SessionValues,
+    /// The inputs that the operators have not taken yet.
+    inputs: RefCell<Vec<Option<SqlResult<Box<dyn BlockSource>>>>>,
+    sender: MotionSender,
+    reads: RefCell<ReadSet>,
+    /// The highest log index of any row version that was read.
+    observed: LogIndex,
+    conflicting_row: Option<LockKey>,
+}
+
+/// A fragment that has run to its end, or to an error that the rows have caused.
+struct FinishedFragment {
+    /// The response, apart from the rows and writes.
+    response: FragmentResponse,
+    sender: MotionSender,
+    is_gathered: bool,
+    outcome: Option<ExecOutcome>,
+    reads: ReadSet,
+    observed: LogIndex,
+}
+
+impl FragmentRunner<'_> {
+    /// Runs the fragment, waits for the prepared transactions that may change the rows it has read,
+    /// and records its reads. Returns `None` if this instance is no longer the leader.
+    async fn run_until_settled(
+        self,
+        waiter: WaitingSession,
+    ) -> SqlResult<Option<FinishedFragment>> {
+        let FragmentRunner { instance, progress, request, interrupt } = self;
+        let deadline = instance.borrow().leader_wait_deadline();
+        let mut shipments = request.inputs.iter().flat_map(|input| &input.shipments);
+        let is_repeatable = shipments.all(|shipment| shipment.rest.is_none());
+        loop {
+            yield_if_slice_spent(instance).await;
+            let uses = request.fragment.tables.iter().map(|(id, _)| (*id, TableLockMode::Read));
+            wait_for_tables(instance, Some(progress.id), uses, waiter, interrupt).await?;
+            let (fragment, snapshot) = instance.borrow_mut().begin_fragment(progress, request)?;
+            let mut finished = self.execute(&fragment, &snapshot).await?;
+            let in_doubt = instance.borrow().prepared_writer_of(&snapshot, &finished.reads)?;
+            if let Some(other) = in_doubt.filter(|_| is_repeatable) {
+                drop((finished, snapshot));
+                wait_for_resolution(instance, other, deadline, interrupt).await?;
+                if !instance.borrow().is_shard_leader() {
+                    return Ok(None);
                 }
-                next_turn(instance).await;
-                if slice_rows < basalt_exec::time_slice::SLICE_ROWS {
-                    // With a reduced slice size, let time pass to simulate a full slice.
-                    wait::pause(instance).await;
-                }
+                continue;
+            }
+            let reads = std::mem::take(&mut finished.reads);
+            instance.borrow_mut().record_fragment_reads(progress, reads)?;
+            if let Some(other) = in_doubt {
+                self.outwait(other, deadline).await?;
+            }
+            return Ok(Some(finished));
+        }
+    }
+
+    /// Waits for the prepared transaction `other` after the fragment has consumed its streams and so
+    /// cannot run again. Validation then tells whether its result stands.
+    async fn outwait(self, other: TransactionId, deadline: Mono) -> SqlResult<()> {
+        basalt_runtime::sometimes!("fragment: in doubt after consuming its inputs");
+        let is_pending =
+            |state: &State| state.is_shard_leader() && state.primary_of(other).is_some();
+        while is_pending(&self.instance.borrow()) {
+            self.interrupt.check()?;
+            wait_for_resolution(self.instance, other, deadline, self.interrupt).await?;
+        }
+        // The reads of a single participant are not validated.
+        match self.progress.has_other_participants {
+            true => Ok(()),
+            false => Err(SqlError::statement_outdated()),
+        }
+    }
+
+    async fn execute(
+        self,
+        fragment: &Fragment,
+        snapshot: &FragmentSnapshot,
+    ) -> SqlResult<FinishedFragment> {
+        let FragmentRunner { instance, request, .. } = self;
+        let (memory, space) =
+            (instance.borrow().statement_memory(), instance.borrow().spool_space());
+        let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
+        let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
+        let mut running = RunningFragment {
+            fragment,
+            snapshot,
+            session: session_with(&request.settings)?,
+            inputs: RefCell::new(inputs),
+            sender: MotionSender::new(&fragment.output, request.receivers.clone().into(), &space),
+            reads: RefCell::default(),
+            observed: LogIndex(0),
+            conflicting_row: None,
+        };
+        let result = self.run_slices(&mut running, &mut execution).await;
+        let mut response = FragmentResponse { nodes: execution.node_stats(), ..Default::default() };
+        while execution.free(FREED_ROWS_PER_TURN) {
+            next_turn(instance).await;
+        }
+        let RunningFragment { mut sender, reads, observed, conflicting_row, .. } = running;
+        let outcome = match result {
+            Ok(outcome) => sender.finish().map(|()| Some(outcome))?,
+            // Such an error tells the client about the rows, so their reads must be validated.
+            Err(error) if error.state.is_data_error() || is_deferrable_error(&error) => {
+                response.error = Some(error);
+                None
+            }
+            Err(error) => return Err(error),
+        };
+        response.conflicting_row = conflicting_row
+            .map(|(table, bucket, key)| (table, (bucket, Bytes::copy_from_slice(key.as_slice()))));
+        response.buckets = instance.borrow().covered_buckets(snapshot)?;
+        let (is_gathered, reads) = (matches!(fragment.output, MotionKind::Gather), reads.take());
+        Ok(FinishedFragment { response, sender, is_gathered, outcome, reads, observed })
+    }
+
+    fn open(self, input: &FragmentInput) -> SqlResult<Box<dyn BlockSource>> {
+        match &input.error {
+            Some(error) => Err(error.clone()),
+            None => Ok(Box::new(StreamReader::new(self.instance, input.shipments.clone()))),
+        }
+    }
+
+    async fn run_slices(
+        self,
+        running: &mut RunningFragment<'_>,
+        execution: &mut Execution<'_>,
+    ) -> SqlResult<ExecOutcome> {
+        let instance = self.instance;
+        let slice_rows = instance.borrow().config.limits.slice_rows;
+        loop {
+            self.interrupt.check()?;
+            let advanced = running.advance(&instance.borrow(), execution, &Slice::new(slice_rows));
+            if let Poll::Ready(result) = advanced {
+                return result;
+            }
+            if execution.waits_for_disk() {
+                wait::suspend_once().await;
+            }
+            next_turn(instance).await;
+            if slice_rows < basalt_exec::time_slice::SLICE_ROWS {
+                // With a reduced slice size, let time pass to simulate a full slice.
+                wait::pause(instance).await;
             }
         }
     }
-    instance.borrow_mut().end_fragment(&snapshot, reads.into_inner(), rows, observed)
+}
+
+/// Returns the values of a session that has these non-default `settings`. Only its formats matter,
+/// because the coordinator evaluates the functions that identify the session.
+fn session_with(settings: &[(String, String)]) -> SqlResult<SessionValues> {
+    if settings.is_empty() {
+        return Ok(session_values(&"".into(), 0, &Default::default()));
+    }
+    let mut known = Settings::new(&LoginInfo { user: "", superuser: true });
+    for (name, value) in settings {
+        known.set_text(SetScope::Session, name, value)?;
+    }
+    Ok(session_values(&"".into(), 0, known.text_style()))
+}
+
+impl RunningFragment<'_> {
+    /// Runs one time slice.
+    fn advance(
+        &mut self,
+        state: &State,
+        execution: &mut Execution<'_>,
+        slice: &Slice,
+    ) -> Poll<SqlResult<ExecOutcome>> {
+        let RunningFragment { fragment, snapshot, session, inputs, sender, reads, .. } = self;
+        let shard = state.checked_shard(snapshot)?;
+        let ring = &state.ring.as_ref().ok_or_else(transaction_lost)?.state;
+        let writes =
+            state.transactions.writes_of(snapshot.progress.id).ok_or_else(transaction_lost)?;
+        let take_input = |input: usize| {
+            let taken = inputs.borrow_mut().get_mut(input).and_then(Option::take);
+            taken.unwrap_or_else(|| Err(SqlError::internal("fragment input is missing")))
+        };
+        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at)
+            .with_overlay(Some(TxnOverlay { writes, reads, locking: None }))
+            .with_coverage(BucketCoverage::Owned)
+            .with_columns(&fragment.statement.access.columns_read)
+            .with_inputs(&take_input);
+        let eval = EvalContext {
+            params: &fragment.bindings.params,
+            param_failures: &fragment.bindings.failures,
+            transaction_time: fragment.bindings.transaction_time,
+            statement_time: fragment.bindings.statement_time,
+            session,
+            rng: &state.query.resources.rng,
+            catalog: None,
+            budget: slice.work(),
+            regex_cache: &Default::default(),
+            case_operand: None,
+        };
+        let mut sink = MotionSink { sender, kind: &fragment.output, eval };
+        let advanced = execution.advance(&reader, eval, slice, &mut sink);
+        state.charge_slice(slice);
+        self.observed = self.observed.max(reader.observed());
+        self.conflicting_row = reader.take_conflict();
+        advanced
+    }
 }
 
 impl State {
     fn begin_fragment(
         &mut self,
         progress: TransactionProgress,
-        fragment: &Bytes,
+        request: &FragmentRequest,
     ) -> SqlResult<(Fragment, FragmentSnapshot)> {
-        let find = |id, version| self.stored_table(progress.id, id, version);
-        let fragment = Fragment::from_bytes(fragment.clone(), find)
+        let tables = request.fragment.tables.iter();
+        let tables = tables.map(|(id, version)| self.stored_table(progress.id, *id, *version));
+        let tables = tables.collect::<Option<Vec<_>>>().ok_or_else(SqlError::table_changed)?;
+        let fragment = request.fragment.decode(&tables);
+        let fragment = fragment
             .map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-        let fragment = fragment.ok_or_else(SqlError::table_changed)?;
-        let table = fragment.scan.table.id;
-        let at = self.begin_statement(progress, [table].into_iter())?;
+        let at = self.begin_statement(progress, tables.iter().map(|table| table.id))?;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        let mut columns = ColumnsRead::default();
-        columns.add_scan(&fragment.scan);
+        if let Some(position) = request.position {
+            let is_assigned = |bucket| request.receivers.owner(bucket) == Some(position);
+            let mut buckets = (1..=request.receivers.bucket_count()).map(BucketId);
+            if buckets.any(|bucket| shard.ledger.owns(bucket) != is_assigned(bucket)) {
+                basalt_runtime::sometimes!("fragment: rows were repartitioned by a stale map");
+                return Err(SqlError::bucket_not_owned());
+            }
+        }
+        let version = |id| (id, shard.store.definition_epoch(id));
         let snapshot = FragmentSnapshot {
             progress,
-            table,
-            columns,
             at,
+            table_versions: tables.iter().map(|table| version(table.id)).collect(),
             _hold: shard.store.pin(AsOf::ts(at)),
             _buckets: self.transactions.hold_buckets(progress.id, self.now.mono),
             term: shard.leader_term(),
-            table_version: shard.store.definition_epoch(table),
             ownership_changes: shard.ledger.changes(),
         };
         Ok((fragment, snapshot))
     }
 
-    /// Returns the local shard, after checking that the term, the transaction, the table definition
+    /// Returns the local shard, after checking that the term, the transaction, the table definitions
     /// and bucket ownership are unchanged since the fragment started.
     fn checked_shard(&self, snapshot: &FragmentSnapshot) -> SqlResult<&ShardReplica> {
         let shard = self.shard.as_ref().filter(|shard| shard.leader_term() == snapshot.term);
         let shard = shard
             .filter(|_| self.transactions.is_latest_attempt(snapshot.progress))
             .ok_or_else(transaction_lost)?;
-        if shard.store.definition_epoch(snapshot.table) != snapshot.table_version {
+        let mut versions = snapshot.table_versions.iter();
+        if versions.any(|(table, version)| shard.store.definition_epoch(*table) != *version) {
             return Err(SqlError::table_changed());
         }
         if shard.ledger.changes() != snapshot.ownership_changes {
@@ -190,61 +352,62 @@ impl State {
         Ok(shard)
     }
 
-    fn advance_fragment(
-        &self,
-        snapshot: &FragmentSnapshot,
-        operator: &mut ExecNode<'_>,
-        memory: &Memory,
-        slice: &Slice,
-        reads: &RefCell<ReadSet>,
-        rows: &mut ResultWriter,
-    ) -> SqlResult<(Poll<SqlResult<()>>, LogIndex)> {
-        let shard = self.checked_shard(snapshot)?;
-        let ring = &self.ring.as_ref().ok_or_else(transaction_lost)?.state;
-        let writes =
-            self.transactions.writes_of(snapshot.progress.id).ok_or_else(transaction_lost)?;
-        let overlay = TxnOverlay { writes, reads, locking: None };
-        let reader = StoreReader::new(Some(shard), ring, UserId(0), &[], snapshot.at);
-        let reader = reader.with_overlay(Some(overlay)).with_coverage(BucketCoverage::Owned);
-        let reader = reader.with_columns(&snapshot.columns);
-        let advanced = self.with_reader(&reader, memory, slice, |context| {
-            loop {
-                match operator.next(context) {
-                    Poll::Ready(Ok(Some(batch))) => {
-                        if let Err(error) = batch.iter().try_for_each(|row| rows.row(row)) {
-                            return Poll::Ready(Err(error));
-                        }
-                    }
-                    Poll::Ready(Ok(None)) => return Poll::Ready(Ok(())),
-                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
-                    Poll::Pending => return Poll::Pending,
-                }
-            }
-        });
-        self.charge_slice(slice);
-        Ok((advanced, reader.observed()))
+    fn covered_buckets(&self, snapshot: &FragmentSnapshot) -> SqlResult<u16> {
+        let all = self.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count());
+        let owned = self.checked_shard(snapshot)?.ledger.owned_count(all);
+        Ok(u16::try_from(owned).unwrap_or(u16::MAX))
     }
 
-    fn end_fragment(
-        &mut self,
+    /// Returns a prepared transaction that may change the rows of `reads` or of the transaction's
+    /// earlier reads.
+    fn prepared_writer_of(
+        &self,
         snapshot: &FragmentSnapshot,
-        reads: ReadSet,
-        rows: ResultWriter,
-        observed: LogIndex,
-    ) -> SqlResult<FragmentOutcome> {
-        let shard = self.checked_shard(snapshot)?;
-        let id = snapshot.progress.id;
-        if !self.transactions.has_pinned_snapshot(id) {
-            let all = self.transactions.reads_of(id).chain([(&reads, snapshot.at)]);
-            if let Some(other) = shard.conflicting_prepared(Some(id), all) {
-                return Ok(FragmentOutcome::InDoubt(other));
-            }
+        reads: &ReadSet,
+    ) -> SqlResult<Option<TransactionId>> {
+        let (shard, id) = (self.checked_shard(snapshot)?, snapshot.progress.id);
+        if self.transactions.has_pinned_snapshot(id) {
+            return Ok(None);
         }
-        let all = self.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count());
-        let buckets = u16::try_from(shard.ledger.owned_count(all)).unwrap_or(u16::MAX);
-        let schema = shard.schema;
+        let all = self.transactions.reads_of(id).chain([(reads, snapshot.at)]);
+        Ok(shard.conflicting_prepared(Some(id), all))
+    }
+
+    fn record_fragment_reads(
+        &mut self,
+        progress: TransactionProgress,
+        reads: ReadSet,
+    ) -> SqlResult<()> {
+        let is_forgotten = basalt_runtime::canary!(ForgetFragmentReads);
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.record_reads(shard, snapshot.progress, reads)?;
-        Ok(FragmentOutcome::Finished { rows: rows.finish().0, buckets, schema, observed })
+        transactions.record_reads(
+            shard,
+            progress,
+            if is_forgotten { ReadSet::default() } else { reads },
+        )
+    }
+
+    /// Holds the rows and writes of a `finished` fragment, and returns the response that announces
+    /// them.
+    fn respond_with(
+        &mut self,
+        progress: TransactionProgress,
+        finished: FinishedFragment,
+    ) -> SqlResult<FragmentResponse> {
+        let FinishedFragment { mut response, mut sender, is_gathered, outcome, .. } = finished;
+        let Some(outcome) = outcome else { return Ok(response) };
+        if !self.transactions.is_latest_attempt(progress) {
+            return Err(transaction_lost());
+        }
+        (response.count, response.sent) = (outcome.tag.to_wire().1, sender.traffic());
+        if !outcome.writes.is_empty() {
+            let held = HeldWrites::new(progress, outcome, self.statement_memory())?;
+            response.writes = held.size;
+            self.query.held_writes.insert(progress.id, held);
+        }
+        let first_bytes_max = if is_gathered { BATCH_BYTES_MAX } else { RELAYED_BYTES_MAX };
+        let ship = |spool| self.ship(spool, first_bytes_max, Lifetime::Attempt(progress));
+        response.shipments = sender.take_spools().into_iter().map(ship).collect();
+        Ok(response)
     }
 }

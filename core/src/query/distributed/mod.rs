@@ -1,13 +1,19 @@
 //! Execution of statements that access several replica sets.
 //!
-//! The session's instance is the [`coordinator`]. It runs the ordinary executor with a [`reader`]
-//! over a [`row_cache`], which [`fetch`] fills from the leaders of the replica sets. Each leader
-//! reduces its own rows first if the plan has a [`fragment`]. [`explain`] reports the replica sets
+//! The session's instance is the [`coordinator`]. It runs the top of the plan with the ordinary
+//! executor, and the rest in [`stages`]: each [`fragment`] runs on the leaders of all replica sets.
+//! A DML fragment leaves [`held_writes`] there, until [`apply_writes`] buffers them.
+//!
+//! The coordinator reads stored rows itself if it knows their keys or buckets. Its [`reader`] then
+//! uses a [`row_cache`], which [`fetch`] fills from the leaders. [`explain`] reports the replica sets
 //! and round trips that a statement needs.
 
+pub mod apply_writes;
 pub mod coordinator;
 pub mod explain;
 pub mod fetch;
 pub mod fragment;
+pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
+pub mod stages;

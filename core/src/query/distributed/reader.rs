@@ -1,17 +1,20 @@
 //! The reader of a distributed statement, which suspends the statement to fetch remote rows.
 
-use basalt_base::{BucketId, SqlError, SqlResult, SqlState, Timestamp};
+use basalt_base::{BucketId, SqlError, SqlResult, Timestamp};
 use basalt_cluster::activity;
-use basalt_exec::storage_reader::GatheredRows;
+use basalt_exec::motion::{Coordinator, Gathered, MotionSender, Stage};
 use basalt_exec::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
 use basalt_plan::catalog::VirtualTable;
+use basalt_plan::explain::Traffic;
+use basalt_plan::physical::MotionKind;
 use basalt_shard::reader::StoreReader;
+use basalt_types::Datum;
 use basalt_types::schema::TableDef;
-use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
 use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator, Urgency};
+use super::stages::{StageRunner, receivers};
 use crate::ddl::ring_view::RingView;
 use crate::query::fiber::StatementFiber;
 use crate::query::statement::Statement;
@@ -118,21 +121,8 @@ impl Reader for DistributedReader<'_> {
         true
     }
 
-    fn gather(&self, fragment: &Bytes, types: &[SqlType]) -> SqlResult<Option<GatheredRows>> {
-        self.fiber.possible_wait()?;
-        let cached = self.cache.fragment_results.borrow().get(fragment).cloned();
-        let results = match cached {
-            Some(results) => results,
-            None => match self.fiber.wait(self.executor.run_fragment(self.cache, fragment)) {
-                Err(error) if error.state == SqlState::ProgramLimitExceeded => {
-                    basalt_runtime::sometimes!("statement: fragment result too large");
-                    return Ok(None);
-                }
-                results => results?,
-            },
-        };
-        let rows: Vec<_> = results.iter().map(|result| result.rows(types)).collect();
-        Ok(Some(Box::new(rows.into_iter().flatten())))
+    fn coordinator(&self) -> Option<&dyn Coordinator> {
+        Some(self)
     }
 
     fn spans_replica_sets(&self) -> bool {
@@ -178,6 +168,26 @@ impl Reader for DistributedReader<'_> {
             .with_time(time)
             .view_context(activity, &context.objects)
             .virtual_rows(table)
+    }
+}
+
+impl Coordinator for DistributedReader<'_> {
+    fn sender(&self, kind: &MotionKind) -> MotionSender {
+        let receivers = receivers(self.cache, matches!(kind, MotionKind::Repartition(_)));
+        MotionSender::new(kind, receivers.into(), &self.executor.instance.borrow().spool_space())
+    }
+
+    fn gather(&self, stage: Stage<'_>) -> SqlResult<Gathered> {
+        let Some((statement, _)) = self.statement else {
+            return Err(SqlError::internal("fragment without a session context"));
+        };
+        let runner =
+            StageRunner { executor: self.executor, cache: self.cache, context: statement.context };
+        self.fiber.wait(runner.gather(stage))
+    }
+
+    fn take_fetched(&self) -> Traffic {
+        self.cache.fetched.take()
     }
 }
 

@@ -17,13 +17,13 @@ use std::rc::Rc;
 use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
+use basalt_plan::explain::Traffic;
 use basalt_session::Transaction;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::rebalance::bucket_map::BucketMap;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult};
-use crate::rpc::row_codec::ResultRows;
 use crate::state::State;
 
 /// The maximum number of reads in one request, which a leader serves in one time slice.
@@ -57,15 +57,17 @@ pub struct RemoteRowCache {
     /// The non-blocking row locks that remain to be tried, and the results of the others.
     queued_locks: RefCell<BTreeSet<RowLocator>>,
     locks: RefCell<BTreeMap<RowLocator, bool>>,
-    /// The results of each encoded plan fragment, one per replica set.
-    pub fragment_results: RefCell<BTreeMap<Bytes, Rc<[ResultRows]>>>,
+    /// The replica sets that hold the writes of a DML fragment, with the size of those.
+    pub held_writes: RefCell<Vec<(GroupId, Traffic)>>,
+    /// The stored rows that the statement has read since this was last taken.
+    pub fetched: Cell<Traffic>,
     /// The definition version of each table that has had a read queued.
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
     /// The number of buckets in the cluster. A full scan is complete only if the bucket counts that
     /// the replica sets report add up to this number.
     total_buckets: u16,
-    /// The bucket count and schema version that each replica set last reported in a full scan.
-    served: RefCell<BTreeMap<GroupId, (u16, CatalogVersion)>>,
+    /// The bucket count that each replica set last reported in a full scan.
+    served: RefCell<BTreeMap<GroupId, u16>>,
 }
 
 /// The progress of one read.
@@ -162,7 +164,8 @@ impl RemoteRowCache {
             seen: RefCell::default(),
             queued_locks: RefCell::default(),
             locks: RefCell::default(),
-            fragment_results: RefCell::default(),
+            held_writes: RefCell::default(),
+            fetched: Cell::default(),
             versions: RefCell::default(),
             total_buckets: state.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count()),
             served: RefCell::default(),
@@ -361,6 +364,10 @@ impl RemoteRowCache {
 
     /// Records that the statement has read these versions of their rows.
     pub fn record_seen(&self, rows: &[Bytes]) {
+        let mut fetched = self.fetched.get();
+        let bytes = rows.iter().map(|row| row.len() as u64).sum();
+        fetched += Traffic { rows: rows.len() as u64, bytes };
+        self.fetched.set(fetched);
         if self.skips_locked {
             self.seen.borrow_mut().extend(rows.iter().map(|row| xxh3_128(row)));
         }
@@ -389,7 +396,7 @@ impl RemoteRowCache {
     ///
     /// # Errors
     /// A retryable error if this ends a full scan that has missed a migrating bucket, which no
-    /// replica set serves, or has seen different schema versions.
+    /// replica set serves.
     pub fn advance_scan(
         &self,
         page: &PageKey,
@@ -404,8 +411,8 @@ impl RemoteRowCache {
         };
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
-            served.insert(self.groups[page.position.set], (found.buckets, found.schema));
-            if next.is_none() && !self.covers_all_buckets(served.values()) {
+            served.insert(self.groups[page.position.set], found.buckets);
+            if next.is_none() && !self.covers_all_buckets(served.values().copied()) {
                 basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
                 return Err(SqlError::bucket_not_owned());
             }
@@ -417,13 +424,10 @@ impl RemoteRowCache {
         Ok(())
     }
 
-    /// Returns whether a scan has covered every bucket at a single schema version. `served` has the
-    /// bucket count and schema version that each replica set reported.
-    pub fn covers_all_buckets<'s>(
-        &self,
-        served: impl Iterator<Item = &'s (u16, CatalogVersion)> + Clone,
-    ) -> bool {
-        let buckets: u32 = served.clone().map(|(buckets, _)| u32::from(*buckets)).sum();
+    /// Returns whether a scan has covered every bucket. `served` has the bucket count that each
+    /// replica set reported.
+    pub fn covers_all_buckets(&self, served: impl Iterator<Item = u16>) -> bool {
+        let buckets: u32 = served.map(u32::from).sum();
         buckets == u32::from(self.total_buckets) || basalt_runtime::canary!(ScanMissesBuckets)
     }
 

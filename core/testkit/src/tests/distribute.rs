@@ -1,64 +1,141 @@
-//! Tests of the operators that are pushed down to the replica sets.
+//! Tests of the motions that distributed planning inserts, and of the encoding of fragments.
 
-use basalt_plan::Plan;
-use basalt_plan::fragment::Fragment;
-use basalt_plan::physical::Physical;
+use basalt_expr::Expr;
+use basalt_plan::distribute::ClusterLayout;
+use basalt_plan::fragment::{Binder, Bindings, FragmentRef};
+use basalt_plan::physical::{MotionKind, Physical, Sender};
+use basalt_plan::{Plan, Prepared};
+use basalt_types::schema::{TableDef, TableRef};
 
 use crate::database::TestDb;
 
-fn parts(plan: &Physical, found: &mut Vec<Fragment>) {
-    if let Physical::Gather(gather) = plan {
-        found.push(gather.fragment.clone());
+/// A binder that leaves all expressions as they are.
+#[derive(Default)]
+struct Unbound(Bindings);
+
+impl Binder for Unbound {
+    fn bind(&mut self, _: &mut Expr) {}
+
+    fn bindings(&self) -> &Bindings {
+        &self.0
     }
-    plan.inputs().into_iter().for_each(|input| parts(input, found));
 }
 
-/// Returns the number of steps in each fragment of a query, and checks that the fragments
-/// survive serialization.
-fn steps_of(sql: &str) -> Vec<usize> {
+fn database() -> TestDb {
     let mut db = TestDb::new();
-    db.run("create table items (id int primary key, item text, price numeric)");
-    let prepared = db.prepare(sql).unwrap();
-    let Some(distributed) = prepared.distributed() else { return Vec::new() };
-    let Plan::Query(plan) = &distributed.plan else { panic!("{sql}") };
-    let mut found = Vec::new();
-    parts(plan, &mut found);
-    for part in &found {
-        let table = part.scan.table.clone();
-        let read = Fragment::from_bytes(part.to_bytes(), |_, _| Some(table)).unwrap().unwrap();
-        assert_eq!(read.steps, part.steps, "{sql}");
-        assert_eq!((&read.scan.access, &read.scan.filter), (&part.scan.access, &part.scan.filter));
+    db.run("create table items (id int primary key, kind int, item text, price numeric)");
+    db.run(
+        "create table lines (id int8, n int, part int, primary key (id, n)) distributed by (id)",
+    );
+    db.run("create table small (id int primary key, kind int)");
+    db.run("create table kinds (kind int primary key, name text) distributed globally");
+    db
+}
+
+/// Asserts that `fragment` is encoded the same way again after it is decoded, apart from its inputs.
+fn check_encoding(db: &TestDb, fragment: FragmentRef<'_>) {
+    let encoded = fragment.encode(&mut Unbound::default());
+    let tables: Vec<TableRef> =
+        encoded.tables.iter().map(|(id, _)| db.table(*id).unwrap().clone()).collect();
+    let decoded = encoded.decode(&tables).unwrap().statement;
+    let nodes = basalt_plan::fragment::nodes_of(decoded.plan.source().unwrap());
+    assert_eq!(nodes.len(), fragment.nodes().len());
+    for (decoded, node) in nodes.into_iter().zip(fragment.nodes()) {
+        assert_eq!(decoded.output_types(), node.output_types());
+        assert!(!node.inputs().is_empty() || format!("{decoded:?}") == format!("{node:?}"));
     }
-    found.iter().map(|part| part.steps.len()).collect()
+}
+
+/// Appends the names of the motions of `plan` to `found`, in the order in which they run.
+fn add_motions(db: &TestDb, plan: &Physical, found: &mut Vec<&'static str>) {
+    plan.inputs().into_iter().for_each(|input| add_motions(db, input, found));
+    let Physical::Motion(motion) = plan else { return };
+    if motion.sender == Sender::ReplicaSets {
+        check_encoding(db, FragmentRef::Motion(motion));
+    }
+    found.push(match motion.kind {
+        MotionKind::Gather => "gather",
+        MotionKind::Broadcast => "broadcast",
+        MotionKind::Repartition(_) => "repartition",
+    });
+}
+
+/// Returns the motions of `sql` on three replica sets, followed by `write` if they compute its
+/// writes.
+fn motions(db: &TestDb, sql: &str) -> String {
+    let table_bytes = |table: &TableDef| if table.name == "small" { 1 << 10 } else { 1 << 30 };
+    let layout = ClusterLayout {
+        replica_sets: 3,
+        copies_global_tables: true,
+        allows_remote_writes: true,
+        table_bytes: &table_bytes,
+    };
+    let prepared: Option<Prepared> = db.prepare(sql).unwrap().distributed(layout);
+    let (Some(prepared), mut found) = (prepared, Vec::new()) else { return String::new() };
+    let plans = prepared.subqueries.iter().map(|subquery| &subquery.plan).chain([&prepared.plan]);
+    plans.filter_map(Plan::source).for_each(|source| add_motions(db, source, &mut found));
+    if prepared.access.writes_at_owners {
+        check_encoding(db, FragmentRef::Dml(&prepared));
+        found.push("write");
+    }
+    found.join(" ")
+}
+
+fn check(cases: &[(&str, &str)]) {
+    let db = database();
+    let found: Vec<(&str, String)> =
+        cases.iter().map(|(sql, _)| (*sql, motions(&db, sql))).collect();
+    let wrong = found.iter().zip(cases).filter(|((_, found), (_, expected))| found != expected);
+    assert_eq!(wrong.map(|(found, _)| found).collect::<Vec<_>>(), [&("", String::new()); 0]);
 }
 
 #[test]
-fn row_reducing_operators_are_pushed_down() {
-    for (sql, expected) in [
-        ("select count(*) from items", &[1][..]),
+fn joins_move_only_the_rows_that_are_not_in_place() {
+    check(&[
+        ("select count(*) from items join lines using (id)", "gather"),
+        ("select count(*) from items full join lines using (id)", "gather"),
+        ("select item from items i where not exists (select from lines where id = i.id)", "gather"),
         (
-            "select item, sum(price) from items where id > $1 group by item having count(*) > 1",
-            &[1],
+            "select name, sum(price) from items left join kinds using (kind) group by 1 limit 1",
+            "repartition gather",
         ),
-        ("select upper(item), avg(price * 2) from items group by 1 order by 2", &[1]),
-        ("select id from items order by price desc limit 3 offset 1", &[1]),
-        ("select distinct item from items", &[1]),
-        ("select id from items limit 3", &[1]),
-        ("select count(*) from items a join items b on a.id = b.id", &[]),
-        ("select count(distinct item) from items", &[]),
-        ("select string_agg(item, ',' order by id) from items", &[]),
-        ("select count(*) from items where random() > 0.5", &[]),
-        ("select id from items where id > 3", &[]),
-        ("select count(*) from items where id = 3", &[]),
-        ("select item, count(*) from items group by rollup (item)", &[]),
-        ("select distinct on (item) id from items order by item, price", &[]),
-        ("select id from items a where exists (select from items b where b.price = a.id)", &[]),
+        ("select count(*) from items join kinds using (kind)", "gather"),
+        ("select count(*) from items join small using (kind)", "broadcast gather"),
+        ("select count(*) from items i join lines l on l.part = i.id", "repartition gather"),
         (
-            "select x.id from items a, lateral (select id from items b where b.price > a.price limit 1) x",
-            &[],
+            "select count(*) from items i join lines l on l.part = i.kind",
+            "repartition repartition gather",
         ),
-        ("select id, n from items, lateral (select count(*) n from items) x", &[1]),
-    ] {
-        assert_eq!(steps_of(sql), expected, "{sql}");
-    }
+        (
+            "select count(*) from small left join items using (kind)",
+            "repartition repartition gather",
+        ),
+        ("select count(*) from items where id = 3", ""),
+        ("select * from items for update", ""),
+    ]);
+}
+
+#[test]
+fn groups_are_formed_on_the_replica_sets() {
+    check(&[
+        ("select count(*) from items where random() > 0.5", "gather"),
+        ("select id, string_agg(n::text, ',' order by n) from lines group by id", "gather"),
+        ("select count(distinct item) from items", "repartition gather"),
+        ("select count(distinct id) from lines", "gather"),
+        ("select rank() over (partition by id order by n) from lines", "gather"),
+        ("select rank() over (partition by part order by n) from lines", "repartition gather"),
+        ("select id from items order by price desc limit 3 offset 1", "gather"),
+    ]);
+}
+
+#[test]
+fn owners_compute_the_writes_that_they_can_check() {
+    check(&[
+        ("update items set price = price * 2", "write"),
+        ("delete from lines l using items i where i.id = l.id returning n", "write"),
+        ("insert into lines select id, 0, kind from items", "write"),
+        ("insert into lines select kind, id, 0 from items", "repartition write"),
+        ("update items set id = -id", "gather"),
+        ("insert into kinds select id, item from items", "gather"),
+    ]);
 }

@@ -113,13 +113,9 @@ pub const REDISTRIBUTIONS: [(&str, &str); 2] = [
 impl Request {
     /// Returns the request without Basalt's distribution clauses, which PostgreSQL does not have.
     pub fn for_postgres(&self) -> Request {
-        let mut text = self.text.replace(" distributed globally", "");
+        let mut text = crate::schema::without_distribution(&self.text);
         for (action, substitute) in REDISTRIBUTIONS {
             text = text.replace(action, substitute);
-        }
-        while let Some(start) = text.find(" distributed by (") {
-            let length = text[start..].find(')').map_or(text.len() - start, |end| end + 1);
-            text.replace_range(start..start + length, "");
         }
         Request { text, ..self.clone() }
     }

@@ -1,0 +1,194 @@
+//! The placement of hash joins and nested loop joins.
+//!
+//! A join runs on the replica sets if every pair of matching rows meets on one of them, and every
+//! row that an outer, semi or anti join preserves is on exactly one. The planner chooses the
+//! strategy that moves the fewest rows:
+//!
+//! | strategy | requires | moves |
+//! |---|---|---|
+//! | co-located | both sides partitioned by equated keys | nothing |
+//! | broadcast | the side is not preserved | one side to every replica set, unless it is global |
+//! | repartition | equated keys | each side that is not partitioned by them yet |
+//! | gather | | both sides to the coordinator, if nothing else applies |
+
+use basalt_expr::Expr;
+
+use super::partitioning::{Partitioning, hashes_alike, is_hash_key, shifted};
+use super::planner::{Demand, Locus, Output, Planner, broadcast, gather, repartition};
+use super::shipping::Mobility;
+use crate::logical::JoinKind;
+use crate::physical::{HashJoin, NestedLoop, Physical};
+
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
+
+/// The parts of a join that decide its placement.
+struct JoinShape {
+    kind: JoinKind,
+    /// The equated left and right expressions by which rows could be partitioned.
+    keys: Vec<[Expr; 2]>,
+    left_width: usize,
+    mobility: Mobility,
+}
+
+enum Strategy {
+    /// Gives every replica set all rows of this side.
+    Broadcast(usize),
+    /// Partitions both sides by the join keys at the positions `keys`. `moves` tells for each side
+    /// whether that takes a motion.
+    Partition { keys: Vec<usize>, moves: [bool; 2] },
+}
+
+impl Planner<'_> {
+    pub fn place_hash_join(&self, join: &mut HashJoin, mobility: Mobility) -> Output {
+        let pairs = join.left_keys.iter().zip(&join.right_keys);
+        let is_usable = |(left, right): &(&Expr, &Expr)| {
+            is_hash_key(left) && is_hash_key(right) && hashes_alike(left.ty(), right.ty())
+        };
+        let keys = pairs.filter(is_usable).map(|(l, r)| [l.clone(), r.clone()]).collect();
+        let shape = JoinShape { kind: join.kind, keys, left_width: join.left_width, mobility };
+        self.place_join(&shape, [&mut join.left, &mut join.right])
+    }
+
+    pub fn place_nested_loop(&self, join: &mut NestedLoop, mobility: Mobility) -> Output {
+        let (kind, left_width) = (join.kind, join.left_width);
+        let shape = JoinShape { kind, keys: Vec::new(), left_width, mobility };
+        self.place_join(&shape, [&mut join.left, &mut join.right])
+    }
+
+    fn place_join(&self, shape: &JoinShape, mut inputs: [&mut Physical; 2]) -> Output {
+        let mut sides = inputs.each_mut().map(|input| self.place(input, &Demand::All));
+        let is_replicated = shape.mobility == Mobility::Anywhere
+            && sides.iter().all(|side| matches!(side.locus, Locus::Replicated));
+        let locus = match self.choose_strategy(shape, &sides) {
+            None if is_replicated => Locus::Replicated,
+            None => {
+                for (input, side) in inputs.into_iter().zip(&mut sides) {
+                    gather(input, side, &Demand::All);
+                }
+                Locus::Coordinator
+            }
+            Some(Strategy::Broadcast(side)) => {
+                broadcast(inputs[side], &mut sides[side]);
+                Locus::Sharded(joined_partitioning(shape, &sides))
+            }
+            Some(Strategy::Partition { keys, moves }) => {
+                for side in [LEFT, RIGHT].into_iter().filter(|side| moves[*side]) {
+                    let key = keys.iter().map(|at| shape.keys[*at][side].clone()).collect();
+                    repartition(inputs[side], &mut sides[side], key);
+                }
+                Locus::Sharded(joined_partitioning(shape, &sides))
+            }
+        };
+        joined_output(shape.kind, &sides, locus)
+    }
+
+    /// Returns the cheapest way to join `sides` on the replica sets, or `None` if the coordinator
+    /// should join them.
+    fn choose_strategy(&self, shape: &JoinShape, sides: &[Output; 2]) -> Option<Strategy> {
+        if shape.mobility != Mobility::Anywhere || !sides.iter().any(Output::is_sharded) {
+            return None;
+        }
+        if let Some(keys) = colocating_keys(shape, sides) {
+            return Some(Strategy::Partition { keys, moves: [false; 2] });
+        }
+        let mut options = self.broadcasts(shape.kind, sides);
+        if self.may_repartition() && !shape.keys.is_empty() {
+            options.extend(repartitions(shape, sides));
+        }
+        options.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+        let is_free = options.first().is_some_and(|(rows, _)| *rows == 0.0);
+        if !is_free && basalt_runtime::buggify!("distribute: the most expensive join strategy") {
+            options.reverse();
+        }
+        options.into_iter().next().map(|(_, strategy)| strategy)
+    }
+
+    /// Returns the possible broadcasts, each with the number of rows that it moves.
+    fn broadcasts(&self, kind: JoinKind, sides: &[Output; 2]) -> Vec<(f64, Strategy)> {
+        // Each replica set would report the rows of a preserved side that it finds no match for.
+        let is_preserved = |side| match kind {
+            JoinKind::Inner => false,
+            JoinKind::Full => true,
+            JoinKind::Left | JoinKind::Semi | JoinKind::Anti => side == LEFT,
+        };
+        let is_possible = |side: &usize| {
+            sides[1 - side].is_sharded()
+                && (!is_preserved(*side) || basalt_runtime::canary!(BroadcastPreservedSide))
+        };
+        let with_cost = |side: usize| match sides[side].locus {
+            Locus::Replicated => (0.0, Strategy::Broadcast(side)),
+            _ => (
+                sides[side].rows.max(1.0) * self.layout.replica_sets as f64,
+                Strategy::Broadcast(side),
+            ),
+        };
+        [RIGHT, LEFT].into_iter().filter(is_possible).map(with_cost).collect()
+    }
+}
+
+/// Returns the positions of the join keys by which both sides are already partitioned, if any.
+fn colocating_keys(shape: &JoinShape, sides: &[Output; 2]) -> Option<Vec<usize>> {
+    let (left, right) = (sides[LEFT].locus.partitioning()?, sides[RIGHT].locus.partitioning()?);
+    if basalt_runtime::canary!(AssumeColocation) {
+        return Some(Vec::new());
+    }
+    let keys = left.select(shape.keys.len(), |component, at| {
+        left.has(component, &shape.keys[at][LEFT]) && right.has(component, &shape.keys[at][RIGHT])
+    });
+    keys.filter(|_| left.width() == right.width())
+}
+
+/// Returns the possible repartitions, each with the number of rows that it moves.
+fn repartitions(shape: &JoinShape, sides: &[Output; 2]) -> Vec<(f64, Strategy)> {
+    let rows = |side: usize| sides[side].rows.max(1.0);
+    let around = |fixed: usize| {
+        let partitioning = sides[fixed].locus.partitioning()?;
+        let keys = partitioning.select(shape.keys.len(), |component, at| {
+            partitioning.has(component, &shape.keys[at][fixed])
+        })?;
+        Some((
+            rows(1 - fixed),
+            Strategy::Partition { keys, moves: [fixed != LEFT, fixed != RIGHT] },
+        ))
+    };
+    let both = Strategy::Partition { keys: (0..shape.keys.len()).collect(), moves: [true; 2] };
+    let one_sided = [LEFT, RIGHT].into_iter().filter_map(around);
+    one_sided.chain([(rows(LEFT) + rows(RIGHT), both)]).collect()
+}
+
+/// Returns the partitioning of the joined rows, once `sides` are where the join needs them.
+fn joined_partitioning(shape: &JoinShape, sides: &[Output; 2]) -> Partitioning {
+    let left = sides[LEFT].locus.partitioning().cloned();
+    // A column that an outer join fills with NULL no longer tells where its row is.
+    match shape.kind {
+        JoinKind::Full => return Partitioning::default(),
+        JoinKind::Left | JoinKind::Semi | JoinKind::Anti => return left.unwrap_or_default(),
+        JoinKind::Inner => {}
+    }
+    let right = sides[RIGHT].locus.partitioning().map(|right| right.shifted(shape.left_width));
+    let mut joined = match (left, right) {
+        (Some(mut left), Some(right)) => {
+            left.merge(right);
+            left
+        }
+        (left, right) => left.or(right).unwrap_or_default(),
+    };
+    for [left, right] in &shape.keys {
+        joined.equate(left, &shifted(right, shape.left_width));
+    }
+    joined
+}
+
+/// Estimates the size of a join, assuming that the larger side references the smaller one.
+fn joined_output(kind: JoinKind, [left, right]: &[Output; 2], locus: Locus) -> Output {
+    let fraction = |side: &Output| (side.rows / side.unfiltered_rows.max(1.0)).min(1.0);
+    let larger = left.unfiltered_rows.max(right.unfiltered_rows);
+    let pairs = larger * fraction(left) * fraction(right);
+    let (rows, unfiltered_rows) = match kind {
+        JoinKind::Inner => (pairs, larger),
+        JoinKind::Left | JoinKind::Full => (pairs.max(left.rows), larger),
+        JoinKind::Semi | JoinKind::Anti => (left.rows / 2.0, left.unfiltered_rows),
+    };
+    Output { locus, rows, unfiltered_rows }
+}

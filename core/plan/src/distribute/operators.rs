@@ -1,0 +1,167 @@
+//! The traversal of a plan, and the placement of scans and of operators that need no co-location.
+
+use basalt_expr::{CompareOp, Expr, function};
+use basalt_types::schema::ColumnIndex;
+use basalt_types::{Datum, SqlType};
+
+use super::partitioning::{Partitioning, distribution_key};
+use super::planner::{Demand, Locus, Output, Planner, gather, keep_or_gather, wrap};
+use super::shipping::Mobility;
+use crate::physical::{Access, Physical, TableScan};
+
+/// The assumed size of a stored row in bytes.
+const ROW_BYTES: f64 = 100.0;
+/// The assumed number of rows of a source whose size is unknown.
+const DEFAULT_ROWS: f64 = 1_000.0;
+/// The assumed fractions of rows that pass an equality and any other condition.
+const EQUALITY_SELECTIVITY: f64 = 0.05;
+const DEFAULT_SELECTIVITY: f64 = 1.0 / 3.0;
+/// The OID of the addition of two `bigint` values.
+const INT8_ADD: u32 = 463;
+
+impl Planner<'_> {
+    /// Plans `plan` so that the coordinator gets its rows, for which it has this `demand`.
+    pub fn place_on_coordinator(&self, plan: &mut Physical, demand: &Demand) -> Output {
+        let mut output = self.place(plan, demand);
+        gather(plan, &mut output, demand);
+        output
+    }
+
+    /// Inserts the motions that the operators of `plan` need, and returns where its rows are then.
+    /// `demand` is the number of rows that its consumer reads.
+    pub fn place(&self, plan: &mut Physical, demand: &Demand) -> Output {
+        let mobility = Mobility::of_node(plan);
+        let computed = |rows| match mobility {
+            Mobility::Anywhere => Output::new(Locus::Replicated, rows),
+            _ => Output::new(Locus::Coordinator, rows),
+        };
+        match plan {
+            Physical::Scan(scan) => self.place_scan(scan, mobility),
+            Physical::Values { rows } => computed(rows.len() as f64),
+            Physical::Series(_) | Physical::VirtualScan(_) | Physical::CteScan(_) => {
+                computed(DEFAULT_ROWS)
+            }
+            Physical::Filter { input, condition } => {
+                let demand = if matches!(demand, Demand::All) { demand } else { &Demand::Unknown };
+                let output = self.place_input(input, mobility, demand);
+                Output { rows: output.rows * selectivity(condition), ..output }
+            }
+            Physical::Project { input, exprs } => {
+                self.place_input(input, mobility, demand).project(exprs)
+            }
+            Physical::ProjectSet(expand) => {
+                self.place_input(&mut expand.input, mobility, &Demand::All)
+            }
+            Physical::HashJoin(join) => self.place_hash_join(join, mobility),
+            Physical::NestedLoop(join) => self.place_nested_loop(join, mobility),
+            Physical::DependentJoin(join) => self.place_dependent_join(join, mobility),
+            Physical::Mark(mark) => self.place_mark_join(mark, mobility, demand),
+            Physical::Aggregate(node) => self.place_aggregate(node, mobility),
+            Physical::Window { input, windows } => self.place_window(input, windows, mobility),
+            Physical::Distinct { input, columns } => self.place_distinct(input, columns),
+            Physical::SetOperation { left, right, types, .. } => {
+                self.place_set_operation([left, right], types)
+            }
+            Physical::Append { left, right } => self.place_append([left, right]),
+            Physical::Sort { input, keys, top } => {
+                let mut output = self.place(input, &Demand::All);
+                if top.is_some() && output.is_sharded() && mobility == Mobility::Anywhere {
+                    let (keys, top) = (keys.clone(), top.clone());
+                    wrap(input, |input| Physical::Sort { input, keys, top });
+                }
+                gather(input, &mut output, &Demand::All);
+                output
+            }
+            Physical::Limit { input, limit, offset } => {
+                let demand = limit_demand(limit.as_ref(), offset.as_ref(), mobility);
+                let output = self.place_on_coordinator(input, &demand);
+                let rows =
+                    if limit.is_some() { output.rows.min(DEFAULT_ROWS) } else { output.rows };
+                Output { rows, ..output }
+            }
+            Physical::RecursiveUnion(node) => {
+                self.place_on_coordinator(&mut node.first, &Demand::All);
+                self.place_on_coordinator(&mut node.next, &Demand::All);
+                computed(DEFAULT_ROWS)
+            }
+            Physical::LockRows { .. } | Physical::Motion(_) | Physical::Receive(_) => {
+                Output::new(Locus::Coordinator, DEFAULT_ROWS)
+            }
+        }
+    }
+
+    /// Plans the `input` of an operator with this `mobility` that processes each row by itself.
+    fn place_input(&self, input: &mut Physical, mobility: Mobility, demand: &Demand) -> Output {
+        let mut output = self.place(input, demand);
+        keep_or_gather(input, &mut output, mobility, demand);
+        output
+    }
+
+    fn place_scan(&self, scan: &TableScan, mobility: Mobility) -> Output {
+        let is_global = scan.table.distribution_columns().is_empty();
+        let locus = match mobility {
+            Mobility::Anywhere if is_global && self.layout.copies_global_tables => {
+                Locus::Replicated
+            }
+            // The coordinator batches the lookups of many outer rows into one request.
+            _ if self.is_correlated && scan.is_lookup() => Locus::Coordinator,
+            Mobility::Anywhere | Mobility::OncePerRow if scan.spans_replica_sets() => {
+                let column = |at: &ColumnIndex| {
+                    Expr::column(usize::from(*at), scan.table.columns[usize::from(*at)].ty)
+                };
+                let outputs: Vec<Expr> = scan.columns.iter().map(column).collect();
+                Locus::Sharded(Partitioning::by(&distribution_key(&scan.table)).project(&outputs))
+            }
+            _ => Locus::Coordinator,
+        };
+        let unfiltered_rows = ((self.layout.table_bytes)(&scan.table) as f64 / ROW_BYTES).max(1.0);
+        let conditions = scan.enforced.iter().chain(&scan.filter);
+        let rows = match &scan.access {
+            Access::Get { keys } => keys.len() as f64,
+            _ => unfiltered_rows * conditions.map(selectivity).product::<f64>(),
+        };
+        Output { locus, rows: rows.max(1.0), unfiltered_rows }
+    }
+
+    fn place_append(&self, [left, right]: [&mut Physical; 2]) -> Output {
+        let (mut first, mut second) =
+            (self.place(left, &Demand::All), self.place(right, &Demand::All));
+        let locus = match (&first.locus, &second.locus) {
+            (Locus::Sharded(first), Locus::Sharded(second)) => Locus::Sharded(first.common(second)),
+            (Locus::Replicated, Locus::Replicated) => Locus::Replicated,
+            _ => {
+                gather(left, &mut first, &Demand::All);
+                gather(right, &mut second, &Demand::All);
+                Locus::Coordinator
+            }
+        };
+        Output::new(locus, first.rows + second.rows)
+    }
+}
+
+/// Returns the estimated fraction of rows that satisfy `condition`.
+fn selectivity(condition: &Expr) -> f64 {
+    match condition {
+        Expr::And(all) => all.iter().map(selectivity).product(),
+        Expr::Compare { op: CompareOp::Eq, .. } | Expr::Like { negated: false, .. } => {
+            EQUALITY_SELECTIVITY
+        }
+        _ => DEFAULT_SELECTIVITY,
+    }
+}
+
+/// Returns the number of input rows that a `Limit` node with this `mobility` reads.
+fn limit_demand(limit: Option<&Expr>, offset: Option<&Expr>, mobility: Mobility) -> Demand {
+    let Some(limit) = limit else { return Demand::All };
+    if mobility != Mobility::Anywhere {
+        return Demand::Unknown;
+    }
+    let Some(offset) = offset else { return Demand::First(limit.clone()) };
+    // The cap keeps the sum from overflowing, and takes the place of NULL.
+    let cap = Expr::constant(Datum::Int8(i64::MAX / 2), SqlType::Int8);
+    let capped =
+        |count: &Expr| Expr::Least { args: vec![count.clone(), cap.clone()], ty: SqlType::Int8 };
+    let function = function::by_oid(INT8_ADD).expect("bigint addition is built in");
+    let sum = Expr::Call { function, args: vec![capped(limit), capped(offset)] }.fold();
+    if Mobility::of_expr(&sum) == Mobility::Anywhere { Demand::First(sum) } else { Demand::Unknown }
+}

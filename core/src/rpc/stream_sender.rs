@@ -1,0 +1,70 @@
+//! The sending side of streams: shipping a spool, serving its batches, and discarding the streams
+//! that their receivers have abandoned.
+
+use std::task::Poll;
+
+use basalt_exec::{Spool, SpoolSpace};
+
+use super::message::ResponseKind;
+use super::stream_message::{Shipment, StreamRef, StreamRequest};
+use super::streams::Lifetime;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, INTERRUPT_POLL_INTERVAL};
+
+/// Executes a request for one of this instance's streams.
+pub async fn handle_request(instance: &InstanceHandle, request: StreamRequest) -> ResponseKind {
+    let streams = instance.borrow().rpc.streams.clone();
+    let (id, number) = match request {
+        StreamRequest::Fetch { id, number } => (id, number),
+        StreamRequest::Close { ids } => {
+            ids.into_iter().for_each(|id| streams.close(id));
+            return ResponseKind::Done;
+        }
+    };
+    let fetch = || streams.poll_fetch(id, number, instance.borrow().now.mono);
+    loop {
+        if let Poll::Ready(fetched) = fetch() {
+            return fetched.map_or_else(ResponseKind::Failed, ResponseKind::Batch);
+        }
+        // The disk does not wake this task if the stream is closed meanwhile.
+        let timer = {
+            let state = &mut *instance.borrow_mut();
+            let at = state.now.mono + INTERRUPT_POLL_INTERVAL;
+            state.deadline(at)
+        };
+        let woken = async {
+            wait::suspend_once().await;
+            Some(())
+        };
+        wait::with_timeout(woken, timer).await;
+    }
+}
+
+impl State {
+    /// Returns the space in which statements buffer their results and the rows of their motions.
+    pub fn spool_space(&self) -> SpoolSpace {
+        let results = &self.query.resources.results;
+        SpoolSpace::new(results, &self.temporary, self.config.limits.spill_from)
+    }
+
+    /// Prepares the blocks of `spool` for a receiver. The shipment includes the first block if that
+    /// has at most `first_bytes_max` bytes, and the others become a stream with this `lifetime`.
+    pub fn ship(&self, mut spool: Spool, first_bytes_max: usize, lifetime: Lifetime) -> Shipment {
+        let first = spool.pop_small(first_bytes_max).unwrap_or_default();
+        let rest = (!spool.is_empty()).then(|| {
+            let id = self.rpc.streams.open(spool, lifetime, self.now.mono);
+            StreamRef { instance: self.instance_id(), id }
+        });
+        Shipment { first, rest }
+    }
+
+    /// Discards the streams whose lifetimes have ended.
+    pub fn expire_streams(&self) {
+        let timeout = self.config.times.leader_wait_timeout;
+        self.rpc.streams.retain(|stream| match stream.lifetime {
+            Lifetime::Attempt(progress) => self.transactions.is_latest_attempt(progress),
+            Lifetime::WhileFetched => self.now.mono < stream.last_used + timeout,
+            Lifetime::Local => true,
+        });
+    }
+}

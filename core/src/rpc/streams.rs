@@ -1,0 +1,114 @@
+//! The streams that this instance holds until their receivers have pulled them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::task::{Poll, ready};
+
+use basalt_base::{SqlError, SqlResult, SqlState, TransactionProgress};
+use basalt_exec::Spool;
+use basalt_runtime::Mono;
+use bytes::Bytes;
+
+use super::stream_message::StreamBatch;
+
+/// The maximum size of a batch, in bytes. Only a block that ends with a large row exceeds it.
+pub const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// The rule that discards a stream if its receiver neither finishes nor closes it.
+#[derive(Clone, Copy, Debug)]
+pub enum Lifetime {
+    /// The stream lasts while this attempt is the latest of a transaction that is open here.
+    Attempt(TransactionProgress),
+    /// The stream lasts while its receiver keeps fetching.
+    WhileFetched,
+    /// A statement on this instance closes the stream when it ends.
+    Local,
+}
+
+/// The blocks of a stream that have not been fetched.
+#[derive(Debug)]
+pub struct Stream {
+    spool: Spool,
+    /// The unsent part of a block that takes several batches.
+    partial: Bytes,
+    /// The number of the next batch.
+    number: u64,
+    pub lifetime: Lifetime,
+    pub last_used: Mono,
+}
+
+/// An instance's streams by ID. They are not part of its borrowed state, so that a destructor can
+/// close them.
+#[derive(Debug)]
+pub struct Streams {
+    open: RefCell<BTreeMap<u64, Stream>>,
+    last_id: Cell<u64>,
+}
+
+impl Streams {
+    /// Creates an empty set. `seed` must be random, so that a restarted instance does not reuse IDs.
+    pub fn new(seed: u64) -> Streams {
+        Streams { open: RefCell::default(), last_id: Cell::new(seed >> 1) }
+    }
+
+    pub fn count(&self) -> usize {
+        self.open.borrow().len()
+    }
+
+    /// Makes the blocks of `spool` a stream, and returns its ID.
+    pub fn open(&self, spool: Spool, lifetime: Lifetime, now: Mono) -> u64 {
+        let id = self.last_id.get() + 1;
+        self.last_id.set(id);
+        let stream = Stream { spool, partial: Bytes::new(), number: 0, lifetime, last_used: now };
+        self.open.borrow_mut().insert(id, stream);
+        id
+    }
+
+    /// Removes and returns batch `number` of the stream `id`, and the stream with its last batch.
+    /// After `Pending`, the task is woken when the batch has been read from disk.
+    ///
+    /// # Errors
+    /// [`stream_lost`] if the stream or that batch is gone, or the errors of [`Spool::poll_pop`].
+    pub fn poll_fetch(&self, id: u64, number: u64, now: Mono) -> Poll<SqlResult<StreamBatch>> {
+        let open = &mut *self.open.borrow_mut();
+        let stream = open.get_mut(&id).filter(|stream| stream.number == number);
+        let stream = stream.ok_or_else(stream_lost)?;
+        stream.last_used = now;
+        if stream.partial.is_empty() {
+            stream.partial = ready!(stream.spool.poll_pop())?.unwrap_or_default();
+        }
+        let is_split = basalt_runtime::buggify!("stream: a small block is split");
+        let limit = if is_split { stream.partial.len().div_ceil(2) } else { usize::MAX };
+        let bytes = stream.partial.split_to(stream.partial.len().min(limit).min(BATCH_BYTES_MAX));
+        let ends_block = stream.partial.is_empty();
+        let ends_stream = ends_block && stream.spool.is_empty();
+        stream.number += 1;
+        if ends_stream {
+            open.remove(&id);
+        }
+        Poll::Ready(Ok(StreamBatch { bytes, ends_block, ends_stream }))
+    }
+
+    /// Discards the stream `id`, if it exists.
+    pub fn close(&self, id: u64) {
+        if !basalt_runtime::canary!(KeepStreams) {
+            self.open.borrow_mut().remove(&id);
+        }
+    }
+
+    /// Discards the streams that are not `is_needed`.
+    pub fn retain(&self, is_needed: impl Fn(&Stream) -> bool) {
+        self.open.borrow_mut().retain(|_, stream| {
+            is_needed(stream) || {
+                basalt_runtime::sometimes!("stream: abandoned by its receiver");
+                basalt_runtime::canary!(KeepStreams)
+            }
+        });
+    }
+}
+
+/// Returns the `40001` error for rows that did not reach their receiver.
+pub fn stream_lost() -> SqlError {
+    SqlError::new(SqlState::SerializationFailure, "rows were lost between two instances")
+        .with_hint("Retry the transaction.")
+}
