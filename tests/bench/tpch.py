@@ -1,7 +1,7 @@
 """The results and run times of the 22 TPC-H queries, compared with PostgreSQL.
 
     cargo build --profile dist -p basalt-server
-    tests/python -m tests.bench.tpch [--scale 0.1] [--rounds 3] [--only 9]
+    tests/python -m tests.bench.tpch [--scale 0.1] [--rounds 3] [--only 9] [--replica-sets 3]
 
 Generates deterministic rows with the ranges, keys and proportions of the TPC-H specification and
 loads them into both servers. For each query, prints the row count, whether the results match, the
@@ -18,7 +18,9 @@ import subprocess
 import sys
 import time
 
-from tests.bench.servers import Basalt, DuckDb, Postgres, running
+from tests.bench.servers import BINARY, MEMORY, Basalt, DuckDb, Postgres, Server, running
+from tests.differential.run import wait_until_balanced
+from tests.harness.cluster import Cluster
 
 HERE = pathlib.Path(__file__).resolve().parent
 MAX_RATIO = 20
@@ -230,6 +232,27 @@ class Rows:
                 )
 
 
+class Sharded(Server):
+    """A Basalt cluster of `replica_sets` unreplicated replica sets."""
+
+    replica_sets = 3
+    cluster = None
+
+    def start(self):
+        cluster = Cluster(self.replica_sets, factor=1, binary=BINARY)
+        for node in cluster.nodes:
+            node.flags = ["--memory", MEMORY]
+        self.cluster = cluster.__enter__()
+        wait_until_balanced(cluster)
+
+    def stop(self):
+        if self.cluster:
+            self.cluster.__exit__(None, None, None)
+
+    def url(self):
+        return self.cluster.nodes[0].url()
+
+
 def load(server, directory):
     started = time.perf_counter()
     copy = "\\copy {} from '{}.tsv'"
@@ -238,7 +261,10 @@ def load(server, directory):
     copies = [
         copy.format(name, directory / name) for name in re.findall(r"create table (\w+)", SCHEMA)
     ]
-    server.psql(SCHEMA + "\n".join(copies) + "\nanalyze;\n")
+    schema = SCHEMA
+    if isinstance(server, Sharded):
+        schema = re.sub(r"(table (region|nation) [^;]*)", r"\1 distributed globally", schema)
+    server.psql(schema + "\n".join(copies) + "\nanalyze;\n")
     print(f"{server.name} took {time.perf_counter() - started:.1f} s to load", flush=True)
 
 
@@ -318,13 +344,15 @@ def main():
     parser.add_argument("--scale", type=float, default=0.1)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=int, action="append")
+    parser.add_argument("--replica-sets", type=int, default=1)
     args = parser.parse_args()
+    Sharded.replica_sets = args.replica_sets
     chosen = {
         name: text
         for name, text in queries().items()
         if not args.only or int(name[1:]) in args.only
     }
-    with running(Postgres, Basalt) as servers:
+    with running(Postgres, Basalt if args.replica_sets == 1 else Sharded) as servers:
         _, problems = measure(servers, args.scale, chosen, args.rounds)
     sys.exit("\n".join(problems) if problems else 0)
 
