@@ -57,7 +57,7 @@ const TABLE_IO_COLUMNS: &[VirtualColumn] = &[
 /// The position of `n_live_tup` in [`TABLE_STAT_COLUMNS`].
 const LIVE_ROWS_POSITION: usize = 11;
 
-pub(super) static TABLES: [VirtualTable; 8] = [
+pub(super) static TABLES: [VirtualTable; 9] = [
     table(
         PG_STAT_DATABASE,
         "pg_stat_database",
