@@ -14,6 +14,7 @@
 //! | `clients` | admission of client connections, and their input and output |
 //! | `query` | planning, routing, and local, forwarded or distributed execution |
 //! | `txn` | commits, lock waits, two-phase commit and global snapshots |
+//! | `follower` | reads on followers: read indexes, the choice of a replica, and fallback |
 //! | `ddl` | catalog changes, table rewrites and constraint validation |
 //! | `advisory` | cluster-wide advisory locks and `LOCK TABLE` |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
@@ -37,7 +38,8 @@
 //! - Tasks share the instance's state through a `RefCell`, and never hold a borrow across an
 //!   `await` or a wait on a fiber.
 //! - A write is acknowledged only after it is durable on a quorum of its replica set.
-//! - Only a leader that holds its lease serves reads of table rows.
+//! - Table rows are read on a leader that holds its lease, or on a follower that has reached such a
+//!   leader's commit index. Only `max_staleness` lets a read use an older commit index.
 //!
 //! # Boundaries
 //!
@@ -49,6 +51,7 @@ mod clients;
 pub mod config;
 mod ddl;
 mod errors;
+mod follower;
 mod governor;
 mod housekeeping;
 mod instance;

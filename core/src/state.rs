@@ -25,6 +25,7 @@ use basalt_storage::disk::DiskHandle;
 use crate::advisory::state::AdvisoryState;
 use crate::clients::state::Clients;
 use crate::config::Config;
+use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
 use crate::membership::state::MembershipState;
@@ -78,6 +79,7 @@ pub struct State {
     pub membership: MembershipState,
     pub replication: ReplicationState,
     pub query: QueryState,
+    pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
     pub transactions: Transactions,
@@ -137,6 +139,7 @@ impl State {
             membership: MembershipState::default(),
             replication: ReplicationState::default(),
             query: QueryState::new(resources),
+            followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),
             transactions,

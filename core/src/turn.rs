@@ -128,7 +128,9 @@ impl State {
         }
         self.release_durable();
         let ring = self.drive_ring();
+        self.commit_read_indexes();
         let shard = self.drive_shard();
+        self.confirm_read_indexes();
         self.drop_staged();
         ring || shard
     }

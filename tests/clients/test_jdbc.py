@@ -13,6 +13,7 @@ import jpype
 import pytest
 from jpype import java
 
+from tests.harness.cluster import PASSWORD, USER, Cluster
 from tests.harness.optional_dependencies import install_separately
 
 JAR = "postgresql-42.7.4.jar"
@@ -480,3 +481,17 @@ def test_idle_cancel(connection):
 def test_authentication_failure(connect):
     assert sqlstate(lambda: connect(password="wrong")) == "28P01"
     assert sqlstate(lambda: connect(user="nobody")) == "28P01"
+
+
+def test_target_server_type_tells_followers_from_the_leader(jvm):
+    with Cluster(3) as cluster:
+        hosts = [f"127.0.0.1:{node.pg}" for node in cluster.nodes]
+        for wanted in "primary", "secondary", "preferSecondary":
+            for order in hosts, hosts[::-1]:
+                url = (
+                    f"jdbc:postgresql://{','.join(order)}/basalt?targetServerType={wanted}"
+                    "&hostRecheckSeconds=0&options=-c%20follower_is_standby=on"
+                )
+                with java.sql.DriverManager.getConnection(url, USER, PASSWORD) as connection:
+                    rows = connection.createStatement().executeQuery("SELECT pg_is_in_recovery()")
+                    assert rows.next() and rows.getBoolean(1) == (wanted != "primary")

@@ -143,6 +143,21 @@ canaries! {
     /// A transaction of any size is appended and applied in one turn.
     CommitInOneTurn => "turns",
 
+    /// A follower serves a strict read without asking its leader for a read index.
+    SkipReadIndex => "linearizability serializability invariants sql acks",
+    /// A strict read uses the read index of a request that was sent before the read arrived.
+    ShareEarlierReadIndex => "linearizability serializability invariants sql acks",
+    /// A follower serves a read before it has applied the log up to the read index.
+    ReadBeforeApplied => "linearizability serializability invariants sql acks staleness",
+    /// A read on a follower does not wait for a prepared transaction that has written its row.
+    FollowerIgnoresPrepared => "serializability invariants linearizability sql acks",
+    /// A follower validates the reads of a distributed query without a new read index.
+    ValidateWithoutReadIndex => "serializability invariants sql",
+    /// A follower's copy of a global snapshot includes writes that committed after the snapshot.
+    CopyNewestSnapshot => "serializability invariants sql",
+    /// A follower serves a read with bounded staleness however old its last read index is.
+    IgnoreMaxStaleness => "staleness",
+
     /// A write to a global table skips the last copy.
     SkipGlobalCopy => "acks linearizability serializability invariants sql replicas",
     /// The source of a new copy of the global tables accepts writes that do not reach that copy.

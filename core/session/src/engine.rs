@@ -31,6 +31,7 @@ use basalt_types::{Datum, FormatSettings, SqlType};
 
 use super::sequences::SessionSequences;
 use super::settings::{SERVER_VERSION, Settings};
+use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
 use crate::message_loop::DATABASE;
 use crate::output_queue::CommitBarrier;
@@ -87,6 +88,11 @@ pub trait Engine: 'static {
     /// Returns a notice to send to each client at login, if any.
     fn login_notice(&self) -> Option<Notice> {
         None
+    }
+
+    /// Returns whether this instance is currently not the leader of its replica set.
+    fn is_follower(&self) -> bool {
+        false
     }
 
     /// Returns the catalog version that the statements of `context` are currently prepared against.
@@ -341,6 +347,7 @@ pub struct Transaction {
     last_executor: Cell<Option<GroupId>>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
+    pub followers: RefCell<TransactionFollowers>,
 }
 
 /// The consistency of a transaction's reads across replica sets.
@@ -400,6 +407,7 @@ impl Transaction {
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
             draft: RefCell::default(),
+            followers: RefCell::default(),
         }
     }
 
@@ -547,10 +555,17 @@ impl Transaction {
         self.contacted.borrow_mut().insert(group);
     }
 
-    /// Returns the replica sets that must be notified of the transaction's outcome.
+    /// Returns the replica sets whose leaders must be notified of the transaction's outcome.
     pub fn involved(&self) -> BTreeSet<GroupId> {
         let answered = self.participants.borrow().keys().copied().collect();
-        &*self.contacted.borrow() | &answered
+        let mut involved = &*self.contacted.borrow() | &answered;
+        involved.retain(|group| !self.followers.borrow().bypasses_leader(*group));
+        involved
+    }
+
+    /// Lets the transaction use followers whenever the running statement of `context` may.
+    pub fn allow_followers(&self, context: &SessionContext) {
+        self.followers.borrow_mut().session = Some(context.reads.clone());
     }
 
     /// Returns whether the transaction has started to change the catalog.
@@ -747,6 +762,7 @@ pub struct SessionContext {
     pub channels: Rc<Channels>,
     /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
+    pub reads: Rc<SessionReads>,
     /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.

@@ -42,7 +42,9 @@ pub fn check_importer(
     has_savepoint: bool,
     settings: &Settings,
 ) -> SqlResult<()> {
-    if has_savepoint || !transaction.participants().is_empty() {
+    let has_read =
+        !transaction.participants().is_empty() || transaction.followers.borrow().has_read;
+    if has_savepoint || has_read {
         let message = "SET TRANSACTION SNAPSHOT must be called before any query";
         return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
     }

@@ -60,6 +60,7 @@ impl SessionFunctions<'_> {
 /// the types declared in the function table, and are not NULL for strict functions.
 fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
     let context = functions.context;
+    let is_standby = || context.settings.borrow().is_hot_standby();
     match (name, args) {
         ("current_setting", [Datum::Text(setting)]) => {
             Some(current_setting(context, setting, false))
@@ -75,6 +76,8 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
         ("pg_export_snapshot", []) => {
             Some(Ok(Datum::text(exported_snapshot::identifier(context.transaction.as_deref()))))
         }
+        ("pg_is_in_recovery", []) if is_standby() => Some(Ok(Datum::Bool(true))),
+        ("pg_is_wal_replay_paused", []) if is_standby() => Some(Ok(Datum::Bool(false))),
         ("pg_listening_channels", []) => {
             let names = context.channels.names().into_iter();
             Some(Ok(Datum::Array(names.map(Datum::text).collect())))
@@ -172,6 +175,7 @@ mod tests {
             objects: Rc::default(),
             channels: Rc::default(),
             sequences: Rc::default(),
+            reads: Rc::default(),
             is_remote: false,
             transaction: None,
         }

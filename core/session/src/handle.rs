@@ -23,6 +23,7 @@ use bytes::Bytes;
 
 use super::engine::{Interrupt, InterruptReason};
 use crate::activity::SessionActivity;
+use crate::follower_reads::SessionReads;
 use crate::listen_notify::{Channels, Notification};
 use crate::output_queue::{FlushTicket, OutputQueue};
 
@@ -55,6 +56,8 @@ impl SessionHandle {
         }
         shared.inbox_bytes.set(shared.inbox_bytes.get() + bytes.len());
         shared.inbox.borrow_mut().push_back(bytes);
+        // The client may have sent these bytes after it learned of a write.
+        shared.reads.ticket.set(None);
         if shared.is_overfull() {
             shared.ticket.request();
         }
@@ -175,6 +178,7 @@ pub(super) struct SessionShared {
     pub interrupt: Interrupt,
     pub status: SessionActivity,
     pub channels: Rc<Channels>,
+    pub reads: Rc<SessionReads>,
     /// Whether a statement is running and can be interrupted.
     pub executing: Cell<bool>,
     /// The reason to end the session as soon as the task next runs, if any.
@@ -207,6 +211,7 @@ impl SessionShared {
             interrupt: Interrupt::default(),
             status,
             channels: Rc::default(),
+            reads: Rc::default(),
             executing: Cell::new(false),
             ending: Cell::new(None),
             winding_down: Cell::new(false),

@@ -27,6 +27,7 @@
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `transaction_block` | transaction blocks and savepoints |
+//! | [`follower_reads`] | the followers that a session and its transactions use |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
@@ -56,6 +57,7 @@ mod execution;
 mod exported_snapshot;
 mod extended_query;
 mod fairness;
+pub mod follower_reads;
 pub mod functions;
 pub mod handle;
 mod identity;

@@ -90,6 +90,7 @@ impl<E: Engine> Session<E> {
             objects: Rc::default(),
             channels: client.shared.channels.clone(),
             sequences: Rc::default(),
+            reads: client.shared.reads.clone(),
             is_remote: false,
             transaction: None,
         };
@@ -133,6 +134,7 @@ impl<E: Engine> Session<E> {
                 }
             }
         }
+        self.settings.borrow_mut().finish_startup(self.engine.is_follower());
         if let Some(notice) = self.engine.login_notice() {
             self.client.notice(&notice);
         }
@@ -353,8 +355,17 @@ impl<E: Engine> Session<E> {
                 let message = format!("cannot execute {words} in a read-only transaction");
                 Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
             }
+            Some(words) if self.has_read_from_follower() => {
+                let message = format!("cannot execute {words} after reading from a follower");
+                Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message)
+                    .with_hint("Start the transaction in read-write mode."))
+            }
             _ => Ok(()),
         }
+    }
+
+    fn has_read_from_follower(&self) -> bool {
+        self.context.transaction.as_ref().is_some_and(|own| own.followers.borrow().has_read)
     }
 
     /// Awaits a future as part of the current statement, subject to the statement timeout and

@@ -15,6 +15,7 @@
 
 mod definitions;
 mod ignored;
+mod replicas;
 mod value;
 
 use std::borrow::Cow;
@@ -28,6 +29,7 @@ use basalt_pgwire::Encoding;
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
 
+use crate::follower_reads::{ReadPreference, Staleness};
 use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
@@ -36,6 +38,8 @@ pub use definitions::SERVER_VERSION;
 pub const NO_ROLE: &str = "none";
 /// The name of the setting that holds the session user.
 pub const SESSION_AUTHORIZATION: &str = "session_authorization";
+/// The name of the setting that shows whether the session acts as a hot standby.
+pub const IN_HOT_STANDBY: &str = "in_hot_standby";
 /// The maximum total size of the names and values of custom settings.
 const CUSTOM_BYTES_MAX: usize = 1 << 20;
 
@@ -73,6 +77,11 @@ pub struct Settings {
     routing: RoutingSettings,
     read_only: bool,
     is_read_committed: bool,
+    read_preference: ReadPreference,
+    max_staleness: Staleness,
+    is_hot_standby: bool,
+    /// Whether the session has applied its startup settings.
+    has_started: bool,
     /// Whether the current transaction has run a query, which fixes its isolation level.
     has_queried: bool,
     /// Whether the current transaction has a savepoint, whose rollback would revert a change of the
@@ -156,6 +165,10 @@ impl Settings {
             routing: RoutingSettings::default(),
             read_only: false,
             is_read_committed: false,
+            read_preference: ReadPreference::Leader,
+            max_staleness: Staleness::Strict,
+            is_hot_standby: false,
+            has_started: false,
             has_queried: false,
             has_savepoint: false,
             style: FormatSettings::default(),
@@ -207,6 +220,7 @@ impl Settings {
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
         self.check_isolation_change(at, &value)?;
+        self.check_standby_change(at, &value)?;
         self.before_identity_change(scope, at)?;
         self.change(scope, |overrides| {
             overrides.builtin.insert(at, value.clone());
@@ -542,6 +556,9 @@ impl Settings {
         match setting.name {
             SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
+            IN_HOT_STANDBY | "transaction_read_only" if self.is_hot_standby => {
+                return Cow::Borrowed("on");
+            }
             name if is_transaction_mode(name)
                 && !self.overrides.current.builtin.contains_key(&at) =>
             {
@@ -599,6 +616,7 @@ impl Settings {
         self.is_read_committed = is_read_committed;
         self.style = style;
         self.encoding = encoding;
+        self.refresh_replica_settings();
     }
 }
 

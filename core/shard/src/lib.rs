@@ -27,8 +27,9 @@
 //!
 //! - Log entries contain row-level effects, never SQL, and applying one cannot fail.
 //! - Only the leader applies writes before they commit. It rolls them back when it steps down.
-//! - Open transactions, row locks and cached sequence values exist only on the leader, for one
-//!   term. Prepared transactions and bucket ownership are in the log.
+//! - Buffered writes, row locks and cached sequence values exist only on the leader, for one term.
+//!   A follower holds only read-only transactions. Prepared transactions and bucket ownership are
+//!   in the log.
 //! - The log of a replica set is authoritative for the buckets that it owns.
 //!
 //! # Boundaries

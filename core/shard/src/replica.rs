@@ -93,6 +93,8 @@ pub struct ShardReplica {
     last_schema_entry: LogIndex,
     /// The index of the last entry in this leader term that gives up frozen buckets.
     last_release: LogIndex,
+    /// The index of the last prepare entry that this replica proposed in its current leader term.
+    last_prepare: LogIndex,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
@@ -210,6 +212,7 @@ impl ShardReplica {
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
             last_release: LogIndex(0),
+            last_prepare: LogIndex(0),
             index_rows,
             has_garbage: false,
             uncommitted: UncommittedEntries::default(),
@@ -229,6 +232,30 @@ impl ShardReplica {
             && self.group.may_serve(now.mono)
             && self.rollback_target.is_none()
             && self.speculated >= self.group.last_index()
+    }
+
+    /// Returns whether this replica is not the leader and its state is exactly that at `applied`,
+    /// with nothing left over from a term as the leader.
+    pub fn is_following(&self) -> bool {
+        self.leader_term.is_none()
+            && !self.group.is_leader()
+            && self.rollback_target.is_none()
+            && !self.has_speculative_entries()
+    }
+
+    /// Returns the timestamp of a snapshot that includes all writes in the store and no later ones.
+    pub fn newest_timestamp(&self) -> Timestamp {
+        // A former leader's clock may be ahead of the timestamps that the next leader assigns.
+        if self.leader_term.is_some() { self.clock.last() } else { self.applied_at }
+    }
+
+    /// Returns the index that a follower must apply to reflect every transaction that is serialized
+    /// by now. Meaningful only on a leader that holds the lease.
+    ///
+    /// This is the commit index, unless a prepare entry follows it. A primary participant votes
+    /// before that entry commits, so later transactions on other replica sets may depend on it.
+    pub fn read_index(&self) -> LogIndex {
+        self.group.committed().max(self.last_prepare)
     }
 
     /// Returns whether the store contains speculative entries beyond `applied`.
@@ -316,6 +343,7 @@ impl ShardReplica {
     ) -> Result<LogIndex, ProposeError> {
         let entry = ShardEntry::Prepare { transaction, primary, writes };
         let index = self.append(now, entry.encode())?;
+        self.last_prepare = index;
         let ShardEntry::Prepare { writes, .. } = entry else { return Ok(index) };
         let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
         self.ledger.prepare(index, transaction, prepared);
@@ -335,6 +363,7 @@ impl ShardReplica {
     ) -> Result<LogIndex, ProposeError> {
         let entry = ShardEntry::PrepareIntents { transaction, primary };
         let index = self.append(now, entry.encode())?;
+        self.last_prepare = index;
         self.record_prepared_intents(index, transaction, primary);
         Ok(index)
     }
@@ -442,7 +471,10 @@ impl ShardReplica {
             prepared.intents.iter().any(has_read) || prepared.writes.iter().any(touches)
         };
         let found = others.find(|(_, prepared)| touches(prepared)).map(|(id, _)| id);
-        found.filter(|_| !basalt_runtime::canary!(ReadPastPrepared))
+        found.filter(|_| {
+            !(basalt_runtime::canary!(ReadPastPrepared)
+                || self.is_following() && basalt_runtime::canary!(FollowerIgnoresPrepared))
+        })
     }
 
     /// Proposes the encoded `entry` to Raft and returns its log index. The entry is marked as

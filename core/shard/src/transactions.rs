@@ -46,6 +46,7 @@
 
 mod bucket_users;
 mod draft_view;
+mod follower;
 mod global_writes;
 mod locking;
 mod read_committed;
@@ -153,8 +154,8 @@ pub enum AlsoAffected {
 /// The leader's state of one open transaction.
 #[derive(Debug)]
 struct OpenTransaction {
-    /// The leader term in which the transaction started.
-    term: Term,
+    /// The leader term in which the transaction started, or `None` if a follower holds it.
+    term: Option<Term>,
     opened_at: Mono,
     /// The number of the statement attempt that opened the transaction on this leader. If the
     /// client reports a different first attempt, the original state was lost and this one may lack
@@ -248,12 +249,56 @@ pub enum ReadValidity {
 }
 
 impl OpenTransaction {
+    /// Opens the transaction that `progress` identifies, with a snapshot of the newest commit.
+    fn new(
+        shard: &mut ShardReplica,
+        progress: TransactionProgress,
+        now: Mono,
+        memory: Memory,
+    ) -> OpenTransaction {
+        let newest = shard.newest_timestamp();
+        let gc_pin = Some(shard.store.pin(AsOf::ts(newest)));
+        OpenTransaction {
+            term: shard.leader_term(),
+            opened_at: now,
+            started_by: progress.attempt,
+            attempt: progress.attempt,
+            snapshot_ts: newest,
+            is_invalidated: false,
+            had_prepared: shard.ledger.has_prepared(),
+            table_changes: shard.store.table_changes(),
+            gc_pin,
+            is_read_committed: progress.is_read_committed,
+            has_unlocked_writes: false,
+            locks_checked_at: shard.ledger.changes(),
+            is_pinned: false,
+            reads: ReadSet::default(),
+            latest: LatestReads::default(),
+            bucket_changes: shard.ledger.changes(),
+            writes: Store::with_work(shard.store.work()),
+            write_bytes: 0,
+            deferred_checks: Vec::new(),
+            constraint_modes: Vec::new(),
+            last: 0,
+            has_partial_statement: false,
+            table_versions: BTreeMap::new(),
+            attempt_table_changes: shard.store.table_changes(),
+            draft: DraftView::default(),
+            copies_checked_at: LogIndex(0),
+            memory,
+            last_contact: now,
+            unanswered: 0,
+        }
+    }
+
     /// Returns whether this leader has every statement that the client, according to `progress`,
     /// has run on this replica set. This is false if the state was lost and then recreated by a
     /// delayed request.
     fn is_complete(&self, progress: TransactionProgress) -> bool {
         let is_acknowledged = progress.first_answered.is_none_or(|first| first == self.started_by);
-        let is_complete = is_acknowledged && progress.last_statement <= self.last;
+        // A follower never recreates a transaction, and `progress` may describe the leader's part.
+        let is_complete =
+            self.term.is_none() || is_acknowledged && progress.last_statement <= self.last;
         if !is_complete {
             basalt_runtime::sometimes!(
                 "transaction: a delayed statement started an incomplete copy"
@@ -293,7 +338,8 @@ impl OpenTransaction {
 
     /// Moves the snapshot to the newest commit. All reads must be valid.
     fn advance_snapshot(&mut self, shard: &mut ShardReplica) {
-        (self.snapshot_ts, self.bucket_changes) = (shard.clock.last(), shard.ledger.changes());
+        (self.snapshot_ts, self.bucket_changes) =
+            (shard.newest_timestamp(), shard.ledger.changes());
         self.gc_pin = Some(shard.store.pin(AsOf::ts(self.snapshot_ts)));
         self.had_prepared = shard.ledger.has_prepared();
         self.table_changes = shard.store.table_changes();
@@ -560,10 +606,10 @@ impl Transactions {
         over.into_iter().for_each(|id| self.close(id));
     }
 
-    /// Closes the transactions that did not start in the given leader term. `None` closes all.
+    /// Closes the transactions that did not start in the given leader term. With `None`, only those
+    /// that were opened on a follower remain.
     pub fn retain_term(&mut self, leader_term: Option<Term>) {
-        let is_old =
-            |(_, open): &(&TransactionId, &OpenTransaction)| Some(open.term) != leader_term;
+        let is_old = |(_, open): &(&TransactionId, &OpenTransaction)| open.term != leader_term;
         let old: Vec<TransactionId> = self.open.iter().filter(is_old).map(|(id, _)| *id).collect();
         old.into_iter().for_each(|id| self.close(id));
     }
@@ -655,54 +701,25 @@ impl Transactions {
         now: Mono,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<Timestamp> {
-        let Some(term) = shard.leader_term() else { return Err(transaction_lost()) };
-        let id = progress.id;
+        let (id, term) = (progress.id, shard.leader_term());
+        if term.is_none() && !self.is_served_by_follower(shard, id) {
+            return Err(transaction_lost());
+        }
         if self.open.get(&id).is_some_and(|open| open.term != term) {
             self.close(id);
         }
-        let newest = shard.clock.last();
+        let newest = shard.newest_timestamp();
         let open = match self.open.get_mut(&id) {
             Some(open) => open,
             None if progress.first_answered.is_some() => return Err(transaction_lost()),
             None => {
-                let gc_pin = Some(shard.store.pin(AsOf::ts(newest)));
-                self.open.entry(id).or_insert(OpenTransaction {
-                    term,
-                    opened_at: now,
-                    started_by: progress.attempt,
-                    attempt: progress.attempt,
-                    snapshot_ts: newest,
-                    is_invalidated: false,
-                    had_prepared: shard.ledger.has_prepared(),
-                    table_changes: shard.store.table_changes(),
-                    gc_pin,
-                    is_read_committed: progress.is_read_committed,
-                    has_unlocked_writes: false,
-                    locks_checked_at: shard.ledger.changes(),
-                    is_pinned: false,
-                    reads: ReadSet::default(),
-                    latest: LatestReads::default(),
-                    bucket_changes: shard.ledger.changes(),
-                    writes: Store::with_work(shard.store.work()),
-                    write_bytes: 0,
-                    deferred_checks: Vec::new(),
-                    constraint_modes: Vec::new(),
-                    last: 0,
-                    has_partial_statement: false,
-                    table_versions: BTreeMap::new(),
-                    attempt_table_changes: shard.store.table_changes(),
-                    draft: DraftView::default(),
-                    copies_checked_at: LogIndex(0),
-                    memory: memory(),
-                    last_contact: now,
-                    unanswered: 0,
-                })
+                self.open.entry(id).or_insert(OpenTransaction::new(shard, progress, now, memory()))
             }
         };
         if progress.attempt < open.attempt || !open.is_complete(progress) {
             return Err(transaction_lost());
         }
-        if progress.first_answered.is_none() {
+        if progress.first_answered.is_none() && term.is_some() {
             open.started_by = progress.attempt;
         }
         let (first_void, end_void) = progress.void_attempts;
@@ -794,6 +811,9 @@ impl Transactions {
         now: Mono,
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
+        if shard.leader_term().is_none() {
+            return Err(transaction_lost());
+        }
         if progress.first_answered.is_none() {
             // The client never saw the reads of earlier attempts, and they could prevent the
             // refresh.
@@ -1038,7 +1058,7 @@ impl Transactions {
     ) -> SqlResult<&mut OpenTransaction> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         let is_late = progress.attempt < open.attempt;
-        if shard.leader_term() != Some(open.term) || is_late || !open.is_complete(progress) {
+        if !open.is_served_by(shard) || is_late || !open.is_complete(progress) {
             return Err(transaction_lost());
         }
         open.roll_back_to(progress.last_statement);

@@ -21,7 +21,7 @@ use basalt_runtime::Mono;
 use super::catalog_lag::CatalogLag;
 use super::phase::Phase;
 use crate::replication::ring_replica::RingReplica;
-use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::message::{ReadIndex, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::{InstanceHandle, State};
@@ -81,8 +81,8 @@ async fn catch_up_with_replica_set(instance: &InstanceHandle) -> bool {
         let state = instance.borrow();
         (state.own_group(), state.catch_up_deadline())
     };
-    let request = RequestKind::CommitIndex { group };
-    let RpcOutcome::Response(ResponseKind::Applied { index }) =
+    let request = RequestKind::ReadIndex { group };
+    let RpcOutcome::Response(ResponseKind::ReadIndex(ReadIndex { index, .. })) =
         client::call_leader(instance, group, request, deadline).await
     else {
         return false;

@@ -23,6 +23,7 @@ use basalt_sysviews::virtual_table::SettingRow;
 use super::call_context::{CallContext, CallMode};
 use super::planning;
 use super::statement::Statement;
+use crate::errors::starting;
 use crate::state::State;
 
 /// The result of a local statement, and the log index that must commit before its response is sent.
@@ -38,8 +39,9 @@ pub struct StatementAttempt<'a> {
     /// The MVCC timestamp at which the statement reads.
     pub read_ts: Timestamp,
     /// The leader term at the start of the attempt, or `None` if the statement reads no user
-    /// tables.
+    /// tables or runs on a follower.
     pub term: Option<Term>,
+    pub follower: Option<FollowerRead>,
     /// The number of outbound bucket migrations at the start of the attempt. See
     /// `Ledger::departures`.
     departures: u64,
@@ -61,10 +63,20 @@ pub struct StatementAttempt<'a> {
     pub lock_owner: Option<TransactionId>,
 }
 
+/// The state of an attempt that runs on a follower.
+#[derive(Clone, Copy)]
+pub struct FollowerRead {
+    /// Whether the attempt reads its transaction's snapshot, which precedes the commit of every
+    /// transaction that is still prepared.
+    pub is_pinned: bool,
+    /// The number of bucket ownership changes at the start of the attempt.
+    bucket_changes: u64,
+}
+
 /// The state that keeps a statement's snapshot valid across time slices.
 pub struct SnapshotPin {
     /// The guard that protects the snapshot's row versions from garbage collection.
-    _hold: GcPin,
+    gc_pin: GcPin,
     /// The guard that makes bucket handovers wait, if the statement reads user tables.
     _buckets: Option<BucketHold>,
     /// The [versions](State::table_versions) of the statement's tables in its first time slice.
@@ -105,7 +117,7 @@ impl<'a> StatementAttempt<'a> {
         statement: Statement<'a>,
         lock_owner: Option<TransactionId>,
     ) -> SqlResult<StatementAttempt<'a>> {
-        let Statement { prepared, params, context, .. } = statement;
+        let Statement { prepared, context, .. } = statement;
         if prepared.access.reads_sequence {
             state.show_sequences(&prepared.access.reads)?;
         }
@@ -125,23 +137,62 @@ impl<'a> StatementAttempt<'a> {
         let shard = state.shard.as_ref().filter(|_| reads_user_tables);
         let newest = || shard.map_or(Timestamp::MAX, |shard| shard.clock.last());
         Ok(StatementAttempt {
-            statement,
-            execution: Some(
-                Execution::new(prepared, params, state.statement_memory())?
-                    .constraint_modes(constraint_modes),
-            ),
-            time: state.now.wall.since_2000(),
-            read_ts: snapshot.unwrap_or_else(newest),
             term: shard.and_then(|shard| shard.leader_term()),
             departures: shard.map_or(0, |shard| shard.ledger.departures()),
+            transaction: transaction_progress,
+            lock_owner: transaction_progress.map(|progress| progress.id).or(lock_owner),
+            ..StatementAttempt::new(
+                state,
+                statement,
+                snapshot.unwrap_or_else(newest),
+                constraint_modes,
+            )?
+        })
+    }
+
+    /// Starts an attempt of a query on this follower. It reads at `pinned`, the timestamp of its
+    /// transaction's snapshot, or otherwise the newest applied rows.
+    ///
+    /// # Errors
+    /// The errors of [`Execution::new`].
+    pub fn begin_on_follower(
+        state: &State,
+        statement: Statement<'a>,
+        pinned: Option<Timestamp>,
+    ) -> SqlResult<StatementAttempt<'a>> {
+        let shard = state.shard.as_ref().ok_or_else(starting)?;
+        let read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
+        let read =
+            FollowerRead { is_pinned: pinned.is_some(), bucket_changes: shard.ledger.changes() };
+        let attempt = StatementAttempt::new(state, statement, read_ts, ConstraintModes::default())?;
+        Ok(StatementAttempt { follower: Some(read), ..attempt })
+    }
+
+    /// Returns an attempt that reads at `read_ts`, outside any transaction and term.
+    fn new(
+        state: &State,
+        statement: Statement<'a>,
+        read_ts: Timestamp,
+        constraint_modes: ConstraintModes,
+    ) -> SqlResult<StatementAttempt<'a>> {
+        let execution =
+            Execution::new(statement.prepared, statement.params, state.statement_memory())?;
+        Ok(StatementAttempt {
+            statement,
+            execution: Some(execution.constraint_modes(constraint_modes)),
+            time: state.now.wall.since_2000(),
+            read_ts,
+            term: None,
+            follower: None,
+            departures: 0,
             snapshot_pin: None,
             observed: LogIndex(0),
             slice_rows: state.config.limits.slice_rows,
-            transaction: transaction_progress,
+            transaction: None,
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
             conflicting_row: None,
-            lock_owner: transaction_progress.map(|progress| progress.id).or(lock_owner),
+            lock_owner: None,
         })
     }
 
@@ -167,7 +218,7 @@ impl<'a> StatementAttempt<'a> {
         read: impl FnOnce(&StoreReader<'_>) -> T,
     ) -> SqlResult<T> {
         let Statement { prepared, context, side_effects, .. } = self.statement;
-        let shard = state.shard.as_ref().filter(|_| self.term.is_some());
+        let shard = state.shard.as_ref().filter(|_| self.term.is_some() || self.follower.is_some());
         let at = match self.snapshot_pin {
             Some(_) if basalt_runtime::canary!(SliceReadsNewest) => Timestamp::MAX,
             _ => self.read_ts,
@@ -234,8 +285,8 @@ impl State {
             let id = attempt.lock_owner.unwrap_or_else(|| self.transactions.next_id(own));
             self.transactions.hold_buckets(id, self.now.mono)
         });
-        let _hold = self.shard.as_mut()?.store.pin(AsOf::ts(attempt.read_ts));
-        Some(SnapshotPin { _hold, _buckets, table_versions })
+        let gc_pin = self.shard.as_mut()?.store.pin(AsOf::ts(attempt.read_ts));
+        Some(SnapshotPin { gc_pin, _buckets, table_versions })
     }
 
     /// Returns whether `attempt`, which needs more than one turn, must let a bucket handover go
@@ -246,6 +297,15 @@ impl State {
             && attempt.term.is_some()
             && attempt.statement.side_effects.is_reversible()
             && self.is_draining()
+    }
+
+    /// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or
+    /// applied a bucket migration, neither of which keeps old row versions.
+    pub fn has_lost_follower_snapshot(&self, attempt: &StatementAttempt<'_>) -> bool {
+        let (Some(read), Some(shard)) = (attempt.follower, &self.shard) else { return false };
+        let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
+        shard.ledger.changes() != read.bucket_changes
+            || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
     }
 
     /// Returns the version of each table that the statement reads or writes, or `None` for a table

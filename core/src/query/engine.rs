@@ -39,6 +39,7 @@ use crate::ddl;
 use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
 use crate::errors::{failed, no_leader, outcome_unknown};
+use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -100,6 +101,10 @@ impl Engine for InstanceEngine {
         self.instance.borrow().greeting()
     }
 
+    fn is_follower(&self) -> bool {
+        !self.instance.borrow().leads_own_group()
+    }
+
     fn catalog_version(&self, context: &SessionContext) -> CatalogVersion {
         let state = self.instance.borrow();
         let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref());
@@ -132,44 +137,20 @@ impl Engine for InstanceEngine {
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
-        if let Plan::Explain(plan) = &call.prepared.plan
-            && state.bucket_map.sole_owner().is_none()
-        {
-            return FastPathResult::Done(state.explain(call, plan, rows));
-        }
-        if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
-            return FastPathResult::MustWait;
-        }
-        if exported_snapshot::pending_export(call).is_some() || needs_admission(call) {
-            return FastPathResult::MustWait;
-        }
-        let transaction = call.context.transaction.as_ref();
-        let uses = table_admission::uses_of(&call.prepared.access);
-        if state.blocked_table(transaction.map(|own| own.id()), uses).is_some() {
-            return FastPathResult::MustWait;
-        }
-        if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
-            && !reads_ring_only(call.prepared)
-        {
-            return FastPathResult::MustWait;
-        }
         let effects = SideEffects::default();
-        if !state.may_be_local(&statement_of(call, &effects)) {
-            return FastPathResult::MustWait;
+        match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
+            Some(Poll::Ready(result)) => {
+                let began = state.now.mono;
+                return FastPathResult::Done(state.outcome((result, None), call, began));
+            }
+            Some(Poll::Pending) => return FastPathResult::MustWait,
+            None => call.context.reads.ticket.set(None),
         }
-        let local_result = match state.try_point(call, rows) {
-            Some(local_result) => local_result,
-            None => match local::try_run(state, statement_of(call, &effects), rows) {
-                Poll::Ready(local_result) => local_result,
-                Poll::Pending => return FastPathResult::MustWait,
-            },
-        };
-        if matches!(&local_result.0, Err(error) if error.is_bucket_not_owned()) {
-            rows.restart();
-            return FastPathResult::MustWait;
+        let mut result = try_execute_on_leader(state, call, &effects, rows);
+        if let FastPathResult::Done(outcome) = &mut result {
+            state.explain_followers(call, outcome, rows);
         }
-        let began = state.now.mono;
-        FastPathResult::Done(state.outcome(local_result, call, began))
+        result
     }
 
     fn execute<'a>(
@@ -178,7 +159,18 @@ impl Engine for InstanceEngine {
         rows: &'a mut RowWriter<'_>,
     ) -> impl Future<Output = Outcome> + 'a {
         // The future is large, and would otherwise enlarge every future of the session.
-        Box::pin(execute(&self.instance, call, rows))
+        Box::pin(async move {
+            let reads = &call.context.reads;
+            reads.followers_used.borrow_mut().clear();
+            let mut outcome = execute(&self.instance, call, rows).await;
+            // Only a read on this follower leaves the session's next read free to share its read index.
+            let state = self.instance.borrow();
+            if reads.followers_used.borrow().is_empty() {
+                reads.ticket.set(None);
+            }
+            state.explain_followers(call, &mut outcome, rows);
+            outcome
+        })
     }
 
     fn begin(&self) -> Transaction {
@@ -263,6 +255,7 @@ impl Engine for InstanceEngine {
         interrupt: &Interrupt,
     ) -> SqlResult<bool> {
         let instance = &self.instance;
+        context.reads.ticket.set(None);
         let Some(transaction) = &context.transaction else { return Ok(true) };
         let table = {
             let state = instance.borrow();
@@ -343,6 +336,52 @@ impl State {
             barrier,
         }
     }
+}
+
+/// Executes a statement within the current turn, if it needs no other instance and no wait.
+fn try_execute_on_leader(
+    state: &mut State,
+    call: &Call<'_>,
+    effects: &SideEffects,
+    rows: &mut RowWriter<'_>,
+) -> FastPathResult {
+    if let Plan::Explain(plan) = &call.prepared.plan
+        && state.bucket_map.sole_owner().is_none()
+    {
+        return FastPathResult::Done(state.explain(call, plan, rows));
+    }
+    if !state.can_run_locally(call.prepared) || state.write_delay(call.prepared).is_some() {
+        return FastPathResult::MustWait;
+    }
+    if exported_snapshot::pending_export(call).is_some() || needs_admission(call) {
+        return FastPathResult::MustWait;
+    }
+    let transaction = call.context.transaction.as_ref();
+    let uses = table_admission::uses_of(&call.prepared.access);
+    if state.blocked_table(transaction.map(|own| own.id()), uses).is_some() {
+        return FastPathResult::MustWait;
+    }
+    if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
+        && !reads_ring_only(call.prepared)
+    {
+        return FastPathResult::MustWait;
+    }
+    if !state.may_be_local(&statement_of(call, effects)) {
+        return FastPathResult::MustWait;
+    }
+    let local_result = match state.try_point(call, rows) {
+        Some(local_result) => local_result,
+        None => match local::try_run(state, statement_of(call, effects), rows) {
+            Poll::Ready(local_result) => local_result,
+            Poll::Pending => return FastPathResult::MustWait,
+        },
+    };
+    if matches!(&local_result.0, Err(error) if error.is_bucket_not_owned()) {
+        rows.restart();
+        return FastPathResult::MustWait;
+    }
+    let began = state.now.mono;
+    FastPathResult::Done(state.outcome(local_result, call, began))
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
@@ -470,9 +509,10 @@ async fn run_and_finish(
 /// longer reset.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Routes a statement and executes it locally, on a remote leader, or as a distributed statement.
-/// Retries across leader changes and bucket migrations until the leader wait timeout expires. Sets
-/// `remote_route` to the route of the last attempt, or to `None` if that was local.
+/// Routes a statement and executes it locally, on a remote leader, or as a distributed statement,
+/// unless a follower serves it. Retries across leader changes and bucket migrations until the leader
+/// wait timeout expires. Sets `remote_route` to the route of the last attempt, or to `None` if that
+/// was local.
 async fn execute_on_leader(
     instance: &InstanceHandle,
     call: &Call<'_>,
@@ -505,6 +545,7 @@ async fn execute_on_leader(
     // Only an autocommit write is unsafe to retry. Writes inside a transaction are buffered until
     // it commits.
     let commits = writes && call.context.transaction.is_none();
+    let mut followers = FollowerRouter::new(instance, call, statement_of(call, effects));
     loop {
         if let Err(error) = call.interrupt.check() {
             return failed(error);
@@ -517,6 +558,19 @@ async fn execute_on_leader(
             return failed(error);
         }
         remote_route.set(Some(route));
+        if let Some(followers) = &mut followers {
+            match Box::pin(followers.execute(route, rows)).await {
+                FollowerOutcome::Done(result) => return ExecutionResult::Local((result, None)),
+                FollowerOutcome::Distributed => {
+                    is_distributed = true;
+                    continue;
+                }
+                FollowerOutcome::Declined { has_waited: true } => {
+                    deadline = instance.borrow().now.mono + timeout;
+                }
+                FollowerOutcome::Declined { has_waited: false } => {}
+            }
+        }
         let Route::One(group) = route else {
             let done = Box::pin(coordinator::run(
                 instance,

@@ -48,6 +48,9 @@ impl State {
         has_more_slices: bool,
     ) -> Option<TransactionId> {
         let shard = self.shard.as_ref().filter(|shard| shard.ledger.has_prepared())?;
+        if attempt.follower.is_some_and(|read| read.is_pinned) {
+            return None;
+        }
         let mut tables = attempt.statement.prepared.access.tables();
         if attempt.snapshot_pin.is_some() {
             // No transaction was prepared on these tables in the first slice. A reader's snapshot

@@ -9,6 +9,7 @@ use basalt_consensus::group::commit_waiters::EntryOutcome;
 use basalt_exec::{CommandTag, Spool};
 use basalt_expr::SessionValues;
 use basalt_plan::Prepared;
+use basalt_session::settings::IN_HOT_STANDBY;
 use basalt_session::{Call, Interrupt, SessionContext, SessionSequences, depends_on_schema};
 use basalt_shard::txn::receipts::WriteId;
 use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
@@ -21,6 +22,7 @@ use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use super::side_effects::SideEffects;
 use super::statement::Statement;
 use crate::errors::outcome_unknown;
+use crate::follower;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::row_codec::ResultWriter;
 use crate::rpc::stream_message::Shipment;
@@ -62,6 +64,9 @@ pub fn build_request(
     if session_user != current_user {
         settings.push((SESSION_USER.to_owned(), session_user.to_string()));
     }
+    if call.context.settings.borrow().is_hot_standby() {
+        settings.push((IN_HOT_STANDBY.to_owned(), "on".to_owned()));
+    }
     let statement = ForwardedStatement {
         user: call.context.user,
         sql: call.prepared.text.to_string(),
@@ -82,6 +87,7 @@ pub fn build_request(
             .then(|| call.context.sequences.borrow().clone()),
         random_seed: effects.random.seed(),
         sequence_values: effects.sequence_values.borrow().clone(),
+        follower: None,
     };
     Ok(RequestKind::Statement { group, statement })
 }
@@ -154,7 +160,7 @@ impl PendingResponse {
 }
 
 /// Plans and executes a forwarded statement. Returns `None`, with no rows changed, if this instance
-/// is not the leader.
+/// is not the leader, or cannot serve the statement as the follower that it is meant for.
 async fn run_request(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
@@ -165,7 +171,7 @@ async fn run_request(
     let (types, params) = decode_parameters(&forwarded.parameters)?;
     let context = instance.borrow().forwarded_context(forwarded)?;
     let prepared = plan_forwarded(instance, forwarded, &context, &types, interrupt).await?;
-    if !instance.borrow().can_run_locally(&prepared) {
+    if forwarded.follower.is_none() && !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }
     let columns = prepared.columns.as_deref().unwrap_or(&[]);
@@ -179,7 +185,14 @@ async fn run_request(
         side_effects,
         receipt: id.map(|id| ReceiptSource { id, rows: &rows, sequences, side_effects }),
     };
-    let executed = local::run(instance, statement, interrupt, &mut SharedResultWriter(&rows)).await;
+    let sink = &mut SharedResultWriter(&rows);
+    let executed = match forwarded.follower {
+        None => local::run(instance, statement, interrupt, sink).await,
+        Some(snapshot) => {
+            let running = follower::query::run(instance, statement, snapshot, interrupt, sink);
+            Box::pin(running).await.map(|result| (result, None))
+        }
+    };
     let Some((result, wait)) = executed else { return Ok(None) };
     // A write that outlasted its term could not be logged, but its sender can retry it.
     let term = instance.borrow().leading_term().ok();

@@ -62,14 +62,27 @@ pub fn try_run(
     statement: Statement<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<StatementResult> {
-    let Statement { prepared, context, side_effects, .. } = statement;
-    if prepared.access.may_wait || statement.reads_activity() {
+    if needs_fiber(statement) {
         return Poll::Pending;
     }
-    let mut attempt = match StatementAttempt::begin(state, statement, None) {
-        Ok(attempt) => attempt,
-        Err(error) => return Poll::Ready((Err(error), None)),
-    };
+    match StatementAttempt::begin(state, statement, None) {
+        Ok(attempt) => try_attempt(state, attempt, sink),
+        Err(error) => Poll::Ready((Err(error), None)),
+    }
+}
+
+/// Returns whether `statement` is expected to wait, so that [`try_attempt`] could not complete it.
+pub fn needs_fiber(statement: Statement<'_>) -> bool {
+    statement.prepared.access.may_wait || statement.reads_activity()
+}
+
+/// Tries to complete a new `attempt` within the current turn, as [`try_run`] does.
+pub fn try_attempt(
+    state: &mut State,
+    mut attempt: StatementAttempt<'_>,
+    sink: &mut dyn RowSink,
+) -> Poll<StatementResult> {
+    let Statement { context, side_effects, .. } = attempt.statement;
     let advanced = state.advance_without_waiting(&mut attempt, sink);
     let Poll::Ready(AttemptOutcome::Finished(result)) = state.end_slice(&mut attempt, advanced)
     else {
@@ -283,15 +296,24 @@ async fn run_once(
     interrupt: &Interrupt,
     sink: &mut dyn RowSink,
 ) -> AttemptOutcome {
-    let failed = |error| AttemptOutcome::Finished((Err(error), None));
     let begun = StatementAttempt::begin(&mut instance.borrow_mut(), statement, locker);
-    let mut attempt = match begun {
-        Ok(attempt) => RefCell::new(attempt),
-        Err(error) => return failed(error),
-    };
+    match begun {
+        Ok(attempt) => run_attempt(instance, attempt, interrupt, sink).await,
+        Err(error) => AttemptOutcome::Finished((Err(error), None)),
+    }
+}
+
+/// Runs a new `attempt` to its end in time slices, and sends its result rows to `sink`.
+pub async fn run_attempt(
+    instance: &InstanceHandle,
+    attempt: StatementAttempt<'_>,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> AttemptOutcome {
+    let mut attempt = RefCell::new(attempt);
     let end = loop {
         if let Err(error) = interrupt.check() {
-            break failed(error);
+            break AttemptOutcome::Finished((Err(error), None));
         }
         match local_slice::run(instance, &attempt, interrupt, sink).await {
             Poll::Ready(AttemptOutcome::Large(outcome)) => {
@@ -338,6 +360,10 @@ impl State {
         {
             basalt_runtime::sometimes!("statement: leadership lost between two slices");
             return Some(AttemptOutcome::LeadershipLost);
+        }
+        if self.has_lost_follower_snapshot(attempt) {
+            basalt_runtime::sometimes!("follower: snapshot lost between two slices");
+            return Some(AttemptOutcome::Outdated);
         }
         if let Some(progress) = attempt.transaction
             && !self.transactions.is_latest_attempt(progress)

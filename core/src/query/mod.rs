@@ -11,6 +11,9 @@
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
 //!
+//! If the session's `read_preference` allows it, a query is first offered to
+//! [followers](crate::follower).
+//!
 //! A statement that must wait does so on a [`fiber`], and continues where it stopped. It runs again
 //! only after a conflict, once its [`side_effects`] have been rolled back.
 

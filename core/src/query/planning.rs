@@ -14,7 +14,7 @@ use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
-use basalt_session::settings::{LoginInfo, Settings};
+use basalt_session::settings::{IN_HOT_STANDBY, LoginInfo, Settings};
 use basalt_session::{Interrupt, SessionContext, Transaction, session_values};
 use basalt_types::SqlType;
 
@@ -187,6 +187,10 @@ impl State {
         let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
         let mut settings = Settings::new(&LoginInfo { user: &session_user, superuser });
         for (name, value) in forwarded.settings.iter().filter(|(name, _)| name != SESSION_USER) {
+            if name == IN_HOT_STANDBY {
+                settings.enter_hot_standby();
+                continue;
+            }
             // Skip the membership check, because privileges are determined by the forwarded user
             // ID.
             if name == "role" {
@@ -204,6 +208,7 @@ impl State {
             objects: Rc::default(),
             sequences: Rc::new(RefCell::new(forwarded.sequences.clone().unwrap_or_default())),
             channels: Rc::default(),
+            reads: Rc::default(),
             is_remote: true,
             transaction: {
                 let group = self.own_group();

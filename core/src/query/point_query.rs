@@ -34,22 +34,25 @@ impl State {
         }
         let touches = &call.prepared.access;
         match &call.context.transaction {
-            None => Some(self.point(plan, call.params, sink)),
+            None => Some(self.point(plan, call.params, Timestamp::MAX, sink)),
             Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
             Some(transaction) => Some(self.point_in_transaction(transaction, plan, call, sink)),
         }
     }
 
-    fn point(
+    /// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to
+    /// transactions, and sends the row to `sink`.
+    pub fn point(
         &mut self,
         plan: &PointPlan,
         params: &[Datum],
+        at: Timestamp,
         sink: &mut dyn RowSink,
     ) -> StatementResult {
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
             return (Err(starting()), None);
         };
-        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], Timestamp::MAX);
+        let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let sent = reader.point(plan, params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
         (sent.map(CommandTag::Select), self.uncommitted_index(observed))

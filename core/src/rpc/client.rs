@@ -24,6 +24,9 @@ const RETRY_MAX: Duration = Duration::from_millis(320);
 /// How long to wait for the response to a canceled request. A stopping instance waits slightly
 /// longer than this for the statements that it has interrupted.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to wait for a follower's response or its first keepalive, which takes up to two
+/// keepalive intervals.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// Sends a request to the leader of `group`, following redirects and retrying whenever the request
 /// was definitely not executed. Returns [`RpcOutcome::NotExecuted`] if `deadline` passes or the
@@ -177,6 +180,32 @@ pub async fn call_instance(
         None => RpcOutcome::NotExecuted,
     };
     note_redirect(instance, to, group, outcome)
+}
+
+/// Sends a request to `to`, a follower of `group` that may be this instance, without retrying.
+/// Returns `None` if it does not respond or declines the request.
+pub async fn call_follower(
+    instance: &InstanceHandle,
+    to: InstanceId,
+    group: GroupId,
+    kind: RequestKind,
+) -> Option<ResponseKind> {
+    let (own_id, handler, deadline) = {
+        let state = instance.borrow();
+        let timeout = FOLLOWER_TIMEOUT.min(state.config.times.leader_wait_timeout);
+        (state.instance_id(), state.handler, state.now.mono + timeout)
+    };
+    let outcome = if to == own_id {
+        RpcOutcome::Response(handler(instance, kind).await)
+    } else {
+        let (_guard, completion) = start_request(instance, to, group, kind, deadline)?;
+        completion.await?
+    };
+    match outcome {
+        RpcOutcome::Response(ResponseKind::NotLeader(_)) => None,
+        RpcOutcome::Response(response) => Some(response),
+        RpcOutcome::NotExecuted | RpcOutcome::Unknown => None,
+    }
 }
 
 /// Updates the leader hint for `group` if the instance `to` is unreachable or not the leader.

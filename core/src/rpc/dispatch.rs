@@ -16,6 +16,7 @@ use super::{inflight_requests, stream_sender};
 use crate::advisory::service;
 use crate::ddl::{self, decision};
 use crate::errors::outcome_unknown;
+use crate::follower;
 use crate::monitor::signals;
 use crate::query::distributed::apply_writes;
 use crate::query::forward;
@@ -64,6 +65,12 @@ pub async fn dispatch(
         kind => (None, kind),
     };
     match kind {
+        RequestKind::Statement { group, statement } if statement.follower.is_some() => {
+            if !instance.borrow().follows_group(group) {
+                return ResponseKind::NotLeader(None);
+            }
+            Box::pin(forward::run_forwarded(instance, &statement, None, interrupt)).await
+        }
         RequestKind::Statement { group, statement } => {
             if !is_leader_of(instance, group)
                 || !instance.borrow().membership.caught_up
@@ -81,7 +88,20 @@ pub async fn dispatch(
         RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
         RequestKind::RingIndex => ring_index(instance).await,
-        RequestKind::CommitIndex { group } => commit_index(instance, group),
+        RequestKind::ReadIndex { group } => {
+            let response = follower::read_index::report(instance, group).await;
+            response.unwrap_or_else(|| not_leader(instance, group))
+        }
+        RequestKind::SnapshotPosition { group, .. } if !is_leader_of(instance, group) => {
+            not_leader(instance, group)
+        }
+        RequestKind::SnapshotPosition { transaction, .. } => {
+            let position = instance.borrow().snapshot_position(transaction);
+            position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
+        }
+        RequestKind::Follower { group, request } => {
+            follower::participant::handle_request(instance, group, request, interrupt).await
+        }
         RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
@@ -243,15 +263,6 @@ async fn ring_index(instance: &InstanceHandle) -> ResponseKind {
     };
     reached.await;
     ResponseKind::Applied { index }
-}
-
-/// Returns the commit index of `group`, if this instance holds the leader lease.
-fn commit_index(instance: &InstanceHandle, group: GroupId) -> ResponseKind {
-    let state = instance.borrow();
-    match state.group(group).filter(|member| member.may_serve(state.now.mono)) {
-        Some(member) => ResponseKind::Applied { index: member.committed() },
-        None => not_leader(instance, group),
-    }
 }
 
 /// The longest that a `WaitRingApplied` request waits. The sender has given up by then, and a

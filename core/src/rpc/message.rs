@@ -12,6 +12,7 @@ pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
     BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
 };
+pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{
     Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report,
 };
@@ -454,6 +455,7 @@ mod tests {
                     transaction: Some(progress()),
                     sequences: None,
                     sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
+                    follower: Some(QuerySnapshot::NewTransaction),
                 },
             },
         }));

@@ -40,6 +40,8 @@ struct PendingRequest {
     group: GroupId,
     /// Whether the request proposes a ring entry.
     is_ring_proposal: bool,
+    /// Whether the request is a read on a follower, which another replica can take over.
+    is_for_follower: bool,
     addressee: Addressee,
     deadline: Mono,
     resolver: Resolver<RpcOutcome>,
@@ -123,10 +125,19 @@ impl PendingRequests {
         self.next += 1;
         let (completion, resolver) = spawner.completion();
         let is_ring_proposal = matches!(kind, RequestKind::Ring { .. });
+        let is_for_follower = kind.is_for_follower();
         let boot = self.boots.get(&to).copied();
         let addressee =
             boot.map_or_else(|| Addressee::Unaddressed(Box::new(kind.clone())), Addressee::Process);
-        let pending = PendingRequest { to, group, is_ring_proposal, addressee, deadline, resolver };
+        let pending = PendingRequest {
+            to,
+            group,
+            is_ring_proposal,
+            is_for_follower,
+            addressee,
+            deadline,
+            resolver,
+        };
         self.waiting.insert(self.next, pending);
         (Request { id: self.next, boot, kind }, completion)
     }
@@ -192,10 +203,17 @@ impl PendingRequests {
     /// proposals, and to `soon` for all others.
     pub fn leader_changed(&mut self, group: GroupId, leader: InstanceId, soon: Mono, later: Mono) {
         for pending in self.waiting.values_mut() {
-            if pending.group == group && pending.to != leader {
+            if pending.group == group && pending.to != leader && !pending.is_for_follower {
                 let deadline = if pending.is_ring_proposal { later } else { soon };
                 pending.deadline = pending.deadline.min(deadline);
             }
+        }
+    }
+
+    /// Shortens the deadlines of the reads on the followers for which `is_silent` holds to `now`.
+    pub fn abandon_followers(&mut self, is_silent: impl Fn(InstanceId) -> bool, now: Mono) {
+        for pending in self.waiting.values_mut().filter(|w| w.is_for_follower && is_silent(w.to)) {
+            pending.deadline = pending.deadline.min(now);
         }
     }
 

@@ -50,6 +50,7 @@ impl State {
         self.rpc.reachability.next_hello = now + period;
         let window = (period * GOSSIP_EXPIRY_PERIODS).as_nanos() as u64;
         self.rpc.reachability.expire_before(Mono(now.0.saturating_sub(window)));
+        self.rpc.requests.abandon_followers(|id| !self.rpc.reachability.has_gossip_from(id), now);
         self.warn_if_leaderless();
         let others = self.other_members();
         if others.is_empty() {

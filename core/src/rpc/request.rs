@@ -20,6 +20,7 @@ use bytes::Bytes;
 use super::cancel_request::{Signal, SignalOutcome};
 use super::stream_message::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
+use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::fragment_message::FragmentResponse;
 use crate::txn::message::{LookupResult, ShardRequest};
@@ -42,7 +43,7 @@ pub struct BootId(pub u64);
 /// The operation that a [`Request`] invokes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Executes a forwarded statement on the leader of `group`.
+    /// Executes a forwarded statement on the leader of `group`, or on a follower if it says so.
     Statement {
         group: GroupId,
         statement: ForwardedStatement,
@@ -65,9 +66,19 @@ pub enum RequestKind {
     },
     /// Returns the ring's commit index, from a leader that holds a valid lease and has applied it.
     RingIndex,
-    /// Returns the commit index of `group`, from a leader that holds a valid lease.
-    CommitIndex {
+    /// Returns the read index of `group`, from a leader that holds a valid lease.
+    ReadIndex {
         group: GroupId,
+    },
+    /// Returns the position of the global snapshot that a transaction has on the leader of `group`.
+    SnapshotPosition {
+        group: GroupId,
+        transaction: TransactionProgress,
+    },
+    /// A request for a follower of `group` that takes part in a distributed query.
+    Follower {
+        group: GroupId,
+        request: FollowerRequest,
     },
     /// Responds once the recipient, which need not be the leader, has applied the ring log up to
     /// `index`.
@@ -124,6 +135,14 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
+    /// Returns whether the request is addressed to a follower.
+    pub fn is_for_follower(&self) -> bool {
+        match self {
+            RequestKind::Statement { statement, .. } => statement.follower.is_some(),
+            other => matches!(other, RequestKind::Follower { .. }),
+        }
+    }
+
     pub fn write(&self, w: &mut Writer) {
         match self {
             RequestKind::Statement { group, statement } => {
@@ -192,13 +211,23 @@ impl RequestKind {
                 w.u8(15);
                 notifications.write(w);
             }
-            RequestKind::CommitIndex { group } => {
+            RequestKind::ReadIndex { group } => {
                 w.u8(16);
                 group.write(w);
             }
             RequestKind::Stream(inner) => {
-                w.u8(60);
+                w.u8(62);
                 inner.write(w);
+            }
+            RequestKind::SnapshotPosition { group, transaction } => {
+                w.u8(60);
+                group.write(w);
+                transaction.write(w);
+            }
+            RequestKind::Follower { group, request } => {
+                w.u8(61);
+                group.write(w);
+                request.write(w);
             }
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Write { group, id, request } => {
@@ -244,8 +273,12 @@ impl RequestKind {
             13 => RequestKind::Shard { group: Wire::read(r)?, request: Wire::read(r)? },
             14 => RequestKind::Advisory(Wire::read(r)?),
             15 => RequestKind::Notify(Wire::read(r)?),
-            16 => RequestKind::CommitIndex { group: Wire::read(r)? },
-            60 => RequestKind::Stream(Wire::read(r)?),
+            16 => RequestKind::ReadIndex { group: Wire::read(r)? },
+            60 => {
+                RequestKind::SnapshotPosition { group: Wire::read(r)?, transaction: Wire::read(r)? }
+            }
+            61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
+            62 => RequestKind::Stream(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
             31 => {
                 let (group, id) = Wire::read(r)?;
@@ -284,6 +317,8 @@ pub struct ForwardedStatement {
     pub random_seed: Option<[u8; 32]>,
     /// The values that the sender has already taken for the statement's `nextval` calls.
     pub sequence_values: std::collections::BTreeMap<basalt_base::TableId, Vec<i64>>,
+    /// The snapshot to read if the recipient is a follower, or `None` if it must be the leader.
+    pub follower: Option<QuerySnapshot>,
 }
 
 impl ForwardedStatement {
@@ -311,6 +346,7 @@ impl Wire for ForwardedStatement {
         self.sequences.write(w);
         w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
         self.sequence_values.write(w);
+        self.follower.write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
@@ -327,6 +363,7 @@ impl Wire for ForwardedStatement {
             random_seed: r
                 .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
             sequence_values: Wire::read(r)?,
+            follower: Wire::read(r)?,
         })
     }
 }
@@ -365,11 +402,12 @@ pub enum ResponseKind {
         /// The notifications and settings that the statement's session must take over.
         changes: SessionChanges,
     },
-    /// The index at which a proposed ring entry was applied, or the requested commit index of a
-    /// group.
+    /// The index at which a proposed ring entry was applied, or the ring's commit index.
     Applied {
         index: LogIndex,
     },
+    ReadIndex(ReadIndex),
+    SnapshotPosition(SnapshotPosition),
     Done,
     Failed(SqlError),
     /// The request was not executed and may be retried. Carries the presumed leader, if one is
@@ -446,6 +484,14 @@ impl ResponseKind {
                 w.u8(2);
                 w.varint(index.0);
             }
+            ResponseKind::ReadIndex(index) => {
+                w.u8(60);
+                index.write(w);
+            }
+            ResponseKind::SnapshotPosition(position) => {
+                w.u8(61);
+                position.write(w);
+            }
             ResponseKind::Done => w.u8(3),
             ResponseKind::Failed(error) => {
                 w.u8(4);
@@ -499,7 +545,7 @@ impl ResponseKind {
                 response.write(w);
             }
             ResponseKind::Batch(batch) => {
-                w.u8(60);
+                w.u8(62);
                 batch.write(w);
             }
             ResponseKind::Waits(waits) => {
@@ -542,6 +588,8 @@ impl ResponseKind {
                 changes: Wire::read(r)?,
             },
             2 => ResponseKind::Applied { index: LogIndex(r.varint()?) },
+            60 => ResponseKind::ReadIndex(Wire::read(r)?),
+            61 => ResponseKind::SnapshotPosition(Wire::read(r)?),
             3 => ResponseKind::Done,
             4 => ResponseKind::Failed(Wire::read(r)?),
             5 => ResponseKind::NotLeader(r.option(|r| Ok(InstanceId(r.varint()?)))?),
@@ -556,7 +604,7 @@ impl ResponseKind {
             11 => ResponseKind::Prepared { has_read: r.bool()? },
             12 => ResponseKind::Transactions(Wire::read(r)?),
             13 => ResponseKind::Fragment(Wire::read(r)?),
-            60 => ResponseKind::Batch(Wire::read(r)?),
+            62 => ResponseKind::Batch(Wire::read(r)?),
             14 => ResponseKind::Waits(Wire::read(r)?),
             15 => ResponseKind::Locked(r.bool()?),
             16 => ResponseKind::Claims(Wire::read(r)?),

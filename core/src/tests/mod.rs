@@ -19,6 +19,7 @@ mod distributed_locks;
 mod drivers;
 mod exported_snapshots;
 mod failover;
+mod follower_reads;
 mod forwarding;
 mod global_tables;
 mod golden;

@@ -26,6 +26,7 @@ use super::lock_wait::lock_deferred_parents;
 use super::write_admission::{self, WriteDelay};
 use super::{coordinator, deferred_fk, forwarded_write};
 use crate::errors::{failed, no_leader, outcome_unknown};
+use crate::follower;
 use crate::query::shared_resources::WaitReason;
 use crate::rpc::client;
 use crate::rpc::message::{RequestKind, ResponseKind, ShardRequest, WaitingSession};
@@ -90,8 +91,10 @@ pub async fn commit(
     outcome
 }
 
-/// Discards the local state of a transaction that began on this instance and has ended.
+/// Discards the state that this instance and any followers have of a transaction that began here and
+/// has ended.
 pub fn forget(instance: &InstanceHandle, transaction: &Transaction) {
+    follower::client::close(instance, transaction);
     let transactions = &mut instance.borrow_mut().transactions;
     transactions.ended(transaction.id());
     transactions.close(transaction.id());
@@ -209,13 +212,9 @@ async fn finish_large(
 /// Rolls back a transaction without waiting. A leader that misses the notification finds out
 /// through its idle transaction check ([`advance`]).
 pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
-    {
-        let transactions = &mut instance.borrow_mut().transactions;
-        transactions.ended(transaction.id());
-        // A failed statement may have created local state without making this replica set a
-        // participant.
-        transactions.close(transaction.id());
-    }
+    // A failed statement may have created local state without making this replica set a
+    // participant.
+    forget(instance, transaction);
     let parts = transaction.participants();
     if transaction.involved().len() > 1 {
         return coordinator::roll_back(instance, transaction);

@@ -50,6 +50,7 @@ use basalt_shard::TURN_BYTES;
 use basalt_shard::transactions::read_conflict;
 
 use crate::errors::outcome_unknown;
+use crate::follower::client::call_participant;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -282,8 +283,8 @@ pub async fn validate(
     deadline: Mono,
 ) -> SqlResult<()> {
     let validate = |(group, _): &(GroupId, bool)| {
-        let transaction = transaction.progress(*group);
-        call_shard(instance, *group, ShardRequest::Validate { transaction }, deadline)
+        let request = ShardRequest::Validate { transaction: transaction.progress(*group) };
+        call_participant(instance, transaction, *group, request, deadline)
     };
     let outcomes = wait::join(readers.iter().map(validate)).await;
     let mut failed = outcomes

@@ -28,8 +28,8 @@ pub fn pending_export<'c>(call: &'c Call<'_>) -> Option<&'c Transaction> {
 /// Takes the global snapshot that the statement of `call` exports, if it needs one.
 ///
 /// # Errors
-/// `0A000` if the transaction is at READ COMMITTED or has written or locked rows, or `40001` if rows
-/// that it has read have changed since.
+/// `0A000` if the transaction is at READ COMMITTED, has written or locked rows, or has its snapshot
+/// only on a follower. `40001` if rows that it has read have changed since.
 pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
     let Some(transaction) = pending_export(call) else { return Ok(()) };
     if transaction.is_read_committed() {
@@ -39,6 +39,10 @@ pub async fn prepare_export(instance: &InstanceHandle, call: &Call<'_>) -> SqlRe
     }
     if transaction.has_written() || transaction.has_locked() {
         return Err(SqlError::unsupported("exporting a snapshot after writing or locking rows"));
+    }
+    if transaction.followers.borrow().exclusive.is_some() {
+        return Err(SqlError::unsupported("exporting a snapshot after reading from a follower")
+            .with_hint("Export the snapshot before the first query."));
     }
     let earlier = transaction.participants();
     let deadline = instance.borrow().leader_wait_deadline();

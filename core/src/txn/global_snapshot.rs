@@ -33,6 +33,7 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::leader_state::Freeze;
 use super::write_admission::wait_for_resolution;
+use crate::follower;
 use crate::rpc::client::{call_shard, outcome_to_error};
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -65,6 +66,7 @@ pub async fn take(
     let participants = transaction.participants().into_iter().map(|(group, _)| group);
     let groups: &BTreeSet<GroupId> = &participants.chain(groups.iter().copied()).collect();
     groups.iter().for_each(|group| transaction.record_request(*group));
+    let followers = follower::client::begin_copies(instance, transaction, groups).await;
     pin_buckets(instance, id, groups, deadline).await?;
     let freeze = |group: &GroupId| {
         let request = ShardRequest::Freeze { transaction: id, tables: tables.clone() };
@@ -95,6 +97,7 @@ pub async fn take(
     pinned?;
     thawed.into_iter().collect::<SqlResult<()>>()?;
     transaction.take_global_snapshot();
+    follower::client::finish_copies(instance, transaction, &followers).await;
     Ok(())
 }
 

@@ -1,5 +1,4 @@
-//! Row lookups and range scans that a replica set's leader serves for a distributed statement's
-//! coordinator.
+//! Row lookups and range scans that a replica serves for a distributed statement's coordinator.
 
 use super::table_admission::wait_for_tables;
 use basalt_base::{
@@ -22,7 +21,7 @@ use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
-use super::write_admission::wait_for_resolution;
+use crate::follower::read_index::wait_for_writer;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{respond_when_committed, yield_if_slice_spent};
@@ -53,7 +52,7 @@ pub enum ReadMode<'a> {
 /// returns the response for its coordinator. Waits for conflicting prepared transactions to be
 /// resolved. `mode` selects how the rows are protected from concurrent changes.
 ///
-/// The response is `NotLeader` if this instance is not the leader, and `Failed` if `interrupt` is
+/// The response is `NotLeader` if this instance no longer serves it, and `Failed` if `interrupt` is
 /// raised.
 pub async fn read(
     instance: &InstanceHandle,
@@ -72,7 +71,7 @@ pub async fn read(
         if let Err(error) = admitted.and_then(|()| interrupt.check()) {
             return ResponseKind::Failed(error);
         }
-        if !instance.borrow().is_shard_leader() {
+        if !instance.borrow().serves_reads_of(progress.id) {
             return ResponseKind::NotLeader(None);
         }
         let outcome = instance.borrow_mut().execute_lookups(progress, &lookups, mode);
@@ -89,7 +88,8 @@ pub async fn read(
                     .await;
             }
             Ok(LookupOutcome::InDoubt(id)) => {
-                if let Err(error) = wait_for_resolution(instance, id, deadline, interrupt).await {
+                let waited = wait_for_writer(instance, progress.id, id, deadline, interrupt);
+                if let Err(error) = waited.await {
                     return ResponseKind::Failed(error);
                 }
             }

@@ -102,6 +102,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         transaction: Some(progress),
         sequences: None,
         sequence_values: Default::default(),
+        follower: None,
     };
     let statement = RequestKind::Statement { group, statement };
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };

@@ -38,6 +38,14 @@ pub struct Metrics {
     pub plan_cache_hits: u64,
     pub plan_cache_misses: u64,
 
+    /// The number of queries, and of requests of distributed queries, served as a follower.
+    pub follower_reads: u64,
+    /// The number of `follower_reads` for which `max_staleness` allowed an earlier read index.
+    pub follower_stale_reads: u64,
+    /// The number of times that a follower could not serve a read of this instance's sessions.
+    pub follower_read_fallbacks: u64,
+    pub read_index_requests: u64,
+
     /// Commit latency, from the arrival of a writing statement until it commits.
     pub commit_time: Histogram,
 
@@ -117,7 +125,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 33] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -141,9 +149,17 @@ static UNLABELED_METRICS: [UnlabeledMetric; 33] = [
     counter("statements_distributed_total", "Distributed statements coordinated.", |m| {
         m.routing.distributed_statements
     }),
-    gauge("transactions", "Open transactions on the shard led by this instance.", |m| {
-        m.transactions
+    counter("follower_reads_total", "Reads served as a follower.", |m| m.follower_reads),
+    counter("follower_stale_reads_total", "Follower reads that allowed stale data.", |m| {
+        m.follower_stale_reads
     }),
+    counter("follower_read_fallbacks_total", "Reads that a follower failed to serve.", |m| {
+        m.follower_read_fallbacks
+    }),
+    counter("read_index_requests_total", "Read indexes requested from the leader.", |m| {
+        m.read_index_requests
+    }),
+    gauge("transactions", "Open transactions held by this instance's replica.", |m| m.transactions),
     gauge("locked_rows", "Rows locked by open transactions.", |m| m.locked_rows),
     counter("plan_cache_hits_total", "Plan cache hits.", |m| m.plan_cache_hits),
     counter("plan_cache_misses_total", "Plan cache misses.", |m| m.plan_cache_misses),

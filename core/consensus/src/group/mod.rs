@@ -151,8 +151,8 @@ impl Group {
             seed,
             max_append_bytes: if tiny { 1 } else { APPEND_BYTES_MAX },
             max_inflight: if one { 1 } else { INFLIGHT_APPENDS_MAX },
-            // Followers in the ring need catalog changes promptly. In a replica set, reads go to
-            // the leader, so the commit index can piggyback on the next message.
+            // Followers in the ring need catalog changes promptly. In a replica set, a follower that
+            // serves a read asks for the commit index, so it can piggyback on the next message.
             broadcast_commits: group == GroupId::RING,
         };
         let no_votes_before = if restarted { now + times.election_timeout() } else { now };
@@ -524,6 +524,13 @@ impl Group {
 
     pub fn apply_change(&mut self, entry: &Entry) -> Result<Membership, String> {
         self.node.apply_change(entry)
+    }
+
+    /// Records that the leader of `term` has committed the entry of that term at `index`, so that a
+    /// follower can apply it without waiting for the next Raft message. Has no effect until the
+    /// local log has that entry.
+    pub fn learn_commit(&mut self, index: LogIndex, term: Term) {
+        self.node.learn_commit(index, term);
     }
 
     /// Records that the entries up to `index` have been applied.

@@ -539,3 +539,18 @@ fn transfer_stops_serving_immediately() {
     cluster.run(10);
     assert_eq!(cluster.leaders(), [other]);
 }
+
+#[test]
+fn follower_learns_a_commit_only_for_a_matching_entry() {
+    let (mut cluster, leader) = TestCluster::with_leader(7);
+    let group = cluster.members.get_mut(&leader).unwrap();
+    let (index, term) = (group.propose(Bytes::from_static(b"x")).unwrap(), group.term());
+    while cluster.deliver() {}
+    assert_eq!(cluster.members[&leader].committed(), index);
+    let follower = cluster.members.values_mut().find(|member| !member.is_leader()).unwrap();
+    follower.learn_commit(index, Term(term.0 + 1));
+    follower.learn_commit(LogIndex(index.0 + 1), term);
+    assert!(follower.committed() < index);
+    follower.learn_commit(index, term);
+    assert_eq!(follower.take_ready().unwrap().committed.last().unwrap().index, index);
+}

@@ -499,6 +499,15 @@ impl Node {
             && self.is_leader()
     }
 
+    /// Advances a follower's commit index to `index` if its entry there is of `term`. That entry
+    /// must be known to be committed.
+    pub fn learn_commit(&mut self, index: LogIndex, term: Term) {
+        // A candidate must not apply a membership change in the middle of its election.
+        if self.role() == Role::Follower && index <= self.last_index() {
+            self.raw.raft.raft_log.maybe_commit(index.0, term.0);
+        }
+    }
+
     /// Appends an entry to the leader's log and returns its index.
     pub fn propose(&mut self, data: Bytes) -> Result<LogIndex, ProposeError> {
         if !self.is_leader() || self.is_transferring() {

@@ -169,7 +169,6 @@ impl Binder<'_> {
         self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS);
         self.access.notifies |= name.name == "pg_notify";
         self.access.exports_snapshot |= name.name == "pg_export_snapshot";
-        self.access.notifies |= name.name == "pg_notify";
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),

@@ -194,6 +194,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         "Extra digits shown for floats; 1 or more selects the shortest exact form.",
     ),
     row(
+        "follower_is_standby",
+        "off",
+        SettingKind::Bool,
+        "Whether a session that starts on a follower acts as a read-only hot standby.",
+    ),
+    row(
         "force_parallel_mode",
         "off",
         SettingKind::Enum(&["off", "on", "regress"]),
@@ -266,6 +272,12 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("max_index_keys", "32", SettingKind::Fixed, "Maximum number of columns in an index."),
     row("max_parallel_workers_per_gather", "0", int(0, 1024), "Not used by the planner."),
     row(
+        "max_staleness",
+        "0",
+        SettingKind::Int { min: -1, max: i32::MAX as i64, unit: Unit::Milliseconds },
+        "How far a follower that serves a read may lag: 0 for not at all, -1 for no limit.",
+    ),
+    row(
         "password_encryption",
         "scram-sha-256",
         SettingKind::Only { accepted: &["scram-sha-256"], canonical: "scram-sha-256" },
@@ -296,6 +308,12 @@ static COMMON_SETTINGS: &[Setting] = &[
         "Not used when definitions are printed.",
     ),
     row("random_page_cost", "4", SettingKind::Float, "Not used by the planner."),
+    row(
+        "read_preference",
+        "leader",
+        SettingKind::Enum(&["leader", "replica", "any"]),
+        "Which replicas serve queries and read-only transactions.",
+    ),
     row("role", "none", SettingKind::Text, "The current role."),
     row(
         "routing_notices",

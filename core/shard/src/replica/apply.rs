@@ -249,6 +249,7 @@ impl ShardReplica {
     fn step_down(&mut self, until: Mono) {
         self.uncommitted = UncommittedEntries::default();
         self.last_schema_entry = LogIndex(0);
+        self.last_prepare = LogIndex(0);
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         // An entry up to `keep` is not speculated again. If it gives up the frozen buckets, they
         // must stay frozen until it is applied, because this replica could be reelected before

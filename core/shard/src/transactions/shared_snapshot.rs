@@ -25,7 +25,7 @@ impl Transactions {
         memory: impl FnOnce() -> Memory,
     ) -> SqlResult<()> {
         let source = self.open.get(&exporter);
-        let source = source.filter(|open| open.is_pinned && Some(open.term) == shard.leader_term());
+        let source = source.filter(|open| open.is_pinned_on_leader(shard));
         let Some(source) = source else {
             return Err(SqlError::new(SqlState::UndefinedObject, "the snapshot does not exist"));
         };

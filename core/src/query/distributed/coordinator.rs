@@ -50,7 +50,9 @@ pub async fn run(
     rows: &mut dyn RowSink,
 ) -> SqlResult<CommandTag> {
     basalt_runtime::sometimes!("statement: over several replica sets");
-    if let Some(transaction) = &statement.context.transaction {
+    // A query with a snapshot of its own on followers needs nothing from its transaction.
+    let enclosing = statement.context.transaction.as_ref();
+    if let Some(transaction) = enclosing.filter(|own| !own.followers.borrow().is_per_statement()) {
         if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
             &statement.prepared.plan
         {
@@ -92,6 +94,7 @@ pub async fn run(
             let id = state.instance_id();
             Transaction::begin(state.transactions.begin(id), state.now.wall.since_2000())
         };
+        transaction.allow_followers(statement.context);
         transaction.begin_statement();
         let (is_query, is_optimistic) =
             (is_read_only(statement.prepared), attempts < OPTIMISTIC_ATTEMPTS);

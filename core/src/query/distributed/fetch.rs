@@ -14,8 +14,8 @@ use bytes::Bytes;
 
 use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
 use crate::errors;
+use crate::follower::client::call_participant;
 use crate::rebalance::global_copies::locks_all_copies;
-use crate::rpc::client;
 use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
@@ -42,7 +42,7 @@ impl RemoteExecutor<'_> {
     pub async fn call(&self, group: GroupId, request: ShardRequest) -> SqlResult<ResponseKind> {
         self.transaction.record_request(group);
         let deadline = self.instance.borrow().leader_wait_deadline();
-        let pending = client::call_shard(self.instance, group, request, deadline);
+        let pending = call_participant(self.instance, self.transaction, group, request, deadline);
         let outcome = unless_interrupted(self.interrupt, pending).await;
         self.interrupt.check()?;
         match outcome {

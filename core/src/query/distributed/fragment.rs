@@ -1,5 +1,5 @@
-//! Execution of plan fragments on a replica set's leader, on behalf of a distributed statement's
-//! coordinator.
+//! Execution of plan fragments on a replica set's leader or follower, on behalf of a distributed
+//! statement's coordinator.
 //!
 //! A fragment reads at the transaction's local snapshot, in time slices like any statement, and its
 //! reads are added to the transaction's read set. It pulls its inputs from their senders, and leaves
@@ -32,13 +32,13 @@ use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use super::held_writes::HeldWrites;
+use crate::follower::read_index::wait_for_writer;
 use crate::rpc::message::{ResponseKind, WaitingSession};
 use crate::rpc::stream_reader::StreamReader;
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
 use crate::state::{InstanceHandle, State};
 use crate::txn::fragment_message::{FragmentInput, FragmentRequest, FragmentResponse};
 use crate::txn::table_admission::wait_for_tables;
-use crate::txn::write_admission::wait_for_resolution;
 use crate::wait::{self, next_turn, respond_when_committed, yield_if_slice_spent};
 
 /// The largest block, in bytes, that travels to another replica set by way of the coordinator. That
@@ -120,7 +120,7 @@ struct FinishedFragment {
 
 impl FragmentRunner<'_> {
     /// Runs the fragment, waits for the prepared transactions that may change the rows it has read,
-    /// and records its reads. Returns `None` if this instance is no longer the leader.
+    /// and records its reads. Returns `None` if this instance no longer serves the transaction.
     async fn run_until_settled(
         self,
         waiter: WaitingSession,
@@ -138,8 +138,8 @@ impl FragmentRunner<'_> {
             let in_doubt = instance.borrow().prepared_writer_of(&snapshot, &finished.reads)?;
             if let Some(other) = in_doubt.filter(|_| is_repeatable) {
                 drop((finished, snapshot));
-                wait_for_resolution(instance, other, deadline, interrupt).await?;
-                if !instance.borrow().is_shard_leader() {
+                wait_for_writer(instance, progress.id, other, deadline, interrupt).await?;
+                if !instance.borrow().serves_reads_of(progress.id) {
                     return Ok(None);
                 }
                 continue;
@@ -157,11 +157,12 @@ impl FragmentRunner<'_> {
     /// cannot run again. Validation then tells whether its result stands.
     async fn outwait(self, other: TransactionId, deadline: Mono) -> SqlResult<()> {
         basalt_runtime::sometimes!("fragment: in doubt after consuming its inputs");
+        let id = self.progress.id;
         let is_pending =
-            |state: &State| state.is_shard_leader() && state.primary_of(other).is_some();
+            |state: &State| state.serves_reads_of(id) && state.primary_of(other).is_some();
         while is_pending(&self.instance.borrow()) {
             self.interrupt.check()?;
-            wait_for_resolution(self.instance, other, deadline, self.interrupt).await?;
+            wait_for_writer(self.instance, id, other, deadline, self.interrupt).await?;
         }
         // The reads of a single participant are not validated.
         match self.progress.has_other_participants {

@@ -326,6 +326,7 @@ impl State {
                 if let Some(shard) = &mut self.shard {
                     let (store, position) = *fetched;
                     shard.restore(store, index, meta.term, position);
+                    self.transactions.close_all();
                 }
             }
             _ => self.stop(StopReason::Unusable(format!(

@@ -1,0 +1,32 @@
+//! Reads on followers, which sessions request with the `read_preference` setting.
+//!
+//! A follower applies only committed entries, so its state is always one that the replica set has
+//! had. To serve a strictly serializable read, it needs a state that is also recent:
+//!
+//! ```text
+//!   client        follower                         leader
+//!   SELECT ─────► read index? ───────────────────► holds its lease
+//!                 applies the log up to 70 ◄────── commit index 70
+//!   ◄── rows ──── reads at its applied index
+//! ```
+//!
+//! Every write that was acknowledged before the request is then applied here, or at least prepared,
+//! and readers wait for prepared writes as they do on the leader. Bucket ownership and table
+//! definitions are in the same log, so the ordinary checks apply to them too.
+//!
+//! | role | modules |
+//! |---|---|
+//! | the session's instance | [`routing`], [`selection`], [`client`], [`explain`] |
+//! | the follower | [`read_index`], [`query`], [`participant`] |
+//!
+//! `docs/follower-reads.md` describes the guarantees.
+
+pub mod client;
+pub mod explain;
+pub mod message;
+pub mod participant;
+pub mod query;
+pub mod read_index;
+pub mod routing;
+pub mod selection;
+pub mod state;

@@ -1,0 +1,238 @@
+//! Execution of a query on a follower of the only replica set that it reads.
+
+use std::task::Poll;
+
+use basalt_base::{SqlError, SqlResult, Timestamp, TransactionId, TransactionProgress};
+use basalt_exec::{CommandTag, Memory, RowSink};
+use basalt_plan::{Plan, Prepared};
+use basalt_session::Interrupt;
+use basalt_session::follower_reads::Staleness;
+use basalt_shard::transactions::transaction_lost;
+
+use super::message::QuerySnapshot;
+use super::read_index::{catch_up, wait_for_outcome};
+use super::state::Freshness;
+use crate::query::attempt::{AttemptOutcome, StatementAttempt};
+use crate::query::local;
+use crate::query::statement::Statement;
+use crate::state::{InstanceHandle, State};
+
+/// Returns whether `prepared` is a query that needs nothing but a snapshot of the rows. Locks and
+/// sequences exist only on the leader.
+pub fn is_snapshot_query(prepared: &Prepared) -> bool {
+    let access = &prepared.access;
+    matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
+        && access.writes.is_empty()
+        && !(access.locks_any_rows() || access.has_lasting_effects)
+        && !(access.uses_sequences || access.reads_sequence)
+}
+
+/// Executes a query on this follower against `snapshot`, and sends its result to `sink`. Returns
+/// `None` if this instance is not following or cannot catch up in time.
+///
+/// # Errors
+/// Besides the query's own errors, a retryable `40001` if the leader is better placed to run it, for
+/// example because prepared transactions keep blocking it.
+pub async fn run(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    snapshot: QuerySnapshot,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> Option<SqlResult<CommandTag>> {
+    if !is_snapshot_query(statement.prepared) {
+        return Some(Err(SqlError::internal("the statement cannot run on a follower")));
+    }
+    let (freshness, deadline) = {
+        let state = instance.borrow();
+        (state.query_freshness(statement, snapshot), state.follower_deadline())
+    };
+    if let Some(freshness) = freshness
+        && !catch_up(instance, freshness, deadline, interrupt).await
+    {
+        return interrupt.check().err().map(Err);
+    }
+    loop {
+        let may_retry = match run_once(instance, statement, snapshot, interrupt, sink).await {
+            AttemptOutcome::Finished((result, _)) => {
+                instance.borrow_mut().record_query(instance, statement, &result);
+                return Some(result);
+            }
+            AttemptOutcome::InDoubt(id) => {
+                wait_for_outcome(instance, id, deadline, interrupt).await
+            }
+            AttemptOutcome::Outdated => instance.borrow().now.mono < deadline,
+            _ => return None,
+        };
+        if !may_retry {
+            return Some(interrupt.check().and(Err(SqlError::statement_outdated())));
+        }
+        sink.restart();
+    }
+}
+
+async fn run_once(
+    instance: &InstanceHandle,
+    statement: Statement<'_>,
+    snapshot: QuerySnapshot,
+    interrupt: &Interrupt,
+    sink: &mut dyn RowSink,
+) -> AttemptOutcome {
+    let failed = |error| AttemptOutcome::Finished((Err(error), None));
+    if let Err(error) = statement.begin_attempt(instance, interrupt).await {
+        return failed(error);
+    }
+    let begun = {
+        let state = &mut *instance.borrow_mut();
+        if !state.is_following() {
+            return AttemptOutcome::LeadershipLost;
+        }
+        if let Some(id) = state.blocker_of(snapshot) {
+            return AttemptOutcome::InDoubt(id);
+        }
+        let pinned = state.begin_query(statement, snapshot);
+        pinned.and_then(|pinned| StatementAttempt::begin_on_follower(state, statement, pinned))
+    };
+    match begun {
+        Ok(attempt) => local::run_attempt(instance, attempt, interrupt, sink).await,
+        Err(error) => failed(error),
+    }
+}
+
+impl State {
+    /// Tries to execute a query on this follower within the current turn. Returns `Pending`, without
+    /// side effects, if [`run`] must execute it. `instance` is the handle of this state.
+    pub fn try_run_on_follower(
+        &mut self,
+        instance: &InstanceHandle,
+        statement: Statement<'_>,
+        snapshot: QuerySnapshot,
+        sink: &mut dyn RowSink,
+    ) -> Poll<SqlResult<CommandTag>> {
+        let freshness = self.query_freshness(statement, snapshot);
+        if !self.is_following()
+            || freshness.is_some_and(|wanted| !self.followers.read_indexes.has_reached(wanted))
+            || self.blocker_of(snapshot).is_some()
+            || local::needs_fiber(statement)
+        {
+            return Poll::Pending;
+        }
+        let Ok(pinned) = self.begin_query(statement, snapshot) else { return Poll::Pending };
+        let has_prepared = self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
+        let result = match &statement.prepared.plan {
+            Plan::Point(plan) if pinned.is_some() || !has_prepared => {
+                self.point(plan, statement.params, pinned.unwrap_or(Timestamp::MAX), sink).0
+            }
+            _ => match StatementAttempt::begin_on_follower(self, statement, pinned) {
+                Ok(attempt) => std::task::ready!(local::try_attempt(self, attempt, sink)).0,
+                Err(error) => Err(error),
+            },
+        };
+        if result.as_ref().is_err_and(|error| error.retry_reason.is_some()) {
+            return Poll::Pending;
+        }
+        self.record_query(instance, statement, &result);
+        Poll::Ready(result)
+    }
+
+    /// Returns the read index that a query needs before it reads `snapshot`, if any.
+    fn query_freshness(
+        &self,
+        statement: Statement<'_>,
+        snapshot: QuerySnapshot,
+    ) -> Option<Freshness> {
+        if matches!(snapshot, QuerySnapshot::Transaction { .. }) {
+            return None;
+        }
+        let context = statement.context;
+        self.freshness_for(&context.reads, context.settings.borrow().max_staleness())
+    }
+
+    /// Returns a prepared transaction that must end before `snapshot` can be taken. The snapshot of
+    /// a whole transaction waits for all of them, because its later reads are unknown.
+    fn blocker_of(&self, snapshot: QuerySnapshot) -> Option<TransactionId> {
+        let shard = self.shard.as_ref().filter(|_| snapshot == QuerySnapshot::NewTransaction)?;
+        shard.ledger.prepared().map(|(id, _)| id).next()
+    }
+
+    /// Starts a query against `snapshot`. Returns the timestamp at which its transaction is pinned,
+    /// or `None` if it reads the newest rows.
+    ///
+    /// # Errors
+    /// `40001` if the plan is outdated or the transaction's snapshot is unusable.
+    fn begin_query(
+        &mut self,
+        statement: Statement<'_>,
+        snapshot: QuerySnapshot,
+    ) -> SqlResult<Option<Timestamp>> {
+        self.check_plan(statement)?;
+        if snapshot == QuerySnapshot::Statement {
+            return Ok(None);
+        }
+        let transaction = statement.context.transaction.as_ref().ok_or_else(transaction_lost)?;
+        let progress = transaction.progress(self.own_group());
+        match snapshot {
+            QuerySnapshot::Transaction { opened_by } => {
+                self.check_opened_by(progress, opened_by)?
+            }
+            _ if !self.owns_all_buckets() => return Err(SqlError::bucket_not_owned()),
+            _ => {
+                self.open_on_follower(progress)?;
+                self.transactions.pin_on_follower(progress.id);
+            }
+        }
+        self.begin_statement(progress, statement.prepared.access.tables()).map(Some)
+    }
+
+    /// Checks that a plan still stands, because the catalog may have changed while this follower
+    /// caught up. The store checks table definitions itself, but not views or privileges.
+    fn check_plan(&mut self, statement: Statement<'_>) -> SqlResult<()> {
+        let Statement { prepared, context, .. } = statement;
+        // A transaction can have a draft only because of `LOCK TABLE`, and then has its own catalog.
+        if prepared.catalog_version == self.ring_for(context)?.catalog.version {
+            return Ok(());
+        }
+        match self.prepare(context, &prepared.text, &prepared.params) {
+            Ok(current) if current.access.definitions == prepared.access.definitions => Ok(()),
+            _ => Err(SqlError::table_changed()),
+        }
+    }
+
+    /// Opens the transaction that `progress` identifies on this follower.
+    ///
+    /// # Errors
+    /// `40001` if this instance is not following, or a later attempt has arrived.
+    pub fn open_on_follower(&mut self, progress: TransactionProgress) -> SqlResult<()> {
+        let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
+        let now = self.now.mono;
+        let (transactions, shard) = self.transactions_and_shard()?;
+        transactions.open_on_follower(shard, progress, now, memory)
+    }
+
+    /// Fails with SQLSTATE `40001` unless this follower holds the transaction that `progress`
+    /// identifies, as the attempt `opened_by` has opened it.
+    pub fn check_opened_by(&self, progress: TransactionProgress, opened_by: u64) -> SqlResult<()> {
+        match self.transactions.opened_on_follower_by(progress.id) {
+            Some(attempt) if attempt == opened_by => Ok(()),
+            _ => Err(transaction_lost()),
+        }
+    }
+
+    /// Updates the metrics and renews the read index after a query has ended with `result`.
+    fn record_query(
+        &mut self,
+        instance: &InstanceHandle,
+        statement: Statement<'_>,
+        result: &SqlResult<CommandTag>,
+    ) {
+        if result.is_err() {
+            return;
+        }
+        basalt_runtime::sometimes!("follower: serves a query");
+        let staleness = statement.context.settings.borrow().max_staleness();
+        let metrics = &mut self.monitor.collector.metrics;
+        metrics.follower_reads += 1;
+        metrics.follower_stale_reads += u64::from(staleness != Staleness::Strict);
+        self.renew_read_index(instance, staleness);
+    }
+}

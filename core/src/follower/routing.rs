@@ -1,0 +1,398 @@
+//! The decision whether a statement runs on followers, and its execution on the followers of one
+//! replica set.
+//!
+//! | statement | snapshot |
+//! |---|---|
+//! | a query outside a transaction, or in a `READ ONLY` one at READ COMMITTED | its own |
+//! | in a serializable `READ ONLY` transaction, if one replica set has all data | exclusive |
+//! | in a serializable `READ ONLY` transaction otherwise | copied from a global snapshot |
+//!
+//! A statement that a follower fails to serve moves on to the next one, and finally to the leader.
+//! The exception is a transaction with an exclusive snapshot, which then fails with `40001`.
+
+use std::task::Poll;
+
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TableId};
+use basalt_exec::{CommandTag, RowSink};
+use basalt_parser::ForwardMode;
+use basalt_plan::{Plan, Prepared};
+use basalt_session::follower_reads::{
+    FollowerPolicy, FollowerSnapshot, ReadPreference, SnapshotKind, Staleness,
+};
+use basalt_session::{Call, RowWriter, SessionContext, Transaction};
+use basalt_shard::transactions::{read_conflict, transaction_lost};
+
+use super::message::QuerySnapshot;
+use super::query::{self, is_snapshot_query};
+use crate::query::call_context::{CallContext, CallMode};
+use crate::query::forward;
+use crate::query::planning::reads_ring_only;
+use crate::query::route::Route;
+use crate::query::statement::Statement;
+use crate::rpc::client::call_follower;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::state::{InstanceHandle, State};
+use crate::wait::unless_interrupted;
+
+/// A follower on which to run a statement.
+#[derive(Clone, Copy)]
+pub struct Target {
+    pub group: GroupId,
+    pub follower: InstanceId,
+    snapshot: QuerySnapshot,
+}
+
+impl Target {
+    fn holding(group: GroupId, snapshot: FollowerSnapshot) -> Target {
+        let FollowerSnapshot { follower, opened_by } = snapshot;
+        Target { group, follower, snapshot: QuerySnapshot::Transaction { opened_by } }
+    }
+
+    /// Prepares `transaction`, if there is one, for an attempt on this follower.
+    fn begin_attempt(self, transaction: Option<&Transaction>) {
+        let Some(transaction) = transaction else { return };
+        transaction.next_attempt();
+        if self.snapshot == QuerySnapshot::NewTransaction {
+            transaction.followers.borrow_mut().contacted.insert(self.follower, self.group);
+        }
+    }
+
+    /// Records that this follower has produced the `result` of a statement of `context`.
+    fn record_result(self, context: &SessionContext, result: &SqlResult<CommandTag>) {
+        let Some(transaction) = &context.transaction else { return };
+        // An error that depends on the rows also reveals the snapshot.
+        let has_read = result.as_ref().err().is_none_or(|error| error.state.is_data_error());
+        if has_read && self.snapshot == QuerySnapshot::NewTransaction {
+            let opened_by = transaction.progress(self.group).attempt;
+            let snapshot = FollowerSnapshot { follower: self.follower, opened_by };
+            let followers = &mut *transaction.followers.borrow_mut();
+            (followers.exclusive, followers.has_read) = (Some((self.group, snapshot)), true);
+        }
+        if result.is_ok() {
+            transaction.next_statement();
+        }
+    }
+}
+
+/// Returns the follower that has the only snapshot of the transaction of `context`, if any.
+pub fn exclusive_target(context: &SessionContext) -> Option<Target> {
+    let (group, snapshot) = context.transaction.as_ref()?.followers.borrow().exclusive?;
+    Some(Target::holding(group, snapshot))
+}
+
+impl State {
+    /// Returns the rules by which the statement `prepared` of the session `context` may use
+    /// followers, or `None` if it must run on leaders.
+    #[inline]
+    pub fn follower_policy(
+        &self,
+        context: &SessionContext,
+        prepared: &Prepared,
+    ) -> Option<FollowerPolicy> {
+        let settings = context.settings.borrow();
+        let (preference, access) = (settings.read_preference(), &prepared.access);
+        let kind = if exclusive_target(context).is_some() {
+            self.reads_rows(prepared).then_some(SnapshotKind::Exclusive)?
+        } else if preference == ReadPreference::Leader
+            || !is_snapshot_query(prepared)
+            || reads_ring_only(prepared)
+            // A function that waits may have effects that cannot be repeated on another replica.
+            || access.may_wait
+            || access.exports_snapshot
+            // The client has sent the statement to the leader on purpose.
+            || access.forward.unwrap_or(settings.routing().forward) == ForwardMode::Off
+        {
+            return None;
+        } else if let Some(transaction) = &context.transaction {
+            settings.read_only().then_some(())?;
+            self.snapshot_kind(transaction, settings.is_read_committed())?
+        } else {
+            SnapshotKind::PerStatement
+        };
+        let (staleness, backend_pid) = (settings.max_staleness(), context.values.backend_pid);
+        Some(FollowerPolicy { preference, staleness, kind, backend_pid })
+    }
+
+    /// Returns the kind of snapshot that the next query of a `READ ONLY` transaction can read on
+    /// followers, or `None` if the transaction depends on its state on the leaders.
+    fn snapshot_kind(
+        &self,
+        transaction: &Transaction,
+        is_read_committed: bool,
+    ) -> Option<SnapshotKind> {
+        if transaction.has_draft() || transaction.has_written() || transaction.has_locked() {
+            return None;
+        }
+        let is_new = transaction.participants().is_empty() && !transaction.needs_shared_snapshot();
+        match is_read_committed {
+            true => is_new.then_some(SnapshotKind::PerStatement),
+            false if is_new && self.bucket_map.sole_owner().is_some() => {
+                Some(SnapshotKind::Exclusive)
+            }
+            false => Some(SnapshotKind::Copied),
+        }
+    }
+
+    /// Returns whether `prepared` is a query that reads a stored table other than a sequence.
+    fn reads_rows(&self, prepared: &Prepared) -> bool {
+        let is_table = |id: &TableId| {
+            let table = self.ring.as_ref().and_then(|ring| ring.state.catalog.by_id(*id));
+            *id >= TableId::FIRST_USER && table.is_none_or(|table| table.sequence().is_none())
+        };
+        let is_query = matches!(prepared.plan, Plan::Query(_) | Plan::Point(_));
+        is_query && prepared.access.reads.iter().any(is_table)
+    }
+
+    /// Returns the followers of `group` on which to try a statement of `context`, in order.
+    pub fn follower_targets(
+        &self,
+        context: &SessionContext,
+        policy: FollowerPolicy,
+        group: GroupId,
+    ) -> Vec<Target> {
+        if policy.kind == SnapshotKind::Copied {
+            return copy_target(context, group).into_iter().collect();
+        }
+        let followers = self.preferred_followers(group, policy).into_iter();
+        followers.map(|follower| new_target(policy, group, follower)).collect()
+    }
+
+    /// Tries to run `statement` on this instance, as a follower, within the current turn. Returns
+    /// `None` if it is not meant for followers, and `Pending` if it needs a [`FollowerRouter`].
+    /// `instance` is the handle of this state.
+    #[inline]
+    pub fn try_follower_read(
+        &mut self,
+        instance: &InstanceHandle,
+        statement: Statement<'_>,
+        rows: &mut dyn RowSink,
+    ) -> Option<Poll<SqlResult<CommandTag>>> {
+        let context = statement.context;
+        let policy = self.follower_policy(context, statement.prepared)?;
+        let own_id = self.instance_id();
+        let target = match exclusive_target(context) {
+            Some(target) => target,
+            // The leader is the nearest replica of its own replica set.
+            None if policy.preference == ReadPreference::Any && self.is_shard_leader() => {
+                return None;
+            }
+            // A volatile statement is routed only once, by the random numbers that it then uses.
+            None if statement.prepared.access.is_volatile => return Some(Poll::Pending),
+            None => match self.route(&statement) {
+                Route::Several => return Some(Poll::Pending),
+                Route::One(group)
+                    if policy.kind != SnapshotKind::Copied && self.prefers_itself(group) =>
+                {
+                    new_target(policy, group, own_id)
+                }
+                Route::One(group) => *self.follower_targets(context, policy, group).first()?,
+            },
+        };
+        let prepared = statement.prepared;
+        // A session's first notification must wait to be admitted.
+        if target.follower != own_id || !is_snapshot_query(prepared) || prepared.access.notifies {
+            return Some(Poll::Pending);
+        }
+        target.begin_attempt(context.transaction.as_deref());
+        let polled = self.try_run_on_follower(instance, statement, target.snapshot, rows);
+        if let Poll::Ready(result) = &polled {
+            target.record_result(context, result);
+        }
+        Some(polled)
+    }
+}
+
+/// Returns the target for a statement that takes a new snapshot on `follower`.
+fn new_target(policy: FollowerPolicy, group: GroupId, follower: InstanceId) -> Target {
+    let snapshot = match policy.kind {
+        SnapshotKind::Exclusive => QuerySnapshot::NewTransaction,
+        SnapshotKind::PerStatement | SnapshotKind::Copied => QuerySnapshot::Statement,
+    };
+    Target { group, follower, snapshot }
+}
+
+/// Returns the follower of `group` that has a copy of the global snapshot of `context`, if any.
+fn copy_target(context: &SessionContext, group: GroupId) -> Option<Target> {
+    let transaction = context.transaction.as_ref().filter(|own| own.has_global_snapshot())?;
+    let copy = *transaction.followers.borrow().copies.get(&group)?;
+    Some(Target::holding(group, copy))
+}
+
+/// The outcome of offering a statement to followers.
+pub enum FollowerOutcome {
+    Done(SqlResult<CommandTag>),
+    /// The statement needs the rows of several replica sets.
+    Distributed,
+    /// No follower has served the statement. `has_waited` is set the first time that some were
+    /// tried, because that time must not count toward the wait for a leader.
+    Declined {
+        has_waited: bool,
+    },
+}
+
+/// The router of one statement that may use followers. Its policy also applies to the statement's
+/// distributed execution, until the router is dropped.
+pub struct FollowerRouter<'a> {
+    instance: &'a InstanceHandle,
+    call: &'a Call<'a>,
+    statement: Statement<'a>,
+    policy: FollowerPolicy,
+    /// Whether the statement has already been passed on to the leader.
+    is_retry: bool,
+}
+
+impl<'a> FollowerRouter<'a> {
+    /// Returns the router for `statement`, which `call` has requested, or `None` if it must run on
+    /// leaders.
+    pub fn new(
+        instance: &'a InstanceHandle,
+        call: &'a Call<'a>,
+        statement: Statement<'a>,
+    ) -> Option<FollowerRouter<'a>> {
+        let policy = instance.borrow().follower_policy(call.context, call.prepared)?;
+        call.context.reads.policy.set(Some(policy));
+        Some(FollowerRouter { instance, call, statement, policy, is_retry: false })
+    }
+
+    /// Runs the statement on a follower of the replica set in `route`, and sends its result to
+    /// `rows`. Does nothing for a distributed statement.
+    pub async fn execute(&mut self, route: Route, rows: &mut RowWriter<'_>) -> FollowerOutcome {
+        let context = self.call.context;
+        if let Some(target) = exclusive_target(context) {
+            return FollowerOutcome::Done(self.continue_exclusive(target, rows).await);
+        }
+        let Route::One(group) = route else {
+            context.reads.ticket.set(None);
+            return FollowerOutcome::Declined { has_waited: false };
+        };
+        let targets = self.targets(group);
+        let has_waited = !std::mem::replace(&mut self.is_retry, true) && !targets.is_empty();
+        for target in targets {
+            let result = self.run_on(target, rows).await;
+            let is_conflict = |error: &SqlError| error.state == SqlState::SerializationFailure;
+            match result {
+                None => self.instance.borrow_mut().suspect_follower(target.follower),
+                Some(Err(error)) if error.is_bucket_not_owned() => {
+                    rows.restart();
+                    return FollowerOutcome::Distributed;
+                }
+                Some(Err(error)) if is_conflict(&error) => {
+                    basalt_runtime::sometimes!("follower: passes a query on to the leader");
+                    self.instance.borrow_mut().monitor.collector.metrics.follower_read_fallbacks +=
+                        1;
+                    break;
+                }
+                Some(result) => return FollowerOutcome::Done(self.finish(target, result)),
+            }
+            rows.restart();
+        }
+        rows.restart();
+        context.reads.ticket.set(None);
+        if let Some(transaction) = &context.transaction {
+            transaction.followers.borrow_mut().copies.remove(&group);
+        }
+        FollowerOutcome::Declined { has_waited }
+    }
+
+    fn targets(&self, group: GroupId) -> Vec<Target> {
+        let (state, policy) = (self.instance.borrow(), self.policy);
+        let needs_no_leader =
+            policy.staleness == Staleness::Unbounded && policy.kind != SnapshotKind::Copied;
+        if !(self.is_retry && needs_no_leader) {
+            return state.follower_targets(self.call.context, policy, group);
+        }
+        // There may be no leader, in which case any replica is better than none.
+        let replicas = state.nearest_replicas(group, policy, |_| true).into_iter();
+        replicas.map(|follower| new_target(policy, group, follower)).collect()
+    }
+
+    /// Runs the statement on the follower that has the transaction's only snapshot.
+    async fn continue_exclusive(
+        &self,
+        target: Target,
+        rows: &mut RowWriter<'_>,
+    ) -> SqlResult<CommandTag> {
+        if !is_snapshot_query(self.call.prepared) {
+            let feature = "using sequences, advisory locks or signals in a query on a follower";
+            return Err(SqlError::unsupported(feature)
+                .with_hint("Use a separate statement that reads no table."));
+        }
+        let Some(result) = self.run_on(target, rows).await else {
+            self.instance.borrow_mut().suspect_follower(target.follower);
+            return Err(follower_lost());
+        };
+        match result {
+            Err(error) if error.is_bucket_not_owned() => Err(read_conflict()),
+            result => self.finish(target, result),
+        }
+    }
+
+    fn finish(&self, target: Target, result: SqlResult<CommandTag>) -> SqlResult<CommandTag> {
+        let context = self.call.context;
+        context.reads.followers_used.borrow_mut().insert(target.follower);
+        target.record_result(context, &result);
+        result
+    }
+
+    /// Runs the statement on `target`. Returns `None` if that follower is down or lags.
+    async fn run_on(
+        &self,
+        target: Target,
+        rows: &mut RowWriter<'_>,
+    ) -> Option<SqlResult<CommandTag>> {
+        let FollowerRouter { instance, call, statement, .. } = *self;
+        target.begin_attempt(call.context.transaction.as_deref());
+        let is_local = target.follower == instance.borrow().instance_id();
+        if !is_local || call.prepared.access.may_wait {
+            // The session's next read must not see an older state than this statement did.
+            call.context.reads.ticket.set(None);
+        }
+        if is_local {
+            return query::run(instance, statement, target.snapshot, call.interrupt, rows).await;
+        }
+        self.forward(target, rows).await.transpose()
+    }
+
+    async fn forward(
+        &self,
+        target: Target,
+        rows: &mut RowWriter<'_>,
+    ) -> SqlResult<Option<CommandTag>> {
+        let FollowerRouter { instance, call, statement, .. } = *self;
+        let Target { group, follower, snapshot } = target;
+        statement.side_effects.roll_back(instance, call.context).await?;
+        let mut request = forward::build_request(group, call, statement.side_effects)?;
+        if let RequestKind::Statement { statement, .. } = &mut request {
+            statement.follower = Some(snapshot);
+        }
+        let pending = call_follower(instance, follower, group, request);
+        let response = unless_interrupted(call.interrupt, pending).await;
+        call.interrupt.check()?;
+        match response.flatten() {
+            None => Ok(None),
+            Some(ResponseKind::Failed(error)) => Err(error),
+            Some(ResponseKind::Rows {
+                tag, count, types, rows: found, warnings, changes, ..
+            }) => {
+                let state = instance.borrow();
+                changes.apply(&CallContext::new(CallMode::FastPath(&state), statement))?;
+                forward::write_rows_to_client(rows, &types, &found)?;
+                statement.side_effects.current().warnings.extend(warnings);
+                let unknown = || SqlError::internal("unknown command tag in response");
+                CommandTag::from_wire(tag, count).ok_or_else(unknown).map(Some)
+            }
+            Some(_) => Err(SqlError::internal("unexpected response type")),
+        }
+    }
+}
+
+impl Drop for FollowerRouter<'_> {
+    fn drop(&mut self) {
+        self.call.context.reads.policy.set(None);
+    }
+}
+
+/// Returns the `40001` error for a transaction whose only snapshot is gone.
+fn follower_lost() -> SqlError {
+    transaction_lost().with_detail("The follower that had its snapshot is unavailable.")
+}
