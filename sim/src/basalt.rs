@@ -8,7 +8,9 @@ use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
-use basalt_core::rpc::message::{Body, Request, RequestKind, ResponseKind, ShardRequest};
+use basalt_core::rpc::message::{
+    Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
+};
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
 use basalt_core::storage::wal::WAL_DIR;
 use basalt_core::types::{Datum, SqlType, bucket};
@@ -182,7 +184,12 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
         RequestKind::CommitDraft(_) => return Some(ProtocolStep::Schema),
         RequestKind::Stream(_) => return Some(ProtocolStep::Read),
-        RequestKind::Shard { request, .. } => request,
+        RequestKind::ReadIndex { .. } => return Some(ProtocolStep::Read),
+        RequestKind::SnapshotPosition { .. } => return Some(ProtocolStep::Snapshot),
+        RequestKind::Shard { request, .. }
+        | RequestKind::Follower { request: FollowerRequest::Execute { request, .. }, .. } => {
+            request
+        }
         _ => return None,
     };
     Some(match request {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
 use crate::workload::program::SqlPlan;
-use crate::workload::{Op, SessionOptions, SetupOption, TightLimit};
+use crate::workload::{Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
 pub const FORMAT: u32 = 1;
@@ -46,6 +46,9 @@ pub const IMPATIENT_MOVES: &str = "impatient_moves";
 /// The [`Plan::limits`] key that makes the tables of the transactional workloads global, except for
 /// the child table of the foreign key.
 pub const GLOBAL_TABLES: &str = "global_tables";
+
+/// The [`Plan::limits`] key that makes two clients in three read from followers.
+pub const FOLLOWER_READS: &str = "follower_reads";
 
 /// The [`Plan::limits`] key for the factor by which all CPUs are slower than the machine on which
 /// work costs were measured.
@@ -201,10 +204,12 @@ pub struct ClientPlan {
 }
 
 impl ClientPlan {
-    /// Returns whether this client uses list-append transactions, sequences or foreign keys. Such
-    /// clients start last, so that they do not shift the IDs of the others.
+    /// Returns whether this client uses list-append transactions, stale reads, sequences or foreign
+    /// keys. Such clients start last, so that they do not shift the IDs of the others.
     pub fn starts_last(&self) -> bool {
-        self.ops.iter().any(|op| matches!(op, Op::Transaction(_)) || op.uses_sequence_or_fk())
+        self.ops.iter().any(|op| {
+            matches!(op, Op::Transaction(_) | Op::StaleRead { .. }) || op.uses_sequence_or_fk()
+        })
     }
 }
 
@@ -303,6 +308,7 @@ impl Plan {
             timeout_ms: self.limits.get(TIMEOUT_MS).copied(),
             response_timeout_ms: self.limits.get(CLIENT_TIMEOUT_MS).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
+            reads: self.limits.contains_key(FOLLOWER_READS).then(ReadOptions::default),
         }
     }
 

@@ -31,6 +31,7 @@
 //! - In some seeds of `net`, `disk`, `clock`, `dc3` and `everything`, only a quorum of the
 //!   instances is healed, and the others stay faulty.
 
+mod follower_reads;
 mod hot;
 mod server_limits;
 
@@ -337,6 +338,9 @@ pub fn plan_without(
     let mut plan = plan_with_operations(scenario, seed, capabilities);
     if scenario.shape == Shape::Sql && capabilities.mix == WorkloadMix::Sql {
         sql_scenario::use_programs(&mut plan, without);
+    }
+    if capabilities.mix == WorkloadMix::Sql {
+        follower_reads::add_to(&mut plan);
     }
     plan
 }

@@ -83,6 +83,7 @@ pub fn use_programs(plan: &mut Plan, without: &[String]) {
         markers,
         checks_outage,
         uses_extended_protocol: rng.below(3) == 0,
+        reads_from_followers: false,
         think_us,
         hang_up_percent: [0, 5, 20][rng.below(3) as usize],
         reply_timeout_ms: if checks_outage || rng.below(2) == 0 {

@@ -270,7 +270,7 @@ fn writes_or_locks(op: Op) -> bool {
 
 fn table_of(op: Op) -> Table {
     match op {
-        Op::Write { .. } | Op::Read { .. } => Table::Registers,
+        Op::Write { .. } | Op::Read { .. } | Op::StaleRead { .. } => Table::Registers,
         Op::Insert { .. } | Op::Message { .. } => Table::Inserted,
         Op::PairWrite { .. } => Table::Pairs,
         Op::Transfer { .. } => Table::Accounts,

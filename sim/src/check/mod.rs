@@ -23,6 +23,7 @@ mod raft;
 mod read_committed;
 mod replicas;
 mod sequences_fk;
+mod staleness;
 mod transactions;
 mod turn_duration;
 mod waivers;
@@ -43,6 +44,7 @@ pub use waivers::{Waiver, Waivers};
 pub enum Check {
     Linearizability,
     Serializability,
+    Staleness,
     Invariants,
     Raft,
     Leases,
@@ -62,6 +64,7 @@ impl Check {
     pub const ALL: &'static [(Check, &'static str)] = &[
         (Check::Linearizability, "register reads and writes are linearizable"),
         (Check::Serializability, "transactions are strictly serializable"),
+        (Check::Staleness, "stale reads return committed values no older than max_staleness"),
         (
             Check::Invariants,
             "the bank total is constant; pair writes are atomic; indexes match their rows",
@@ -87,6 +90,7 @@ impl Check {
         match self {
             Check::Linearizability => "linearizability",
             Check::Serializability => "serializability",
+            Check::Staleness => "staleness",
             Check::Invariants => "invariants",
             Check::Raft => "raft",
             Check::Leases => "leases",
@@ -327,6 +331,7 @@ pub fn check_history(
     let checkers: [(Check, HistoryChecker); 11] = [
         (Check::Acks, acknowledged_writes::check),
         (Check::Linearizability, linearizability::check),
+        (Check::Staleness, staleness::check),
         (Check::Invariants, accounts::check),
         (Check::Invariants, exported_snapshots::check),
         (Check::Invariants, sequences_fk::check),

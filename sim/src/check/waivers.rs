@@ -108,13 +108,20 @@ const AMNESIA: &[Check] = &[
     Check::Replicas,
     Check::Linearizability,
     Check::Serializability,
+    Check::Staleness,
     Check::Invariants,
     Check::Sql,
     Check::Acks,
     Check::Liveness,
 ];
-const STALE_READS: &[Check] =
-    &[Check::Leases, Check::Linearizability, Check::Serializability, Check::Sql, Check::Acks];
+const STALE_READS: &[Check] = &[
+    Check::Leases,
+    Check::Linearizability,
+    Check::Serializability,
+    Check::Staleness,
+    Check::Sql,
+    Check::Acks,
+];
 
 impl Waivers {
     /// Returns the waivers implied by the faults in `plan`.

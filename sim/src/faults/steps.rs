@@ -24,7 +24,7 @@ pub enum ProtocolStep {
     Statement,
     /// The commit of a transaction with a single participant.
     Commit,
-    /// A remote read or plan fragment of a distributed statement.
+    /// A remote read or plan fragment of a distributed statement, or a request for a read index.
     Read,
     /// A request that locks rows or buffers writes.
     Write,

@@ -7,8 +7,8 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    ENTRY_ROWS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
-    SPILL_BYTES, SPREADS_ITEMS,
+    ENTRY_ROWS, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan,
+    SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step, TableChange};
@@ -39,14 +39,14 @@ impl Aim {
             move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));
         let plans =
             (0..SEEDS_SEARCHED).filter(has_workload).map(move |seed| make(seed, self.scenario));
-        // Global tables have one bucket that never moves, which hides most other bugs.
-        let is_for_global = move |plan: &Plan| {
-            let mut sharded = plan.clone();
-            sharded.limits.remove(GLOBAL_TABLES);
-            !(self.accepts)(&sharded)
+        // Global tables have one bucket that never moves, and follower reads bypass the leaders.
+        // Either hides many other bugs, so only the aims that ask for them get them.
+        let is_needed = move |plan: &Plan, option: &str| {
+            let mut without = plan.clone();
+            without.limits.remove(option).is_none() || !(self.accepts)(&without)
         };
         let plans = plans.filter(move |plan| (self.accepts)(plan));
-        plans.filter(move |plan| !is_global(plan) || is_for_global(plan))
+        plans.filter(move |plan| is_needed(plan, GLOBAL_TABLES) && is_needed(plan, FOLLOWER_READS))
     }
 }
 
@@ -276,6 +276,31 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["KeepStreams"],
     ),
     (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_plain(plan)), &["ForgetFragmentReads"]),
+    // Follower reads.
+    (
+        hot("hot-calm", Registers, |plan| is_one_set(plan) && reads_followers(plan)),
+        &["SkipReadIndex", "ReadBeforeApplied"],
+    ),
+    (
+        hot("hot-failover", Registers, |plan| {
+            is_one_set(plan) && reads_followers(plan) && count(plan, NetDelay) > 5
+        }),
+        &["ShareEarlierReadIndex"],
+    ),
+    (
+        hot("hot-outage", Registers, |plan| {
+            is_one_set(plan)
+                && reads_followers(plan)
+                && has(plan, NetHalves)
+                && plan.faults[0].at_ms > 200
+                && plan.has_op(|op| matches!(op, Op::StaleRead { bound_ms: Some(_), .. }))
+        }),
+        &["IgnoreMaxStaleness"],
+    ),
+    (
+        hot("hot-calm", Bank, |plan| !is_one_set(plan) && reads_followers(plan)),
+        &["FollowerIgnoresPrepared", "ValidateWithoutReadIndex", "CopyNewestSnapshot"],
+    ),
     // Global tables.
     (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_global(plan)), &["SkipGlobalCopy"]),
     (ordinary("membership", |plan| is_sharded(plan) && is_global(plan)), &["MissNewGlobalCopy"]),
@@ -360,6 +385,10 @@ fn is_sharded(plan: &Plan) -> bool {
 
 fn is_global(plan: &Plan) -> bool {
     plan.limits.contains_key(GLOBAL_TABLES)
+}
+
+fn reads_followers(plan: &Plan) -> bool {
+    is_plain(plan) && plan.limits.contains_key(FOLLOWER_READS)
 }
 
 /// Returns whether no option slows statements down or excuses their errors.

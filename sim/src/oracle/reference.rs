@@ -82,7 +82,8 @@ impl Reference {
     /// Opens another session, which serves the requests until it is closed.
     pub fn open_session(&mut self) -> Result<(), String> {
         self.connection_count += 1;
-        let (conn, (client, startup)) = (ConnId(self.connection_count), wire::start_connection());
+        let (conn, (client, startup)) =
+            (ConnId(self.connection_count), wire::start_connection(&[]));
         self.connections.push((conn, client));
         self.inbox.push(Event::Accepted { conn, kind: ConnKind::Admin, remote: "oracle".into() });
         self.exchange(startup)?;

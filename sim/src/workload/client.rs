@@ -18,7 +18,9 @@ use basalt_core::runtime::Rng;
 use super::batched_statements::Message;
 use super::history::{Entry, History, Outcome};
 use super::op::Op;
-use super::protocol::{ClientProtocol, Request, Response, ServerEvent, SessionOptions};
+use super::protocol::{
+    ClientProtocol, ReadOptions, Request, Response, ServerEvent, SessionOptions,
+};
 use super::transaction::ATTEMPTS_MAX;
 
 /// A request that is awaiting its response.
@@ -153,6 +155,7 @@ impl<W: ClientProtocol> Client<W> {
     ) -> Self {
         let has_password = options.has_password && role != Role::Setup;
         let timeout_ms = options.timeout_ms.filter(|_| role == Role::Worker);
+        let reads = options.reads.and_then(|_| ReadOptions::of_client(id, &requests));
         let follows = matches!(role, Role::Follower { .. });
         let state = if requests.is_empty() && !follows {
             ClientState::Done
@@ -180,7 +183,7 @@ impl<W: ClientProtocol> Client<W> {
             wire: None,
             connection_failures: 0,
             connections: 0,
-            options: SessionOptions { has_password, timeout_ms, ..options },
+            options: SessionOptions { has_password, timeout_ms, reads, ..options },
             started_write: None,
             is_leaving: false,
             rng,

@@ -206,6 +206,7 @@ fn edn_operation(op: Op, rows: Option<&[(i64, Option<i64>)]>) -> (&'static str, 
     match op {
         Op::Write { key, value } => ("write", format!("[{key} {value}]")),
         Op::Read { key } => ("read", format!("[{key} {}]", first())),
+        Op::StaleRead { key, .. } => ("stale-read", format!("[{key} {}]", first())),
         Op::Insert { id } => ("add", id.to_string()),
         Op::ReadInserted => {
             let ids = rows.map(|rows| {

@@ -46,6 +46,12 @@ pub enum Op {
     Read {
         key: u64,
     },
+    /// Reads a register with `max_staleness` set to `bound_ms`, or to no limit if that is `None`. A
+    /// client that does this has no other operations, and only one bound.
+    StaleRead {
+        key: u64,
+        bound_ms: Option<u64>,
+    },
     /// Inserts a row with a new ID into the insert-only table.
     Insert {
         id: i64,
@@ -337,6 +343,7 @@ impl Op {
         matches!(
             self,
             Op::Read { .. }
+                | Op::StaleRead { .. }
                 | Op::ReadInserted
                 | Op::ReadOneInserted { .. }
                 | Op::PairRead { .. }

@@ -231,7 +231,18 @@ impl ClientProtocol for PgWire {
 
     fn start_handshake(&mut self, out: &mut Vec<u8>) {
         let mut buffer = BytesMut::new();
-        self.client.startup(&mut buffer);
+        match self.options.reads {
+            None => self.client.startup(&mut buffer),
+            Some(reads) => {
+                let settings = [
+                    ("user", "admin"),
+                    ("database", "basalt"),
+                    ("read_preference", if reads.includes_leader { "any" } else { "replica" }),
+                    ("max_staleness", &reads.max_staleness_ms.to_string()),
+                ];
+                client::startup_packet(&mut buffer, 0, &settings);
+            }
+        }
         out.extend_from_slice(&buffer);
     }
 
@@ -243,7 +254,7 @@ impl ClientProtocol for PgWire {
                 message.encode(first, client.is_multiple_of(4), &mut buffer);
             }
             Request::Op(op) if op.is_multi_statement() => {
-                let mut operation = start_multi_statement(client, op);
+                let mut operation = start_multi_statement(client, op, self.options);
                 self.encode_statement(client, operation.statement(), &mut buffer);
                 self.multi_statement = Some((client, operation));
             }
@@ -382,8 +393,15 @@ fn set_timeouts(ms: u64) -> String {
 
 /// Creates the state machine that sends the statements of `op` for the client with ID `client`.
 /// Panics if `op` is a single request.
-fn start_multi_statement(client: u16, op: Op) -> Box<dyn MultiStatementOp> {
+fn start_multi_statement(
+    client: u16,
+    op: Op,
+    options: SessionOptions,
+) -> Box<dyn MultiStatementOp> {
     match op {
+        Op::Transaction(transaction) if options.reads.is_some() => {
+            Box::new(TransactionDriver::new(transaction).read_only_if_possible())
+        }
         Op::Transaction(transaction) => Box::new(TransactionDriver::new(transaction)),
         Op::ScratchBlock { id, pause_us } => {
             Box::new(ScriptedTransaction::new(ScratchScript::new(id, pause_us)))
@@ -500,7 +518,9 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::Write { key, value } => {
             ("UPDATE registers SET v = $2 WHERE k = $1", vec![key as i64, value])
         }
-        Op::Read { key } => ("SELECT k, v FROM registers WHERE k = $1", vec![key as i64]),
+        Op::Read { key } | Op::StaleRead { key, .. } => {
+            ("SELECT k, v FROM registers WHERE k = $1", vec![key as i64])
+        }
         Op::Insert { id } => ("INSERT INTO inserted (id) VALUES ($1)", vec![id]),
         Op::ReadInserted => ("SELECT id FROM inserted ORDER BY id", vec![]),
         Op::ReadOneInserted { id } => ("SELECT id FROM inserted WHERE id = $1", vec![id]),

@@ -127,6 +127,32 @@ pub struct SessionOptions {
     pub response_timeout_ms: Option<u64>,
     /// Whether another client may cancel this client's statements.
     pub may_be_canceled: bool,
+    /// How the client reads from followers, or `None` if it reads only from leaders.
+    pub reads: Option<ReadOptions>,
+}
+
+/// The settings with which a client reads from followers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadOptions {
+    /// Whether `read_preference` is `any` instead of `replica`.
+    pub includes_leader: bool,
+    /// The value of `max_staleness`, in milliseconds.
+    pub max_staleness_ms: i64,
+}
+
+impl ReadOptions {
+    /// Returns the options of the client `id`, which sends `requests`, in a plan with follower reads.
+    /// Returns `None` for one client in three, which keeps to the leaders.
+    pub fn of_client(id: u16, requests: &[Request]) -> Option<ReadOptions> {
+        let max_staleness_ms = match requests.first() {
+            Some(Request::Op(Op::StaleRead { bound_ms, .. })) => {
+                bound_ms.map_or(-1, u64::cast_signed)
+            }
+            _ if id.is_multiple_of(3) => return None,
+            _ => 0,
+        };
+        Some(ReadOptions { includes_leader: id % 3 == 2, max_staleness_ms })
+    }
 }
 
 /// The SQLSTATEs for a statement that exceeds a resource limit.

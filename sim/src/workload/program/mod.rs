@@ -33,6 +33,9 @@ pub struct SqlPlan {
     pub checks_outage: bool,
     /// Whether single statements use the extended query protocol.
     pub uses_extended_protocol: bool,
+    /// Whether the sessions set `read_preference` to `replica`.
+    #[serde(default)]
+    pub reads_from_followers: bool,
     /// The average pause before each request during the fault phase.
     pub think_us: u64,
     /// How long a client waits for a reply before it closes its connection, while faults are active.

@@ -102,6 +102,8 @@ pub struct Session {
     think_ns: u64,
     reply_timeout_ns: u64,
     uses_extended_protocol: bool,
+    /// The settings of the startup packet.
+    settings: &'static [(&'static str, &'static str)],
 }
 
 impl Session {
@@ -117,6 +119,11 @@ impl Session {
             think_ns: plan.think_us * 1_000,
             reply_timeout_ns: plan.reply_timeout_ms * 1_000_000,
             uses_extended_protocol: plan.uses_extended_protocol,
+            settings: if plan.reads_from_followers {
+                &[("read_preference", "replica")]
+            } else {
+                &[]
+            },
         }
     }
 
@@ -271,7 +278,7 @@ impl Session {
         self.act(ClientAction::Connect { node, has_password: false });
         let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
         let Some(Input::Opened) = self.input(deadline_ns).await else { return Ok(false) };
-        let (connection, startup) = wire::start_connection();
+        let (connection, startup) = wire::start_connection(self.settings);
         self.connection = Some(connection);
         self.act(ClientAction::Send(startup.to_vec()));
         let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));

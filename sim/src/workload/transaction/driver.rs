@@ -56,6 +56,8 @@ pub struct TransactionDriver {
     /// The result to report after the rollback, once an error has aborted the transaction.
     failure: Option<Response>,
     is_committing: bool,
+    /// Whether the transaction starts with `BEGIN READ ONLY`.
+    is_read_only: bool,
 }
 
 const IN_FAILED_BLOCK: &str = "25P02";
@@ -67,6 +69,7 @@ impl MultiStatementOp for TransactionDriver {
         self.is_committing =
             self.state == DriverState::End && self.transaction.ending == Ending::Commit;
         match self.state {
+            DriverState::Begin if self.is_read_only => Statement::plain("BEGIN READ ONLY"),
             DriverState::Begin => Statement::plain("BEGIN"),
             DriverState::Step(index, step) => step_statement(step, self.transaction.element(index)),
             DriverState::Insert(index, key) => insert(key, "", self.transaction.element(index)),
@@ -109,6 +112,14 @@ impl MultiStatementOp for TransactionDriver {
 }
 
 impl TransactionDriver {
+    /// Declares the transaction `READ ONLY` unless it writes or locks rows, so that followers can
+    /// serve it.
+    #[must_use]
+    pub fn read_only_if_possible(self) -> TransactionDriver {
+        let locks = self.transaction.steps().any(|(_, step)| matches!(step, Step::Lock(_)));
+        TransactionDriver { is_read_only: !locks && !self.transaction.appends(), ..self }
+    }
+
     pub fn new(transaction: Transaction) -> TransactionDriver {
         let state =
             if is_autocommit(&transaction) { step_at(&transaction, 0) } else { DriverState::Begin };
@@ -120,6 +131,7 @@ impl TransactionDriver {
             deleted: None,
             failure: None,
             is_committing: false,
+            is_read_only: false,
         }
     }
 
