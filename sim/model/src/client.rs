@@ -69,6 +69,8 @@ pub struct Client {
     /// Whether the primary prepares after the other writers, as it does when the coordinator runs
     /// on its leader.
     pub defers_primary: bool,
+    /// Whether the transaction is a single query that followers serve.
+    pub reads_from_followers: bool,
 }
 
 impl Client {

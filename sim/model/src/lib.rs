@@ -11,14 +11,17 @@
 //!
 //! ```text
 //!   client ──► world: event queue, network ──► replica_set: log, rows, transactions, buckets
+//!     │                   └────────────────────► follower: a prefix of the committed log
 //!     └──────► history ──► basalt_jepsen::check_list_append
 //! ```
 //!
 //! The production counterparts are the two-phase commit coordinator and the participant's record of
 //! prepared transactions and bucket ownership. The model has no tables: each key is a bucket with
-//! one row, which lists the transactions that wrote to it.
+//! one row, which lists the transactions that wrote to it. One key is global, and has a copy on
+//! every replica set.
 
 mod client;
+mod follower;
 mod replica_set;
 mod world;
 
@@ -26,6 +29,8 @@ pub use world::{RunStats, run};
 
 /// A key. Each key is a separate bucket.
 pub type Key = u8;
+/// The key that every replica set stores. It follows the others and never moves.
+const GLOBAL_KEY: Key = 6;
 /// The index of a replica set.
 pub type SetId = usize;
 /// A transaction ID.
@@ -68,6 +73,28 @@ rules! {
     IgnoreStaleAttempts "rows from a superseded migration attempt are ignored";
     RejectOlderSnapshots "a migrated bucket rejects snapshots older than its arrival";
     CoverRange "a range read that misses a bucket is retried";
+    WriteAllCopies "a write to a global key reaches every replica set";
+    ValidateGlobalRead "a read of a global key is validated on the copy that it used";
+    ReadIndex "a follower reads only after it has reached the leader's read index";
+    ReadIndexCoversPrepares "a read index includes prepare entries that are not committed yet";
+    FollowerWaitsForPrepared "a follower does not read past a prepared write";
+    ValidateWithReadIndex "a follower needs a new read index to validate reads";
+}
+
+impl Rule {
+    fn concerns_global_key(self) -> bool {
+        matches!(self, Rule::WriteAllCopies | Rule::ValidateGlobalRead)
+    }
+
+    fn concerns_followers(self) -> bool {
+        matches!(
+            self,
+            Rule::ReadIndex
+                | Rule::ReadIndexCoversPrepares
+                | Rule::FollowerWaitsForPrepared
+                | Rule::ValidateWithReadIndex
+        )
+    }
 }
 
 /// The set of rules that are enabled in a run: all of them except `without`.

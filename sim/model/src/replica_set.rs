@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Key, Rule, Rules, SetId, TxnId};
+use crate::{GLOBAL_KEY, Key, Rule, Rules, SetId, TxnId};
 
 /// The ID of an attempt to migrate a bucket: the term of the source's leader, a counter and the
 /// source.
@@ -83,6 +83,8 @@ pub enum MigrationPhase {
 pub struct PreparedTxn {
     pub primary: SetId,
     pub keys: BTreeSet<Key>,
+    /// Whether readers disregard the transaction, which only a disabled rule causes.
+    pub is_ignored: bool,
 }
 
 /// A replica set's ownership state for one bucket.
@@ -311,7 +313,7 @@ impl ReplicaSet {
 
     /// Returns whether a prepared transaction other than `txn` writes to any of `keys`.
     fn has_prepared_conflict(&self, txn: TxnId, keys: &BTreeSet<Key>) -> bool {
-        let mut others = self.prepared.iter().filter(|(id, _)| **id != txn);
+        let mut others = self.prepared.iter().filter(|(id, of)| **id != txn && !of.is_ignored);
         others.any(|(_, prepared)| !prepared.keys.is_disjoint(keys))
     }
 
@@ -355,7 +357,9 @@ impl ReplicaSet {
         };
         let rows: BTreeMap<Key, Vec<TxnId>> = owned.iter().map(|key| (*key, row(key))).collect();
         let validated = |(key, row): (&Key, &Vec<TxnId>)| {
-            (!row.is_empty() || self.rules.is_enabled(Rule::ValidateRanges)).then_some(*key)
+            let is_exempt = *key == GLOBAL_KEY && !self.rules.is_enabled(Rule::ValidateGlobalRead)
+                || row.is_empty() && !self.rules.is_enabled(Rule::ValidateRanges);
+            (!is_exempt).then_some(*key)
         };
         let reads: Vec<Key> = rows.iter().filter_map(validated).collect();
         self.open(txn, term)?.reads.extend(reads);
@@ -432,7 +436,10 @@ impl ReplicaSet {
         let keys = self.open(txn, Some(term))?.writes.clone();
         self.validate(txn, term)?;
         self.may_write(txn, &keys)?;
-        let length = self.append(Entry::Prepare { txn, prepared: PreparedTxn { primary, keys } });
+        let length = self.append(Entry::Prepare {
+            txn,
+            prepared: PreparedTxn { primary, keys, is_ignored: false },
+        });
         // The primary need not wait, because its decision cannot commit before its prepare does.
         let waits = primary != self.id && self.rules.is_enabled(Rule::DurableVotes);
         Ok(if waits { length } else { 0 })

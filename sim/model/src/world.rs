@@ -10,16 +10,20 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 use crate::client::{Client, Participant, Request, Response, TxnPhase};
+use crate::follower::{Follower, ReadIndex};
 use crate::replica_set::{
     Attempt, BucketState, Entry, MigrationPhase, Part, Rejection, ReplicaSet,
 };
-use crate::{Key, Rule, Rules, SetId, TxnId};
+use crate::{GLOBAL_KEY, Key, Rule, Rules, SetId, TxnId};
 
 const SETS: usize = 3;
-const KEYS: Key = 6;
+/// The number of keys that are not global.
+const KEYS: Key = GLOBAL_KEY;
 /// The number of transactions per run. At most `CONCURRENCY` of them are active at a time.
 const TRANSACTIONS: TxnId = 60;
 const CONCURRENCY: TxnId = 5;
+/// The difference between the ID of a transaction and that of the query on followers that follows it.
+const FOLLOWER_QUERIES: TxnId = 1_000;
 /// How long a coordinator waits for a round of responses.
 const REQUEST_TIMEOUT: u64 = 400;
 /// How long a transaction stays prepared before the participant asks the primary for its outcome.
@@ -37,6 +41,7 @@ const RETRIES_MAX: u32 = 30;
 enum Event {
     Advance(TxnId),
     Request { set: SetId, txn: TxnId, round: u32, term: Option<u32>, request: Request, tries: u32 },
+    OnFollower(FollowerCall),
     Response { set: SetId, txn: TxnId, round: u32, term: u32, answer: Response },
     Timeout { txn: TxnId, round: u32 },
     Committed { set: SetId, term: u32, length: usize },
@@ -50,6 +55,17 @@ enum Event {
     Inquire { from: SetId, to: SetId, key: Key, attempt: Attempt },
     Abandoned { set: SetId, key: Key, attempt: Attempt },
     Own { set: SetId, key: Key, attempt: Attempt },
+}
+
+/// A request on a follower of the replica set `set`, which has obtained the read index `index`.
+#[derive(Clone, Debug)]
+struct FollowerCall {
+    set: SetId,
+    txn: TxnId,
+    round: u32,
+    request: Request,
+    index: ReadIndex,
+    tries: u32,
 }
 
 /// Counters for one run.
@@ -68,6 +84,8 @@ struct World {
     events: BTreeMap<u64, Event>,
     count: u64,
     sets: Vec<ReplicaSet>,
+    /// One follower of each replica set.
+    followers: Vec<Follower>,
     /// Responses held back until the log is committed, as (replica set, term, log length,
     /// response).
     held_responses: Vec<(SetId, u32, usize, Event)>,
@@ -80,6 +98,9 @@ struct World {
     history: History,
     stats: RunStats,
     rules: Rules,
+    /// The highest key that transactions use, which may be the global one.
+    last_key: Key,
+    has_follower_queries: bool,
 }
 
 /// Runs the model for one seed.
@@ -90,13 +111,21 @@ struct World {
 /// in doubt or a bucket has no owner at the end.
 pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
     let keys = |set: usize| (0..KEYS).filter(move |key| usize::from(*key) % SETS == set);
+    let new_set = |id| ReplicaSet::new(id, keys(id).chain([GLOBAL_KEY]), rules);
+    // The global key and the queries on followers make other races rarer, so a run without a rule
+    // has them only if that rule concerns them.
+    let (has_global_key, has_follower_queries) = match rules.without {
+        Some(rule) => (rule.concerns_global_key(), rule.concerns_followers()),
+        None => (seed % 4 >= 2, seed % 2 == 1),
+    };
     let mut world = World {
         rng: ChaCha8Rng::seed_from_u64(seed),
         now: 0,
         queue: BinaryHeap::new(),
         events: BTreeMap::new(),
         count: 0,
-        sets: (0..SETS).map(|id| ReplicaSet::new(id, keys(id), rules)).collect(),
+        sets: (0..SETS).map(new_set).collect(),
+        followers: (0..SETS).map(|id| Follower::new(new_set(id), rules)).collect(),
         held_responses: Vec::new(),
         clients: BTreeMap::new(),
         started: 0,
@@ -105,6 +134,8 @@ pub fn run(seed: u64, rules: Rules) -> Result<RunStats, String> {
         history: History::new(),
         stats: RunStats::default(),
         rules,
+        last_key: if has_global_key { GLOBAL_KEY } else { KEYS - 1 },
+        has_follower_queries,
     };
     world.plan_faults();
     (0..CONCURRENCY).for_each(|_| world.begin_next());
@@ -172,13 +203,24 @@ impl World {
     /// Schedules the commit of the current log after a random replication delay.
     fn replicate(&mut self, set: SetId) {
         let (term, length) = (self.sets[set].term, self.sets[set].log.len());
-        let delay = 3 + self.below(40);
+        // One slow log lets whole transactions on other replica sets overtake its prepare entries.
+        let is_slow = self.has_follower_queries && set == 0;
+        let delay = 3 + self.below(40) + if is_slow { 120 } else { 0 };
         self.schedule(delay, Event::Committed { set, term, length });
     }
 
     fn step(&mut self, event: Event) {
         match event {
             Event::Advance(txn) => self.advance(txn),
+            Event::Request { set, txn, round, request, .. }
+                if self.clients[&txn].reads_from_followers =>
+            {
+                if let Some(index) = self.followers[set].read_index(&self.sets[set], &request) {
+                    let call = FollowerCall { set, txn, round, request, index, tries: 0 };
+                    self.send(Event::OnFollower(call));
+                }
+            }
+            Event::OnFollower(call) => self.serve_on_follower(call),
             Event::Request { set, txn, round, term, request, tries } => {
                 self.serve(set, txn, round, term, request, tries);
             }
@@ -216,6 +258,9 @@ impl World {
                 }
             }
             Event::Poll(set) => {
+                if self.has_follower_queries && self.below(8) == 0 {
+                    self.followers[set].apply(&self.sets[set], self.sets[set].committed);
+                }
                 if self.sets[set].is_serving() {
                     self.resolve_in_doubt(set);
                     self.advance_migrations(set);
@@ -332,6 +377,21 @@ impl World {
         );
     }
 
+    fn serve_on_follower(&mut self, call: FollowerCall) {
+        let FollowerCall { set, txn, round, index, tries, .. } = call;
+        let (follower, leader) = (&mut self.followers[set], &self.sets[set]);
+        let answer = match follower.serve(leader, index, txn, &call.request) {
+            Ok(answer) => answer,
+            Err(Rejection::Wait) if tries < RETRIES_MAX => {
+                follower.apply(leader, leader.committed);
+                return self
+                    .schedule(8, Event::OnFollower(FollowerCall { tries: tries + 1, ..call }));
+            }
+            Err(_) => Response::Rejected,
+        };
+        self.send(Event::Response { set, txn, round, term: 0, answer });
+    }
+
     /// Asks the primary participant for the outcome of each transaction that has been in doubt for
     /// too long.
     fn resolve_in_doubt(&mut self, set: SetId) {
@@ -395,20 +455,47 @@ impl World {
         }
         self.started += 1;
         let txn = self.started;
-        let range = |world: &mut World| {
-            let first = world.below(u64::from(KEYS)) as Key;
-            let last = (first + world.below(3) as Key).min(KEYS - 1);
-            (first..=last).collect::<BTreeSet<Key>>()
-        };
-        let reads: Vec<_> = (0..self.below(3)).map(|_| range(self)).collect();
+        let reads: Vec<_> = (0..self.below(3)).map(|_| self.random_range()).collect();
         let mut writes = BTreeSet::new();
         for _ in 0..self.below(3) + u64::from(reads.is_empty()) {
-            writes.insert(self.below(u64::from(KEYS)) as Key);
+            writes.insert(self.below(u64::from(self.last_key) + 1) as Key);
         }
         let delay = self.below(60);
         let dies_in = (self.below(8) == 0).then(|| 1 + self.below(6) as u32);
         self.add_client(txn, reads, writes.into_iter().collect(), dies_in);
         self.schedule(delay, Event::Advance(txn));
+    }
+
+    fn random_range(&mut self) -> BTreeSet<Key> {
+        let first = self.below(u64::from(self.last_key) + 1) as Key;
+        let last = (first + self.below(3) as Key).min(self.last_key);
+        (first..=last).collect()
+    }
+
+    /// Starts a query on followers right after the transaction `after` has ended.
+    fn begin_follower_query(&mut self, after: TxnId) {
+        let (txn, range) = (after + FOLLOWER_QUERIES, self.random_range());
+        self.add_client(txn, vec![range], Vec::new(), None);
+        self.clients.entry(txn).and_modify(|client| client.reads_from_followers = true);
+        self.advance(txn);
+    }
+
+    /// Returns the requests that read `range` for `txn`. The global key is read from one copy.
+    fn read_requests(&self, txn: TxnId, range: &BTreeSet<Key>) -> Vec<(SetId, Request)> {
+        let copy = txn as usize % SETS;
+        let sets = range.iter().map(|key| self.owners.get(key).copied().unwrap_or(copy));
+        let read = |set| {
+            let keys = range.iter().copied().filter(|key| *key != GLOBAL_KEY || set == copy);
+            (set, Request::Read { range: keys.collect() })
+        };
+        sets.collect::<BTreeSet<SetId>>().into_iter().map(read).collect()
+    }
+
+    /// Returns the requests that buffer a write to `key`.
+    fn write_requests(&self, key: Key) -> Vec<(SetId, Request)> {
+        let copies = SETS - usize::from(!self.rules.is_enabled(Rule::WriteAllCopies));
+        let sets = self.owners.get(&key).map_or(0..copies, |owner| *owner..owner + 1);
+        sets.map(|set| (set, Request::BufferWrite { key })).collect()
     }
 
     fn add_client(
@@ -438,6 +525,7 @@ impl World {
             rows_read: BTreeMap::new(),
             crash_round,
             defers_primary: txn.is_multiple_of(2),
+            reads_from_followers: false,
         };
         self.clients.insert(txn, client);
     }
@@ -477,18 +565,11 @@ impl World {
         let is_single_set = client.participants.len() == 1;
         let (stage, requests) = match client.phase {
             TxnPhase::Reading(done) if done < client.reads.len() => {
-                let range = &client.reads[done];
-                let owners: BTreeSet<SetId> = range.iter().map(|key| self.owners[key]).collect();
-                let read = |set| (set, Request::Read { range: range.clone() });
-                (TxnPhase::Reading(done + 1), owners.into_iter().map(read).collect())
+                (TxnPhase::Reading(done + 1), self.read_requests(txn, &client.reads[done]))
             }
             TxnPhase::Reading(_) => return self.enter_phase(txn, TxnPhase::Writing(0)),
             TxnPhase::Writing(done) if done < client.writes.len() => {
-                let key = client.writes[done];
-                (
-                    TxnPhase::Writing(done + 1),
-                    vec![(self.owners[&key], Request::BufferWrite { key })],
-                )
+                (TxnPhase::Writing(done + 1), self.write_requests(client.writes[done]))
             }
             TxnPhase::Writing(_) if is_single_set && !writers.is_empty() => {
                 (TxnPhase::CommittingOnePhase, vec![(writers[0], Request::CommitOnePhase)])
@@ -640,12 +721,18 @@ impl World {
             self.stats.committed += 1;
             self.stats.distributed += usize::from(client.participants.len() > 1);
         }
+        if txn > TRANSACTIONS {
+            return;
+        }
         let parts: Vec<SetId> = client.participants.keys().copied().collect();
         let round = client.round + 1;
         client.round = round;
         for set in parts {
             let request = Request::End { commit: is_decided };
             self.send(Event::Request { set, txn, round, term: None, request, tries: 0 });
+        }
+        if self.has_follower_queries {
+            self.begin_follower_query(txn);
         }
         self.begin_next();
     }
@@ -663,7 +750,7 @@ impl World {
         }
         // Append a read of all keys to the history, so that the final state is checked too.
         let txn = TxnId::MAX;
-        let all: BTreeSet<Key> = (0..KEYS).collect();
+        let all: BTreeSet<Key> = (0..=GLOBAL_KEY).collect();
         self.add_client(txn, vec![all.clone()], Vec::new(), None);
         for key in all {
             let owner = self.sets.iter_mut().find(|set| set.owns(key));
