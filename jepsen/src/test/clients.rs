@@ -12,7 +12,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::session::{Failure, Isolation, Session};
+use super::session::{Failure, Session, SqlOptions};
 
 /// Delay before a client retries a connection.
 const RECONNECT_DELAY: Duration = Duration::from_millis(50);
@@ -28,7 +28,7 @@ pub type ErrorCounts = BTreeMap<String, usize>;
 /// records their events in real-time order.
 pub struct Run {
     workload: Workload,
-    isolation: Isolation,
+    options: SqlOptions,
     started_at: Instant,
     requests: RefCell<RequestGenerator>,
     history: RefCell<History>,
@@ -43,10 +43,10 @@ pub struct Run {
 
 impl Run {
     /// Creates a run whose clock starts now.
-    pub fn new(workload: Workload, isolation: Isolation, seed: u64) -> Rc<Run> {
+    pub fn new(workload: Workload, options: SqlOptions, seed: u64) -> Rc<Run> {
         Rc::new(Run {
             workload,
-            isolation,
+            options,
             started_at: Instant::now(),
             requests: RefCell::new(RequestGenerator::new(workload, seed)),
             history: RefCell::new(History::new()),
@@ -109,7 +109,7 @@ impl Run {
         let id = request.invoke(&mut self.history.borrow_mut(), process, self.now_ns());
         let observed_id = (self.workload == Workload::ListAppend)
             .then(|| request.invoke(&mut self.observed.borrow_mut(), process, self.now_ns()));
-        let (outcome, reply) = match session.request(request, self.isolation).await {
+        let (outcome, reply) = match session.request(request, self.options).await {
             Ok(reply) => (Outcome::Ok, reply),
             Err(failure) => {
                 let may_have_committed = session.may_have_committed() && !request.is_read();

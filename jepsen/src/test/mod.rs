@@ -33,7 +33,7 @@ use tokio::task::LocalSet;
 use clients::Run;
 use cluster::{Cluster, ClusterConfig};
 use report::Report;
-use session::Isolation;
+use session::{Isolation, ReadPreference, SqlOptions};
 
 /// Command-line options of `basalt-jepsen test`.
 #[derive(Args)]
@@ -46,6 +46,14 @@ pub struct Arguments {
     /// strong-read-committed, and the other workloads keep their checks.
     #[arg(long, value_enum, value_name = "LEVEL", default_value_t = Isolation::Serializable)]
     isolation: Isolation,
+    /// Replicas that serve queries and read-only transactions. Reads on followers are strict, so the
+    /// checks are the same.
+    #[arg(long, value_enum, value_name = "REPLICAS", default_value_t = ReadPreference::Leader)]
+    read_preference: ReadPreference,
+    /// Store every third key in a table that is DISTRIBUTED GLOBALLY, so that transactions use
+    /// global and sharded tables together.
+    #[arg(long)]
+    global_tables: bool,
     /// Number of server processes, from 1 to 30, distributed across three simulated data centers.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = value_parser!(u8).range(1..=30))]
     nodes: u8,
@@ -85,6 +93,13 @@ pub struct Arguments {
     /// Path of the `basalt` executable. Defaults to the one in the same directory as this program.
     #[arg(long, value_name = "PATH")]
     basalt: Option<PathBuf>,
+}
+
+impl Arguments {
+    fn sql_options(&self) -> SqlOptions {
+        let Arguments { isolation, read_preference, global_tables, .. } = *self;
+        SqlOptions { isolation, read_preference, global_tables }
+    }
 }
 
 fn workload(name: &str) -> Result<Workload, String> {
@@ -200,7 +215,7 @@ async fn run_once(
         cluster.folder().display()
     );
 
-    let run = Run::new(arguments.workload, arguments.isolation, seed);
+    let run = Run::new(arguments.workload, arguments.sql_options(), seed);
     let clients = arguments.clients.map_or(2 * nodes, usize::from);
     run.start_clients(clients, &cluster);
     let node_dirs = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
@@ -245,7 +260,7 @@ async fn run_once(
 /// returns the running cluster.
 async fn prepare(plan: ClusterConfig, arguments: &Arguments) -> Result<Cluster, String> {
     let cluster = Cluster::start(plan).await?;
-    session::create_tables(&cluster, arguments.workload, arguments.isolation).await?;
+    session::create_tables(&cluster, arguments.workload, arguments.sql_options()).await?;
     Ok(cluster)
 }
 
@@ -256,6 +271,12 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     let mut command = format!("basalt-jepsen test --workload {} --nodes {nodes}", workload.name());
     if arguments.isolation == Isolation::ReadCommitted {
         command += " --isolation read-committed";
+    }
+    if arguments.read_preference != ReadPreference::Leader {
+        command += &format!(" --read-preference {}", arguments.read_preference.name());
+    }
+    if arguments.global_tables {
+        command += " --global-tables";
     }
     if let Some(replicas) = replication_factor {
         command += &format!(" --replication-factor {replicas}");

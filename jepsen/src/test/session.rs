@@ -16,6 +16,8 @@ use super::cluster::Cluster;
 
 const USER: &str = "jepsen";
 const PASSWORD: &str = "Jepsen-password1";
+/// The suffix of the name of a table's global twin.
+const GLOBAL_SUFFIX: &str = "_global";
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one operation, after which its response is ignored.
@@ -26,6 +28,46 @@ pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum Isolation {
     Serializable,
     ReadCommitted,
+}
+
+/// The value of the `read_preference` setting for the workload's sessions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum ReadPreference {
+    Leader,
+    Replica,
+    Any,
+}
+
+impl ReadPreference {
+    pub fn name(self) -> &'static str {
+        match self {
+            ReadPreference::Leader => "leader",
+            ReadPreference::Replica => "replica",
+            ReadPreference::Any => "any",
+        }
+    }
+}
+
+/// The options that determine the workload's tables, settings and statements.
+#[derive(Clone, Copy, Debug)]
+pub struct SqlOptions {
+    pub isolation: Isolation,
+    pub read_preference: ReadPreference,
+    /// Whether each table has a global twin, which stores every third key.
+    pub global_tables: bool,
+}
+
+impl SqlOptions {
+    /// Returns `sql` for the table that stores `key`. `{}` marks the end of the table's name.
+    fn for_key(self, sql: &str, key: i64) -> String {
+        sql.replace("{}", if self.global_tables && key % 3 == 0 { GLOBAL_SUFFIX } else { "" })
+    }
+
+    /// Returns the query `sql` over the tables of all keys. `{}` marks the end of the table's name.
+    fn for_all_keys(self, sql: &str) -> String {
+        let [sharded, global] = ["", GLOBAL_SUFFIX].map(|suffix| sql.replace("{}", suffix));
+        if self.global_tables { format!("{sharded} UNION ALL {global}") } else { sharded }
+    }
 }
 
 /// The reason that an operation did not succeed.
@@ -48,7 +90,7 @@ impl From<tokio_postgres::Error> for Failure {
 pub struct Session {
     client: Client,
     connection: JoinHandle<()>,
-    prepared: RefCell<BTreeMap<&'static str, Statement>>,
+    prepared: RefCell<BTreeMap<String, Statement>>,
     /// Whether the current statement can commit a change. This holds for autocommit statements and
     /// COMMIT.
     may_have_committed: Cell<bool>,
@@ -113,62 +155,73 @@ impl Session {
     }
 
     /// Executes one request with a timeout. A timeout makes the session unusable.
-    pub async fn request(&self, request: &Request, level: Isolation) -> Result<Reply, Failure> {
-        let response = timeout(OPERATION_TIMEOUT, self.run_request(request, level)).await;
+    pub async fn request(&self, request: &Request, options: SqlOptions) -> Result<Reply, Failure> {
+        let response = timeout(OPERATION_TIMEOUT, self.run_request(request, options)).await;
         response.unwrap_or_else(|_| {
             self.is_usable.set(false);
             Err(Failure::Timeout)
         })
     }
 
-    async fn run_request(&self, request: &Request, level: Isolation) -> Result<Reply, Failure> {
+    async fn run_request(&self, request: &Request, options: SqlOptions) -> Result<Reply, Failure> {
         self.may_have_committed.set(true);
         match request {
             Request::Read { key } => {
-                let rows = self.query("SELECT value FROM register WHERE id = $1", &[key]).await?;
+                let sql = options.for_key("SELECT value FROM register{} WHERE id = $1", *key);
+                let rows = self.query(&sql, &[key]).await?;
                 Ok(Reply::Value(rows.first().map(|row| row.get(0))))
             }
             Request::Write { key, value } => {
-                const WRITE: &str = "INSERT INTO register VALUES ($1, $2) \
+                const WRITE: &str = "INSERT INTO register{} VALUES ($1, $2) \
                                      ON CONFLICT (id) DO UPDATE SET value = excluded.value";
-                self.query(WRITE, &[key, value]).await?;
+                self.query(&options.for_key(WRITE, *key), &[key, value]).await?;
                 Ok(Reply::Done)
             }
             Request::CompareAndSet { key, old, new } => {
                 const SWAP: &str =
-                    "UPDATE register SET value = $3 WHERE id = $1 AND value = $2 RETURNING id";
-                let swapped = self.query(SWAP, &[key, old, new]).await?;
+                    "UPDATE register{} SET value = $3 WHERE id = $1 AND value = $2 RETURNING id";
+                let swapped = self.query(&options.for_key(SWAP, *key), &[key, old, new]).await?;
                 if swapped.is_empty() { Err(Failure::PreconditionFailed) } else { Ok(Reply::Done) }
             }
             // A single statement runs in autocommit mode.
-            Request::Lists(steps) if steps.len() == 1 => self.lists(steps).await,
-            Request::Lists(steps) => self.transaction(self.lists(steps)).await,
+            Request::Lists(steps) if steps.len() == 1 => self.lists(steps, options).await,
+            Request::Lists(steps) => {
+                // Followers serve only the transactions that are declared read-only.
+                let is_read_only = options.read_preference != ReadPreference::Leader
+                    && steps.iter().all(|step| matches!(step, ListStep::Read { .. }));
+                let begin = if is_read_only { "BEGIN READ ONLY" } else { "BEGIN" };
+                self.transaction(begin, self.lists(steps, options)).await
+            }
             Request::Transfer { from, to, amount } => {
-                self.transaction(self.transfer(from, to, amount, level)).await
+                self.transaction("BEGIN", self.transfer(from, to, amount, options)).await
             }
             Request::ReadBalances => {
-                let rows = self.query("SELECT id, balance FROM account", &[]).await?;
+                let sql = options.for_all_keys("SELECT id, balance FROM account{}");
+                let rows = self.query(&sql, &[]).await?;
                 Ok(Reply::Balances(rows.iter().map(|row| (row.get(0), row.get(1))).collect()))
             }
             Request::Add { value } => {
-                self.query("INSERT INTO element VALUES ($1)", &[value]).await?;
+                let sql = options.for_key("INSERT INTO element{} VALUES ($1)", *value);
+                self.query(&sql, &[value]).await?;
                 Ok(Reply::Done)
             }
             Request::ReadSet => {
-                let rows = self.query("SELECT value FROM element", &[]).await?;
+                let sql = options.for_all_keys("SELECT value FROM element{}");
+                let rows = self.query(&sql, &[]).await?;
                 Ok(Reply::Elements(rows.iter().map(|row| row.get(0)).collect()))
             }
         }
     }
 
-    /// Runs `work` between BEGIN and COMMIT and returns its reply. If `work` fails, rolls back and
-    /// returns that failure.
+    /// Runs `work` between the statement `begin` and COMMIT, and returns its reply. If `work`
+    /// fails, rolls back and returns that failure.
     async fn transaction(
         &self,
+        begin: &str,
         work: impl Future<Output = Result<Reply, Failure>>,
     ) -> Result<Reply, Failure> {
         self.may_have_committed.set(false);
-        self.client.batch_execute("BEGIN").await?;
+        self.client.batch_execute(begin).await?;
         let reply = match work.await {
             Ok(reply) => reply,
             Err(failure) => {
@@ -182,12 +235,12 @@ impl Session {
         Ok(reply)
     }
 
-    async fn lists(&self, steps: &[ListStep]) -> Result<Reply, Failure> {
+    async fn lists(&self, steps: &[ListStep], options: SqlOptions) -> Result<Reply, Failure> {
         for step in steps {
             match step {
                 ListStep::Read { key } => {
-                    const READ: &str = "SELECT elements FROM list WHERE id = $1";
-                    let rows = self.query(READ, &[key]).await?;
+                    const READ: &str = "SELECT elements FROM list{} WHERE id = $1";
+                    let rows = self.query(&options.for_key(READ, *key), &[key]).await?;
                     let text = rows.first().map_or("", |row| row.get(0));
                     // Map a non-numeric element to -1, which is never written, so that the checker
                     // reports it.
@@ -195,9 +248,9 @@ impl Session {
                     self.lists_read.borrow_mut().push(elements.collect());
                 }
                 ListStep::Append { key, value } => {
-                    const APPEND: &str = "INSERT INTO list VALUES ($1, $2) ON CONFLICT (id) \
-                                          DO UPDATE SET elements = list.elements || ' ' || excluded.elements";
-                    self.query(APPEND, &[key, &value.to_string()]).await?;
+                    const APPEND: &str = "INSERT INTO list{} AS l VALUES ($1, $2) ON CONFLICT (id) \
+                        DO UPDATE SET elements = l.elements || ' ' || excluded.elements";
+                    self.query(&options.for_key(APPEND, *key), &[key, &value.to_string()]).await?;
                 }
             }
         }
@@ -209,21 +262,21 @@ impl Session {
         from: &i64,
         to: &i64,
         amount: &i64,
-        level: Isolation,
+        options: SqlOptions,
     ) -> Result<Reply, Failure> {
-        let read = match level {
-            Isolation::Serializable => "SELECT balance FROM account WHERE id = $1",
+        let read = match options.isolation {
+            Isolation::Serializable => "SELECT balance FROM account{} WHERE id = $1",
             // Without the lock, this level allows two transfers to overdraw an account.
-            Isolation::ReadCommitted => "SELECT balance FROM account WHERE id = $1 FOR UPDATE",
+            Isolation::ReadCommitted => "SELECT balance FROM account{} WHERE id = $1 FOR UPDATE",
         };
-        let rows = self.query(read, &[from]).await?;
+        let rows = self.query(&options.for_key(read, *from), &[from]).await?;
         if rows.first().is_none_or(|row| row.get::<_, i64>(0) < *amount) {
             return Err(Failure::PreconditionFailed);
         }
-        const DEBIT: &str = "UPDATE account SET balance = balance - $2 WHERE id = $1";
-        const CREDIT: &str = "UPDATE account SET balance = balance + $2 WHERE id = $1";
-        self.query(DEBIT, &[from, amount]).await?;
-        self.query(CREDIT, &[to, amount]).await?;
+        const DEBIT: &str = "UPDATE account{} SET balance = balance - $2 WHERE id = $1";
+        const CREDIT: &str = "UPDATE account{} SET balance = balance + $2 WHERE id = $1";
+        self.query(&options.for_key(DEBIT, *from), &[from, amount]).await?;
+        self.query(&options.for_key(CREDIT, *to), &[to, amount]).await?;
         Ok(Reply::Done)
     }
 
@@ -231,7 +284,7 @@ impl Session {
     /// first use in this connection.
     async fn query(
         &self,
-        sql: &'static str,
+        sql: &str,
         parameters: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, tokio_postgres::Error> {
         let known = self.prepared.borrow().get(sql).cloned();
@@ -239,7 +292,7 @@ impl Session {
             Some(statement) => statement,
             None => {
                 let statement = self.client.prepare(sql).await?;
-                self.prepared.borrow_mut().insert(sql, statement.clone());
+                self.prepared.borrow_mut().insert(sql.to_owned(), statement.clone());
                 statement
             }
         };
@@ -262,33 +315,35 @@ fn format_error(error: &tokio_postgres::Error) -> String {
     }
 }
 
-/// Creates the workload's tables, and its user with the default isolation level `level`.
+/// Creates the workload's tables, and its user with the default settings that `options` require.
 pub async fn create_tables(
     cluster: &Cluster,
     workload: Workload,
-    level: Isolation,
+    options: SqlOptions,
 ) -> Result<(), String> {
     let superuser = Session::open_admin(&cluster.nodes[0].folder).await?;
     superuser.execute(&format!("CREATE USER {USER} WITH PASSWORD '{PASSWORD}'")).await?;
     superuser.execute(&format!("GRANT CREATE TABLE TO {USER}")).await?;
-    if level == Isolation::ReadCommitted {
+    if options.isolation == Isolation::ReadCommitted {
         let setting = "default_transaction_isolation = 'read committed'";
         superuser.execute(&format!("ALTER USER {USER} SET {setting}")).await?;
     }
-    let tables = match workload {
-        Workload::Register => {
-            "CREATE TABLE register (id BIGINT PRIMARY KEY, value BIGINT)".to_owned()
-        }
-        Workload::ListAppend => {
-            "CREATE TABLE list (id BIGINT PRIMARY KEY, elements TEXT NOT NULL)".to_owned()
-        }
-        Workload::Bank => format!(
-            "CREATE TABLE account (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL); \
-             INSERT INTO account SELECT n, {INITIAL_BALANCE} FROM generate_series(0, {}) n",
-            ACCOUNTS - 1
-        ),
-        Workload::Set => "CREATE TABLE element (value BIGINT PRIMARY KEY)".to_owned(),
+    let preference = options.read_preference.name();
+    superuser.execute(&format!("ALTER USER {USER} SET read_preference = '{preference}'")).await?;
+    let (name, columns) = match workload {
+        Workload::Register => ("register", "id BIGINT PRIMARY KEY, value BIGINT"),
+        Workload::ListAppend => ("list", "id BIGINT PRIMARY KEY, elements TEXT NOT NULL"),
+        Workload::Bank => ("account", "id BIGINT PRIMARY KEY, balance BIGINT NOT NULL"),
+        Workload::Set => ("element", "value BIGINT PRIMARY KEY"),
     };
+    let mut tables = format!("CREATE TABLE {name} ({columns});");
+    if options.global_tables {
+        tables += &format!("CREATE TABLE {name}{GLOBAL_SUFFIX} ({columns}) DISTRIBUTED GLOBALLY;");
+    }
+    for id in (0..ACCOUNTS).filter(|_| workload == Workload::Bank) {
+        let insert = options.for_key("INSERT INTO account{}", id);
+        tables += &format!("{insert} VALUES ({id}, {INITIAL_BALANCE});");
+    }
     let client = Session::open(cluster.nodes[0].pg).await?;
     client.execute(&tables).await.map_err(|error| format!("cannot create the tables: {error}"))
 }
