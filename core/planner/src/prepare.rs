@@ -269,7 +269,7 @@ impl<'a> Planner<'a> {
         let (plan, runs_after_main) = match &subquery.body {
             SubqueryBody::Query(plan) => (Plan::Query(self.plan(plan.clone())), false),
             SubqueryBody::Dml { change, is_referenced } => {
-                (self.change(change.clone()).0, !is_referenced)
+                (self.change(BoundStatement::clone(change)).0, !is_referenced)
             }
         };
         Subquery { kind: subquery.kind, plan, runs_after_main }

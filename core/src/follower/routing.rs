@@ -31,6 +31,7 @@ use crate::query::route::Route;
 use crate::query::statement::Statement;
 use crate::rpc::client::call_follower;
 use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::stream_reader::read_result;
 use crate::state::{InstanceHandle, State};
 use crate::wait::unless_interrupted;
 
@@ -374,9 +375,16 @@ impl<'a> FollowerRouter<'a> {
             Some(ResponseKind::Rows {
                 tag, count, types, rows: found, warnings, changes, ..
             }) => {
+                match read_result(instance, &found, &types, call.interrupt, rows).await {
+                    // The follower has failed while it streamed the rows.
+                    Err(error) if error.state == SqlState::SerializationFailure => {
+                        rows.restart();
+                        return Ok(None);
+                    }
+                    delivered => delivered?,
+                }
                 let state = instance.borrow();
                 changes.apply(&CallContext::new(CallMode::FastPath(&state), statement))?;
-                forward::write_rows_to_client(rows, &types, &found)?;
                 statement.side_effects.current().warnings.extend(warnings);
                 let unknown = || SqlError::internal("unknown command tag in response");
                 CommandTag::from_wire(tag, count).ok_or_else(unknown).map(Some)

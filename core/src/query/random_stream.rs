@@ -12,10 +12,13 @@ use basalt_runtime::Rng;
 /// The seed of a statement's random numbers.
 pub type RandomSeed = [u8; 32];
 
+/// A generator together with the seed that it started from.
+type SeededRng = (RandomSeed, RefCell<Rng>);
+
 /// A repeatable stream of random numbers. Until it is seeded, the statement uses the instance's
 /// generator.
 #[derive(Debug, Default)]
-pub struct RandomStream(RefCell<Option<Rc<(RandomSeed, RefCell<Rng>)>>>);
+pub struct RandomStream(RefCell<Option<Rc<SeededRng>>>);
 
 impl RandomStream {
     /// Returns the seed, or `None` if the stream has none.

@@ -328,7 +328,7 @@ pub fn check_history(
     waivers: &Waivers,
     causes: Option<&ErrorCauses>,
 ) -> Option<Failure> {
-    let checkers: [(Check, HistoryChecker); 11] = [
+    let checkers: [(Check, HistoryChecker); 12] = [
         (Check::Acks, acknowledged_writes::check),
         (Check::Linearizability, linearizability::check),
         (Check::Staleness, staleness::check),

@@ -245,7 +245,7 @@ pub enum SubqueryBody {
     Query(Logical),
     /// An `INSERT`, `UPDATE` or `DELETE` in a `WITH` clause.
     Dml {
-        change: BoundStatement,
+        change: Box<BoundStatement>,
         is_referenced: bool,
     },
 }

@@ -63,7 +63,7 @@ impl Binder<'_> {
         let columns = returning.as_ref().map_or(Vec::new(), |clause| clause.columns.clone());
         let mut bound = BoundQuery { plan: Logical::one_row(), columns };
         self.alias_cte_columns(cte, &mut bound)?;
-        let body = SubqueryBody::Dml { change, is_referenced: false };
+        let body = SubqueryBody::Dml { change: Box::new(change), is_referenced: false };
         self.subqueries.push(BoundSubquery { kind: SubqueryKind::Rows, body, is_shared: true });
         Ok(BoundCte {
             name,

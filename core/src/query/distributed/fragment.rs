@@ -93,13 +93,16 @@ struct FragmentSnapshot {
     ownership_changes: u64,
 }
 
+/// The rows of one input, or the error of the stage that was to produce them.
+type OpenInput = SqlResult<Box<dyn BlockSource>>;
+
 /// The state of a running fragment, apart from its operators.
 struct RunningFragment<'a> {
     fragment: &'a Fragment,
     snapshot: &'a FragmentSnapshot,
     session: SessionValues,
     /// The inputs that the operators have not taken yet.
-    inputs: RefCell<Vec<Option<SqlResult<Box<dyn BlockSource>>>>>,
+    inputs: RefCell<Vec<Option<OpenInput>>>,
     sender: MotionSender,
     reads: RefCell<ReadSet>,
     /// The highest log index of any row version that was read.
@@ -213,7 +216,7 @@ impl FragmentRunner<'_> {
         Ok(FinishedFragment { response, sender, is_gathered, outcome, reads, observed })
     }
 
-    fn open(self, input: &FragmentInput) -> SqlResult<Box<dyn BlockSource>> {
+    fn open(self, input: &FragmentInput) -> OpenInput {
         match &input.error {
             Some(error) => Err(error.clone()),
             None => Ok(Box::new(StreamReader::new(self.instance, input.shipments.clone()))),

@@ -1,6 +1,7 @@
 //! Tests of the motions that distributed planning inserts, and of the encoding of fragments.
 
 use basalt_expr::Expr;
+use basalt_plan::catalog::Catalog;
 use basalt_plan::distribute::ClusterLayout;
 use basalt_plan::fragment::{Binder, Bindings, FragmentRef};
 use basalt_plan::physical::{MotionKind, Physical, Sender};
@@ -36,7 +37,7 @@ fn database() -> TestDb {
 fn check_encoding(db: &TestDb, fragment: FragmentRef<'_>) {
     let encoded = fragment.encode(&mut Unbound::default());
     let tables: Vec<TableRef> =
-        encoded.tables.iter().map(|(id, _)| db.table(*id).unwrap().clone()).collect();
+        encoded.tables.iter().map(|(id, _)| db.table(*id).unwrap()).collect();
     let decoded = encoded.decode(&tables).unwrap().statement;
     let nodes = basalt_plan::fragment::nodes_of(decoded.plan.source().unwrap());
     assert_eq!(nodes.len(), fragment.nodes().len());
@@ -86,7 +87,8 @@ fn check(cases: &[(&str, &str)]) {
     let found: Vec<(&str, String)> =
         cases.iter().map(|(sql, _)| (*sql, motions(&db, sql))).collect();
     let wrong = found.iter().zip(cases).filter(|((_, found), (_, expected))| found != expected);
-    assert_eq!(wrong.map(|(found, _)| found).collect::<Vec<_>>(), [&("", String::new()); 0]);
+    let wrong: Vec<_> = wrong.map(|(found, _)| found).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 #[test]
