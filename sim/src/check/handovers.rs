@@ -47,12 +47,13 @@ impl HandoverCheck {
     }
 
     fn record(&mut self, now_ns: u64, host: u16, view: HandoverView) -> Result<(), String> {
-        let is_served = |_: &(GroupId, u64), freeze: &mut Freeze| {
-            (freeze.host == host || freeze.rows.destination == view.group)
-                && view.served.binary_search(&freeze.rows.bucket).is_ok()
-        };
-        let ended = self.freezes.extract_if(.., is_served);
-        self.ended.extend(ended.map(|(_, of)| Period { from_ns: of.since_ns, until_ns: now_ns }));
+        self.freezes.retain(|_, freeze| {
+            let is_served = (freeze.host == host || freeze.rows.destination == view.group)
+                && view.served.binary_search(&freeze.rows.bucket).is_ok();
+            self.ended
+                .extend(is_served.then_some(Period { from_ns: freeze.since_ns, until_ns: now_ns }));
+            !is_served
+        });
         if let Some(rows) = view.frozen {
             let attempt = (rows.source, rows.attempt);
             self.freezes.entry(attempt).or_insert(Freeze { host, rows, since_ns: now_ns });
