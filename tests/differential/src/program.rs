@@ -87,7 +87,11 @@ impl Programs {
             let key = divergence.key();
             match divergence.explanation() {
                 Some(reason) => report.record_explained(reason, &response(&divergence.replies[1])),
-                None => report.add_program(&key, || self.shrink(&program, transcript))?,
+                None => report.add_program(&key, || {
+                    // Shrinking can take minutes, and a run that is killed prints no report.
+                    eprintln!("difference in program {seed}, shrinking it: {key}");
+                    self.shrink(&program, transcript)
+                })?,
             }
         }
         Ok(())

@@ -91,6 +91,10 @@ impl Report {
         let key = key.unwrap_or_else(|| {
             format!("{}: {}", finding.difference, normalize(&finding.statement))
         });
+        if !self.groups.contains_key(&key) {
+            // A run that is killed prints no report.
+            eprintln!("difference in {}: {}", finding.difference, finding.statement);
+        }
         self.groups.entry(key).or_insert((0, finding)).0 += 1;
     }
 
