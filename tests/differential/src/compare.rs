@@ -10,6 +10,8 @@ const FIRST_USER_OID: u32 = 16384;
 /// The SQLSTATE for a canceled statement, which indicates a statement timeout.
 const CANCELED: &str = "57014";
 const UNSUPPORTED: &str = "0A000";
+/// The SQLSTATE class of internal errors and corrupted data.
+const INTERNAL_ERROR_CLASS: &str = "XX";
 const UNTYPED_INPUT: &str = "could not determine polymorphic type because input has type unknown";
 const FLOATS: [u32; 2] = [700, 701];
 const BPCHAR: u32 = 1042;
@@ -313,11 +315,15 @@ pub fn nearby_float([postgres, basalt]: &[QueryResponse; 2]) -> Option<String> {
 
 /// Returns the reason why `difference` between PostgreSQL's and Basalt's responses to `statement`
 /// is acceptable, or `None` if no known reason applies.
+/// An internal error in Basalt is never acceptable.
 pub fn explanation(
     statement: &str,
     [postgres, basalt]: [&QueryResponse; 2],
     difference: &Difference,
 ) -> Option<&'static str> {
+    if basalt.sqlstate().is_some_and(|state| state.starts_with(INTERNAL_ERROR_CLASS)) {
+        return None;
+    }
     let states = (postgres.sqlstate(), basalt.sqlstate());
     let by_text = KNOWN_STATEMENT_DIFFERENCES
         .iter()
@@ -395,4 +401,28 @@ fn normalized_rows(response: &QueryResponse) -> Vec<Vec<Option<String>>> {
     let mut rows: Vec<Vec<Option<String>>> = response.rows.iter().map(row).collect();
     rows.sort_unstable();
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed(sqlstate: &str, message: &str) -> QueryResponse {
+        let failure = Failure { sqlstate: sqlstate.into(), message: message.into() };
+        QueryResponse { failure: Some(failure), ..QueryResponse::default() }
+    }
+
+    fn is_explained(postgres: &QueryResponse, basalt: &QueryResponse) -> bool {
+        let found = difference(postgres, basalt, false).expect("the responses differ");
+        explanation("alter table t add c int", [postgres, basalt], &found).is_some()
+    }
+
+    #[test]
+    fn internal_errors_are_never_explained() {
+        let pending = "cannot ALTER TABLE \"t\" because it has pending trigger events";
+        for postgres in [failed("55006", pending), failed(CANCELED, "statement timeout")] {
+            assert!(is_explained(&postgres, &failed("22012", "division by zero")));
+            assert!(!is_explained(&postgres, &failed("XX001", "invalid row header")));
+        }
+    }
 }
