@@ -43,6 +43,9 @@ pub struct StoreReader<'a> {
     pub settings: &'a [SettingRow],
     /// The timestamp of the MVCC snapshot.
     snapshot_ts: Timestamp,
+    /// The number of bucket ownership changes at the snapshot, or `u64::MAX` if the caller checks
+    /// for later ones itself.
+    bucket_changes: u64,
     /// The wall-clock time in microseconds since 2000-01-01 UTC.
     now: i64,
     observed: Cell<LogIndex>,
@@ -119,6 +122,7 @@ impl<'a> StoreReader<'a> {
             user,
             settings,
             snapshot_ts,
+            bucket_changes: u64::MAX,
             now: 0,
             observed,
             overlay,
@@ -139,6 +143,12 @@ impl<'a> StoreReader<'a> {
     /// Sets the current time for virtual tables, in microseconds since 2000-01-01 UTC.
     pub fn with_time(self, now: i64) -> StoreReader<'a> {
         StoreReader { now, ..self }
+    }
+
+    /// Rejects reads of the buckets that have arrived since the ledger counted `bucket_changes`
+    /// ownership changes. Their rows have no older versions, so they may be newer than the snapshot.
+    pub fn with_bucket_changes(self, bucket_changes: u64) -> StoreReader<'a> {
+        StoreReader { bucket_changes, ..self }
     }
 
     /// Overlays the writes of a multi-statement transaction and records reads in its read set.
@@ -224,7 +234,8 @@ impl<'a> StoreReader<'a> {
     /// different version of the table, or if it does not serve the bucket.
     fn owner_of(&self, table: &TableDef, bucket: BucketId) -> SqlResult<&'a ShardReplica> {
         let shard = self.shard(table)?;
-        let is_local = shard.ledger.owns(bucket) || basalt_runtime::canary!(ServeForeignBucket);
+        let is_local = shard.ledger.has_owned_since(bucket, self.bucket_changes)
+            || basalt_runtime::canary!(ServeForeignBucket);
         if is_local { Ok(shard) } else { Err(SqlError::bucket_not_owned()) }
     }
 
@@ -307,7 +318,10 @@ impl Reader for StoreReader<'_> {
         } else {
             request.source.bucket()
         };
-        let has_all = bucket.map_or_else(|| ledger.owns_all(), |bucket| ledger.owns(bucket));
+        let has_all = match bucket {
+            Some(bucket) => ledger.has_owned_since(bucket, self.bucket_changes),
+            None => ledger.owns_all() && ledger.changes() <= self.bucket_changes,
+        };
         let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
         if !is_covered {
             return Err(SqlError::bucket_not_owned());

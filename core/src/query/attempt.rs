@@ -45,6 +45,8 @@ pub struct StatementAttempt<'a> {
     /// The number of outbound bucket migrations at the start of the attempt. See
     /// `Ledger::departures`.
     departures: u64,
+    /// The number of bucket ownership changes at the start of the attempt.
+    bucket_changes: u64,
     /// The pin on the snapshot, taken when the attempt first waits or outlasts a time slice.
     pub snapshot_pin: Option<SnapshotPin>,
     /// The highest log index of any data that the attempt has observed.
@@ -69,8 +71,6 @@ pub struct FollowerRead {
     /// Whether the attempt reads its transaction's snapshot, which precedes the commit of every
     /// transaction that is still prepared.
     pub is_pinned: bool,
-    /// The number of bucket ownership changes at the start of the attempt.
-    bucket_changes: u64,
 }
 
 /// The state that keeps a statement's snapshot valid across time slices.
@@ -162,8 +162,7 @@ impl<'a> StatementAttempt<'a> {
     ) -> SqlResult<StatementAttempt<'a>> {
         let shard = state.shard.as_ref().ok_or_else(starting)?;
         let read_ts = pinned.unwrap_or_else(|| shard.newest_timestamp());
-        let read =
-            FollowerRead { is_pinned: pinned.is_some(), bucket_changes: shard.ledger.changes() };
+        let read = FollowerRead { is_pinned: pinned.is_some() };
         let attempt = StatementAttempt::new(state, statement, read_ts, ConstraintModes::default())?;
         Ok(StatementAttempt { follower: Some(read), ..attempt })
     }
@@ -185,6 +184,7 @@ impl<'a> StatementAttempt<'a> {
             term: None,
             follower: None,
             departures: 0,
+            bucket_changes: state.shard.as_ref().map_or(0, |shard| shard.ledger.changes()),
             snapshot_pin: None,
             observed: LogIndex(0),
             slice_rows: state.config.limits.slice_rows,
@@ -245,6 +245,7 @@ impl<'a> StatementAttempt<'a> {
         let reader = StoreReader::new(shard, &ring, context.user, settings, at);
         let reader = reader
             .with_time(self.time)
+            .with_bucket_changes(self.bucket_changes)
             .with_overlay(overlay)
             .with_access(touches)
             .view_context(known, &context.objects);
@@ -302,9 +303,9 @@ impl State {
     /// Returns whether `attempt` runs on a follower that has since installed a Raft snapshot or
     /// applied a bucket migration, neither of which keeps old row versions.
     pub fn has_lost_follower_snapshot(&self, attempt: &StatementAttempt<'_>) -> bool {
-        let (Some(read), Some(shard)) = (attempt.follower, &self.shard) else { return false };
+        let (Some(_), Some(shard)) = (attempt.follower, &self.shard) else { return false };
         let is_replaced = |pin: &SnapshotPin| !shard.store.owns_pin(&pin.gc_pin);
-        shard.ledger.changes() != read.bucket_changes
+        shard.ledger.changes() != attempt.bucket_changes
             || attempt.snapshot_pin.as_ref().is_some_and(is_replaced)
     }
 

@@ -157,6 +157,32 @@ fn handover_waits_for_long_transactions_without_delaying_other_clients() {
 }
 
 #[test]
+fn statement_does_not_read_a_bucket_that_arrived_after_its_snapshot() {
+    let mut cluster = Cluster::new();
+    let to = 1 - cluster.owner();
+    let id = accounts_in(&cluster.world, to + 1).next().unwrap();
+    // The second bucket depends on the first row, so the statement starts on the destination.
+    let total = format!(
+        "select 'n' || balance + (select v from t where w = a.w and id = 1) || '.' \
+         from (select balance, 1 + length(pg_sleep(2)::text) as w \
+               from account where id = {id} offset 0) a"
+    );
+    cluster.world.query(to, B, &total);
+    cluster.world.run(Duration::from_millis(10));
+    let transfer = format!(
+        "update account set balance = balance - 7 where id = {id}; \
+         update t set v = 7 where w = 1 and id = 1"
+    );
+    cluster.timed(0, A, &transfer, "UPDATE 1");
+    cluster.start();
+    cluster.run_until(|cluster| cluster.owner() == to);
+    assert!(!is_answered(&cluster.world, to, B));
+    cluster.run_until(|cluster| is_answered(&cluster.world, to, B));
+    assert!(cluster.world.received(to, B, "n100."), "{:?}", cluster.world.response(to, B));
+    cluster.check_settled();
+}
+
+#[test]
 fn handover_aborts_a_transaction_only_after_its_timeout() {
     let mut cluster = Cluster::new();
     let update = "update t set v = 1 where w = 1 and id = 1";

@@ -166,6 +166,8 @@ pub struct Ledger {
     changes: u64,
     /// The bucket of each recent ownership change, oldest first.
     changed: VecDeque<BucketId>,
+    /// The value of `changes` right after the latest ownership change of each bucket.
+    last_change: BTreeMap<BucketId, u64>,
     /// See [`Ledger::departures`].
     departures: u64,
     /// See [`Ledger::copied_at`].
@@ -346,6 +348,13 @@ impl Ledger {
         let logged = self.buckets.get(&bucket).map(|held| held.state == OwnershipState::Owned);
         logged.unwrap_or_else(|| self.is_initial_owner())
             && (!self.frozen.contains(&bucket) || basalt_runtime::canary!(ServeLeavingBucket))
+    }
+
+    /// Returns whether this replica set has served `bucket` ever since [`Ledger::changes`] returned
+    /// `changes`.
+    pub fn has_owned_since(&self, bucket: BucketId, changes: u64) -> bool {
+        let is_unchanged = || self.last_change.get(&bucket).is_none_or(|last| *last <= changes);
+        self.owns(bucket) && (self.changes <= changes || is_unchanged())
     }
 
     /// Stops serving `buckets` until they are given away or [thawed](Ledger::thaw). Panics unless
@@ -551,6 +560,7 @@ impl Ledger {
     /// Records that this replica set has started or stopped serving `bucket`.
     fn record_change(&mut self, bucket: BucketId) {
         self.changes += 1;
+        self.last_change.insert(bucket, self.changes);
         self.changed.push_back(bucket);
         if self.changed.len() > CHANGE_HISTORY_MAX {
             self.changed.pop_front();
