@@ -6,7 +6,7 @@ use super::distributed::{bucket_of, one_account_per_set, served_buckets};
 use super::rebalance::start_migration;
 use super::transactions::{run_script, three_clients};
 use super::*;
-use crate::rpc::message::ShardRequest;
+use crate::rpc::message::{Response, ResponseKind, ShardRequest};
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -460,6 +460,32 @@ fn queries_over_several_replica_sets_run_on_followers() {
     reader.expect(world, TOTAL, "n5100");
     reader.expect(world, &format!("{one}; commit"), "n102");
     reader.expect(world, TOTAL, "n5150");
+    assert_released(world);
+}
+
+#[test]
+fn global_snapshot_survives_a_follower_that_fails_while_it_streams() {
+    let TwoSets { mut world, reader, leaders: [writer, _], .. } = TwoSets::new();
+    let world = &mut world;
+    let fill = "insert into account select generate_series(51, 2000), 100";
+    writer.expect(world, fill, "INSERT 0 1950");
+    reader.expect(world, &format!("begin read only; {TOTAL}"), "n200000");
+    writer.expect(world, "delete from account where id <= 10", "DELETE 10");
+    let is_leader = |at: &usize| world.leaders(GroupId(2)) == [*at];
+    let holder = (3..6).find(|at| !is_leader(at) && world.usage(*at).transactions > 0).unwrap();
+    // This makes the blocks of its stream small.
+    let instance = world.nodes[holder].instance.as_ref().unwrap();
+    instance.state.borrow_mut().config.limits.spill_from = 20_000;
+    world.nodes[holder].drops_outgoing =
+        |body| matches!(body, Body::Response(Response { kind: ResponseKind::Batch(_), .. }));
+    reader.send(world, "select * from account");
+    world.run(Duration::from_millis(200));
+    assert_eq!(world.usage(holder).streams, 1);
+    world.kill(holder);
+    world.run(Duration::from_secs(15));
+    let response = reader.wait(world);
+    assert!(response.contains("SELECT 2000"), "{response:?}");
+    reader.expect(world, &format!("{TOTAL}; commit"), "n200000");
     assert_released(world);
 }
 
