@@ -221,14 +221,13 @@ fn copy_target(context: &SessionContext, group: GroupId) -> Option<Target> {
 
 /// The outcome of offering a statement to followers.
 pub enum FollowerOutcome {
-    Done(SqlResult<CommandTag>),
+    /// The follower `target` has executed the statement.
+    Done { target: Target, result: SqlResult<CommandTag> },
     /// The statement needs the rows of several replica sets.
     Distributed,
     /// No follower has served the statement. `has_waited` is set the first time that some were
     /// tried, because that time must not count toward the wait for a leader.
-    Declined {
-        has_waited: bool,
-    },
+    Declined { has_waited: bool },
 }
 
 /// The router of one statement that may use followers. Its policy also applies to the statement's
@@ -260,7 +259,8 @@ impl<'a> FollowerRouter<'a> {
     pub async fn execute(&mut self, route: Route, rows: &mut RowWriter<'_>) -> FollowerOutcome {
         let context = self.call.context;
         if let Some(target) = exclusive_target(context) {
-            return FollowerOutcome::Done(self.continue_exclusive(target, rows).await);
+            let result = self.continue_exclusive(target, rows).await;
+            return FollowerOutcome::Done { target, result };
         }
         let Route::One(group) = route else {
             context.reads.ticket.set(None);
@@ -283,7 +283,9 @@ impl<'a> FollowerRouter<'a> {
                         1;
                     break;
                 }
-                Some(result) => return FollowerOutcome::Done(self.finish(target, result)),
+                Some(result) => {
+                    return FollowerOutcome::Done { target, result: self.finish(target, result) };
+                }
             }
             rows.restart();
         }

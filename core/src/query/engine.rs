@@ -433,6 +433,14 @@ enum ExecutionResult {
 }
 
 impl ExecutionResult {
+    /// Returns the `result` of a statement that involved other instances, with the warnings that
+    /// `effects` has collected.
+    fn remote(result: SqlResult<CommandTag>, effects: &SideEffects) -> ExecutionResult {
+        let notices = as_notices(effects.take_warnings());
+        let result = result.map(|tag| CommandCompletion { tag: tag.into(), notices });
+        ExecutionResult::Remote(Outcome { result, barrier: None })
+    }
+
     /// Returns whether this is the result of a write that affected at least one row.
     fn has_changed_rows(&self) -> bool {
         let tag: Tag = match self {
@@ -560,7 +568,14 @@ async fn execute_on_leader(
         remote_route.set(Some(route));
         if let Some(followers) = &mut followers {
             match Box::pin(followers.execute(route, rows)).await {
-                FollowerOutcome::Done(result) => return ExecutionResult::Local((result, None)),
+                FollowerOutcome::Done { target, result } => {
+                    if target.follower == instance.borrow().instance_id() {
+                        remote_route.set(None);
+                        return ExecutionResult::Local((result, None));
+                    }
+                    remote_route.set(Some(Route::One(target.group)));
+                    return ExecutionResult::remote(result, effects);
+                }
                 FollowerOutcome::Distributed => {
                     is_distributed = true;
                     continue;
@@ -588,9 +603,7 @@ async fn execute_on_leader(
                 wait::pause(instance).await;
                 continue;
             }
-            let notices = as_notices(effects.take_warnings());
-            let result = done.map(|tag| CommandCompletion { tag: tag.into(), notices });
-            return ExecutionResult::Remote(Outcome { result, barrier: None });
+            return ExecutionResult::remote(done, effects);
         };
         let runs_locally = {
             let state = instance.borrow();

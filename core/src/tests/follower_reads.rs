@@ -195,6 +195,25 @@ fn nearest_replica_serves_the_read() {
 }
 
 #[test]
+fn read_on_another_instance_counts_as_forwarded() {
+    let (mut world, [follower, _, leader]) = one_set();
+    leader.expect(&mut world, "set read_preference = replica", "SET");
+    let counters = |world: &World, client: Client| {
+        let routing = metrics(world, client.at).routing;
+        [routing.local_statements, routing.forwarded_statements]
+    };
+    for (client, expected) in [(follower, [1, 0]), (leader, [0, 1])] {
+        let before = counters(&world, client);
+        client.expect(&mut world, SUM, "n60");
+        let after = counters(&world, client);
+        assert_eq!([after[0] - before[0], after[1] - before[1]], expected);
+    }
+    assert_eq!((0..3).map(|at| metrics(&world, at).follower_reads).sum::<u64>(), 2);
+    leader.expect(&mut world, "set routing_notices = on", "SET");
+    leader.expect(&mut world, SUM, "forwarded");
+}
+
+#[test]
 fn staleness_is_bounded_unless_it_is_unlimited() {
     let (mut world, [reader, other, writer]) = one_set();
     reader.expect(&mut world, "set max_staleness = '1s'", "SET");
