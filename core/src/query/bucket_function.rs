@@ -13,8 +13,8 @@ impl State {
     /// the table is NULL.
     ///
     /// # Errors
-    /// `42809` if the relation is not a sharded table, `22023` for a wrong number of values, or a
-    /// data exception if a value does not fit its column.
+    /// `42809` if the relation is not a sharded table or has a hidden distribution key, `22023` for
+    /// a wrong number of values, or a data exception if a value does not fit its column.
     pub fn bucket_id(&self, statement: &Statement<'_>, args: &[Datum]) -> SqlResult<Datum> {
         let [Datum::Object { oid, name }, key @ ..] = args else { return Ok(Datum::Null) };
         let ring = self.ring_for(statement.context)?;
@@ -25,6 +25,10 @@ impl State {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         };
         let columns = table.distribution_columns();
+        if columns.iter().any(|at| table.columns[usize::from(*at)].hidden) {
+            let message = format!("\"{name}\" is distributed by a hidden key");
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
         if key.len() != columns.len() {
             return Err(wrong_key_length(table));
         }

@@ -187,7 +187,7 @@ fn bucket_id_hashes_a_key_as_its_table_does() {
     session.run(world, SCHEMA);
     session.run(
         world,
-        "create table price (p numeric(5, 1) primary key);
+        "create table price (p numeric(5, 1) primary key); create table keyless (n int);
          create table event (at timestamptz primary key); set timezone = 'Asia/Tokyo'",
     );
     for (call, expected) in [
@@ -202,6 +202,7 @@ fn bucket_id_hashes_a_key_as_its_table_does() {
         ("bucket_id('item', 'one')", "22P02"),
         ("bucket_id('line', 'lol')", "22023"),
         ("bucket_id('currency', 'EUR')", "42809"),
+        ("bucket_id('keyless', 1)", "42809"),
         ("bucket_id('pg_class', 1)", "42809"),
         ("bucket_id('missing', 1)", "42P01"),
     ] {
