@@ -10,7 +10,8 @@ use basalt_base::{Wire, limits};
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
-use super::function;
+use super::function::{self, Function};
+use super::functions::json;
 use super::operator::OperatorAction;
 use super::tree::{CaseArm, CompareOp, Expr, Truth};
 
@@ -265,6 +266,16 @@ fn decode_operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Ve
     (0..count).map(|_| decode(r, depth)).collect()
 }
 
+/// Returns whether a call of `function` may have `count` arguments, including hidden ones.
+fn accepts_argument_count(function: &Function, count: usize) -> bool {
+    match function.oid {
+        json::RECORD => count.is_multiple_of(2),
+        oid if json::takes_type_oid(oid) => count == function.args.len() + 1,
+        _ if function.variadic => count >= function.args.len(),
+        _ => count == function.args.len(),
+    }
+}
+
 fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
     let Some(depth) = depth.checked_sub(1) else {
         return invalid("nesting is too deep");
@@ -289,12 +300,7 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
             };
             let count = r.varint_as()?;
             let args = decode_operands(r, count, depth)?;
-            let fits = if function.variadic {
-                args.len() >= function.args.len()
-            } else {
-                args.len() == function.args.len()
-            };
-            if !fits {
+            if !accepts_argument_count(function, args.len()) {
                 return invalid("wrong number of function arguments");
             }
             Expr::Call { function, args }
@@ -431,6 +437,22 @@ mod tests {
             r.finish().unwrap();
         }
         assert_eq!(tags.len(), usize::from(CASE_OPERAND) + 1, "samples must cover every node kind");
+    }
+
+    #[test]
+    fn calls_with_hidden_arguments_round_trip() {
+        let mut b = ExprBuilder::default();
+        let array = || Expr::column(0, SqlType::TextArray);
+        for expr in [
+            b.call("to_json", vec![array()]).unwrap(),
+            b.call("to_jsonb", vec![array()]).unwrap(),
+            b.call("array_to_json", vec![array()]).unwrap(),
+            b.call("json_build_array", vec![array()]).unwrap(),
+            b.json_record(vec![("tags".to_owned(), array())]).unwrap(),
+            b.json_record(Vec::new()).unwrap(),
+        ] {
+            assert_eq!(Expr::from_bytes(expr.to_bytes()).unwrap(), expr);
+        }
     }
 
     #[test]

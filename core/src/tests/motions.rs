@@ -136,6 +136,8 @@ const STATEMENTS: &[&str] = &[
     "select sum(1 / (k - 5)) from a",
     "set timezone = 'Asia/Tokyo'",
     "select min(to_timestamp(id)::text), bool_and(v <> current_user) from a",
+    "select id, json_agg(to_timestamp(k) order by n) from b group by id order by id",
+    "select to_jsonb(a), json_build_object('k', k), array_to_json(array[k]) from a order by id",
     "begin",
     "insert into child select id, 0, 5 from a",
     "insert into child select id - 40, n + 1, 6 from b where id > 40",

@@ -9,10 +9,11 @@ use basalt_types::{Datum, SqlType};
 use super::{CastContext, ExprBuilder};
 use crate::aggregate::Aggregate;
 use crate::function::{self, Function};
-use crate::functions::json::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
+use crate::functions::json::{
+    ARRAY_TO_JSON, PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
+};
 use crate::tree::Expr;
 
-const ARRAY_TO_JSON: u32 = 3153;
 /// The OID of `array_to_json(array, pretty)`, which can put each element on its own line.
 const ARRAY_TO_LINES: u32 = 3154;
 const BUILD_ARRAY: [u32; 2] = [3198, 3271];

@@ -26,6 +26,8 @@ use crate::function::{ANY, ANY_ARRAY, Function, row};
 pub const TO_JSON: u32 = 3176;
 /// The OID of `to_jsonb(value, type)`, which returns NULL for NULL.
 pub const TO_JSONB: u32 = 3787;
+/// The OID of `array_to_json(array, type)`.
+pub const ARRAY_TO_JSON: u32 = 3153;
 /// The OID of the internal `json_value(value, type)`, which renders a value as JSON and NULL as
 /// JSON null.
 pub const TO_VALUE: u32 = 16_370;
@@ -52,7 +54,7 @@ pub(super) static ROWS: &[Function] = &[
     row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
         render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text)
     }).non_strict(),
-    row(3153, "array_to_json", &[ANY_ARRAY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
+    row(ARRAY_TO_JSON, "array_to_json", &[ANY_ARRAY], JSON, |a, c| to_json(a, c).map(Datum::text)).stable(),
     row(3200, "json_build_object", &[ANY], JSON, |a, _| build_object(a, "json_build_object").map(Datum::text)).non_strict().variadic(),
     row(3273, "jsonb_build_object", &[ANY], JSONB, |a, _| canonical(&build_object(a, "jsonb_build_object")?).map(Datum::text)).non_strict().variadic(),
     row(3201, "json_build_object", &[], JSON, |_, _| Ok(Datum::text("{}"))),
@@ -70,6 +72,11 @@ pub(super) static ROWS: &[Function] = &[
 /// The OID of PostgreSQL's `record` type. The JSON conversion functions take a value and its type
 /// OID, and this OID tells them that the value is a row that has already been rendered as JSON.
 pub const RECORD_TYPE: u32 = 2249;
+
+/// Returns whether calls of the function `oid` have a type OID after their declared argument.
+pub fn takes_type_oid(oid: u32) -> bool {
+    [TO_JSON, TO_JSONB, ARRAY_TO_JSON, TO_VALUE, TO_ELEMENT].contains(&oid)
+}
 
 fn type_of(args: &[Datum]) -> SqlResult<SqlType> {
     let oid = u32::try_from(integer(args, 1)?).ok();

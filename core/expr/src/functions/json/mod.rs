@@ -20,7 +20,10 @@ mod modify;
 mod path;
 mod record;
 
-pub use construct::{PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
+pub use construct::{
+    ARRAY_TO_JSON, PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
+    takes_type_oid,
+};
 
 use basalt_base::SqlResult;
 use basalt_types::json::unescape;
