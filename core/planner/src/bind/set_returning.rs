@@ -15,7 +15,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_parser::{Stmt, fold, parse_cached};
-use basalt_plan::logical::{ProjectSet, SetExpansion};
+use basalt_plan::logical::{Join, JoinKind, ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
@@ -281,9 +281,13 @@ impl Binder<'_> {
             self.require_built_in(&call.name);
             let value = self.exprs.call(&call.name, args)?;
             column(&call.name, value.ty());
-            let inputs = left.types().into_iter().enumerate();
-            let exprs = inputs.map(|(index, ty)| Expr::column(index, ty)).chain([value]).collect();
-            let plan = Logical::Project { input: Box::new(left), exprs };
+            let runs_once = is_uncorrelated_volatile(&[&value]);
+            let plan = join_call(left, runs_once, |input| {
+                let inputs = input.types().into_iter().enumerate();
+                let exprs =
+                    inputs.map(|(index, ty)| Expr::column(index, ty)).chain([value]).collect();
+                Logical::Project { input: Box::new(input), exprs }
+            });
             return Ok((plan, function_scope(columns, call)?));
         }
         for (at, row) in sets.iter().enumerate() {
@@ -292,13 +296,17 @@ impl Binder<'_> {
         if call.with_ordinality {
             column("ordinality", SqlType::Int8);
         }
-        let expand = ProjectSet {
-            input: Box::new(left),
-            sets,
-            with_ordinality: call.with_ordinality,
-            keeps_empty: is_left_join,
-        };
-        Ok((Logical::ProjectSet(expand), function_scope(columns, call)?))
+        let arrays: Vec<&Expr> = sets.iter().map(|set| &set.array).collect();
+        let runs_once = is_uncorrelated_volatile(&arrays);
+        let plan = join_call(left, runs_once, |input| {
+            Logical::ProjectSet(ProjectSet {
+                input: Box::new(input),
+                sets,
+                with_ordinality: call.with_ordinality,
+                keeps_empty: is_left_join,
+            })
+        });
+        Ok((plan, function_scope(columns, call)?))
     }
 
     /// Binds the output column `field` of the record-returning function `name`, called with the
@@ -328,6 +336,22 @@ impl Binder<'_> {
             _ => self.srf_array(name, vec![arg]),
         }
     }
+}
+
+/// Returns whether `exprs`, which make up a function call in `FROM`, are volatile and reference no
+/// preceding table. PostgreSQL evaluates such a call once, and not once per row of those tables.
+fn is_uncorrelated_volatile(exprs: &[&Expr]) -> bool {
+    exprs.iter().any(|expr| expr.is_volatile()) && !exprs.iter().any(|expr| expr.reads_columns())
+}
+
+/// Joins `left` with the rows of a function call, whose columns `append` adds to the rows of a plan.
+/// With `runs_once`, all rows of `left` share one evaluation of the call.
+fn join_call(left: Logical, runs_once: bool, append: impl FnOnce(Logical) -> Logical) -> Logical {
+    if !runs_once || left.is_one_row() {
+        return append(left);
+    }
+    // In a left join, `append` keeps its input row even if the call returns no rows.
+    Logical::Join(Join::new(JoinKind::Inner, left, append(Logical::one_row()), Vec::new()))
 }
 
 /// Returns the scope that exposes the output `columns` of a function `call` in `FROM`, with the
