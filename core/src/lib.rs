@@ -16,9 +16,9 @@
 //! | `txn` | commits, lock waits, two-phase commit and global snapshots |
 //! | `follower` | reads on followers: read indexes, the choice of a replica, and fallback |
 //! | `ddl` | catalog changes, table rewrites and constraint validation |
-//! | `advisory` | cluster-wide advisory locks and `LOCK TABLE` |
+//! | `advisory` | cluster-wide advisory locks |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
-//! | `rebalance` | the bucket map and bucket migration |
+//! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
 //! | `membership` | startup, recovery, joining, status reports and shutdown |
 //! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
 //! | `governor` | execution of the governor's steps on the ring leader |

@@ -6,7 +6,7 @@
 //! If one replica set owns all data, routing is trivial. Otherwise the statement is dry-run against
 //! an empty database that records the buckets accessed. The result is a lower bound, because real
 //! rows can lead to further buckets, and because the dry run stops at the first function call that
-//! has a side effect. `nextval` has none if its values were [taken](super::sequence_prefetch) before.
+//! has a side effect. `nextval` has none if its values were [prefetched](super::sequence_prefetch).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -24,7 +24,7 @@ use basalt_shard::transactions::BucketUser;
 /// How long the gate may stay closed at first. The limit grows if transactions typically take
 /// longer.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// After the gate was closed in vain, it stays open for this many times as long.
+/// If the gate reopens without a handover, it stays open this many times as long as it was closed.
 const COOLDOWN_FACTOR: u32 = 9;
 
 /// The inputs of [`Drain::update`], other than the users.

@@ -12,6 +12,7 @@
 //! | [`throttle`] | slowing down writers that outpace the copy |
 //! | [`handover`] | the change of owner in both logs and in the ring |
 //! | [`destination`] | receiving rows, and discarding abandoned copies |
+//! | [`global_copies`] | the copy of the global tables on each replica set |
 
 pub mod admission;
 pub mod bucket_map;

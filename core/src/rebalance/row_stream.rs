@@ -175,7 +175,7 @@ impl<'a> RowStream<'a> {
     ) -> SqlResult<ShardRequest> {
         let RowBatch { cleared, rows, .. } = batch;
         let shard = self.source(state)?;
-        // The last part vouches for the earlier ones, so it names every table.
+        // The last part confirms that the earlier ones are current, so it names every table.
         let all = shard.store.tables().map(|table| table.id).filter(|_| is_last);
         let tables: BTreeSet<_> =
             rows.iter().map(|row| row.table).chain(cleared.iter().copied()).chain(all).collect();

@@ -129,7 +129,7 @@ pub async fn run(
         basalt_runtime::sometimes!("statement: distributed retry after a conflict");
         rows.restart();
         match is_moving {
-            // Outwait the handover instead of escalating to a global snapshot.
+            // Wait for the handover instead of escalating to a global snapshot.
             true => wait::pause(instance).await,
             false => back_off(instance, attempts).await,
         }

@@ -57,7 +57,7 @@ pub struct RemoteRowCache {
     /// The non-blocking row locks that remain to be tried, and the results of the others.
     queued_locks: RefCell<BTreeSet<RowLocator>>,
     locks: RefCell<BTreeMap<RowLocator, bool>>,
-    /// The replica sets that hold the writes of a DML fragment, with the size of those.
+    /// The replica sets that hold the writes of a DML fragment, each with their total size.
     pub held_writes: RefCell<Vec<(GroupId, Traffic)>>,
     /// The stored rows that the statement has read since this was last taken.
     pub fetched: Cell<Traffic>,
