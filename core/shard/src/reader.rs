@@ -146,7 +146,7 @@ impl<'a> StoreReader<'a> {
     }
 
     /// Rejects reads of the buckets that have arrived since the ledger counted `bucket_changes`
-    /// ownership changes. Their rows have no older versions, so they may be newer than the snapshot.
+    /// ownership changes. Their rows have no older versions, so they may postdate the snapshot.
     pub fn with_bucket_changes(self, bucket_changes: u64) -> StoreReader<'a> {
         StoreReader { bucket_changes, ..self }
     }

@@ -685,7 +685,7 @@ fn comparable(
 ) -> Result<(Vec<String>, ExecOutcome), SqlState> {
     let (rows, outcome) = result.as_ref().map_err(|error| error.state)?;
     let mut rows: Vec<String> = rows.iter().map(|row| format!("{row:?}")).collect();
-    if matches!(&prepared.plan, Plan::Query(plan) if loses_order(plan)) {
+    if prepared.plan.source().is_some_and(loses_order) {
         rows.sort_unstable();
     }
     Ok((rows, outcome.clone()))

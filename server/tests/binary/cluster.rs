@@ -15,11 +15,12 @@ fn demo_serves_statements_and_keeps_data_across_restart() {
     assert!(printed.starts_with("count\n2\nERROR:  "), "{printed}");
     let dump = "create table c (id int primary key, v text);\n\
                 --\n-- Data for c\n--\n\nCOPY public.c (id, v) FROM stdin;\n1\ta;b\n2\t\\N\n\\.\n\n\
-                copy c to stdout;";
+                copy (select * from c order by id) to stdout;";
     assert_eq!(demo.admin(dump), (true, "1\ta;b\n2\t\\N\n".to_owned()));
     let (succeeded, printed) = demo.admin("copy c from stdin;\n3\tcut off\n");
     assert!(!succeeded && printed.contains("missing end-of-data marker"), "{printed}");
-    let (succeeded, printed) = demo.admin("copy d from stdin;\n1\tx\n\\.\ncopy c to stdout;");
+    let (succeeded, printed) =
+        demo.admin("copy d from stdin;\n1\tx\n\\.\ncopy (select * from c order by id) to stdout;");
     assert!(!succeeded && printed.starts_with("1\ta;b\n2\t\\N\nERROR:  "), "{printed}");
     assert_eq!(printed.matches("ERROR").count(), 1, "COPY data ran as SQL: {printed}");
     assert!(demo.interrupt());

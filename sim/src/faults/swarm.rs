@@ -29,6 +29,7 @@ const PLANNED_ELSEWHERE: &[FaultKind] = &[
     FaultKind::PauseAtStep,
     FaultKind::KillAtStep,
     FaultKind::CutAtStep,
+    FaultKind::QuorumLoss,
 ];
 
 /// Returns the survivable fault kinds in `areas`, except those that scenarios schedule separately.

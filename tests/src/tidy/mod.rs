@@ -74,7 +74,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "reload",
             "secret",
             "tls",
-            "expel",
+            "membership",
             "process",
             "status",
             "demo",

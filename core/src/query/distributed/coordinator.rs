@@ -178,8 +178,8 @@ async fn run_in_transaction(
     let may_take_snapshot = may_take_snapshot(&statement);
     // Until the client has seen a row, the transaction can start over after any conflict.
     let may_start_over = may_take_snapshot && parts.is_empty();
-    // A query on a global snapshot cannot conflict, but it loses the rows that a failed follower had
-    // yet to send. The leaders still have the snapshot.
+    // A query on a global snapshot cannot conflict, but it loses the rows that a failed follower
+    // had yet to send. The leaders still have the snapshot.
     let is_repeatable = transaction.has_global_snapshot() && is_read_only(statement.prepared);
     let may_retry = |error: &SqlError| match may_start_over {
         _ if !statement.side_effects.is_reversible() => false,

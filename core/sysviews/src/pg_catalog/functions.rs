@@ -10,9 +10,7 @@
 mod function_deparse;
 mod oid_aliases;
 mod privileges;
-mod stored_text;
-
-pub(super) use stored_text::default_display;
+pub(super) mod stored_text;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;

@@ -16,7 +16,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::constraints::check_columns;
 use super::deparse::{condition, view_definition};
-use super::functions::default_display;
+use super::functions::stored_text::default_display;
 use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};

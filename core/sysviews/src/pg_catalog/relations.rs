@@ -19,7 +19,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::acl::stored_acl;
 use super::deparse::{create_index, view_definition};
-use super::functions::default_display;
+use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
     HEAP, IndexInfo, access_method, alignment, collation, constraints, is_by_value, schema_oid,

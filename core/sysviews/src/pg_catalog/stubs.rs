@@ -18,7 +18,7 @@ use basalt_types::user_type::TypeDef;
 use basalt_types::{Datum, SqlType, stored_name};
 
 use super::acl::format_acl;
-use super::functions::default_display;
+use super::functions::stored_text::default_display;
 use super::information_schema::{
     can_see_column, character_lengths, datetime_precision, foreign_keys, key_constraints,
     numeric_sizes, rights, type_schema, yes_or_no,

@@ -17,7 +17,7 @@ use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
 use super::acl::stored_acl;
-use super::functions::default_display;
+use super::functions::stored_text::default_display;
 use super::{
     C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
     storage, table,

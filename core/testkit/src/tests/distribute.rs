@@ -43,7 +43,17 @@ fn check_encoding(db: &TestDb, fragment: FragmentRef<'_>) {
     assert_eq!(nodes.len(), fragment.nodes().len());
     for (decoded, node) in nodes.into_iter().zip(fragment.nodes()) {
         assert_eq!(decoded.output_types(), node.output_types());
-        assert!(!node.inputs().is_empty() || format!("{decoded:?}") == format!("{node:?}"));
+        match (decoded, node) {
+            // The other fields of a scan serve only planning and `EXPLAIN`.
+            (Physical::Scan(decoded), Physical::Scan(scan)) => assert_eq!(
+                (decoded.table.id, &decoded.access, &decoded.filter, &decoded.columns),
+                (scan.table.id, &scan.access, &scan.filter, &scan.columns)
+            ),
+            _ if node.inputs().is_empty() => {
+                assert_eq!(format!("{decoded:?}"), format!("{node:?}"))
+            }
+            _ => {}
+        }
     }
 }
 
