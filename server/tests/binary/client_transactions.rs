@@ -5,7 +5,7 @@ use std::time::Duration;
 use basalt_client::{
     Client, Config, Error, IsolationLevel, SqlState, Transaction, TransactionOptions,
 };
-use tokio::sync::Barrier;
+use tokio::sync::{Barrier, Notify};
 
 use crate::process_cluster::{Cluster, run};
 
@@ -41,13 +41,15 @@ fn transactions_are_retried_or_rolled_back() {
         assert!(Client::connect(second_seed.parse().unwrap()).await.unwrap().is_basalt());
 
         // The commit is sent to a process that never reads it.
-        let process = &cluster.processes[0];
+        let (process, stopped) = (&cluster.processes[0], &Notify::new());
         let body = |tx: Transaction| async move {
             tx.execute(ADD, &[&1, &1]).await?;
             process.signal("-STOP");
+            stopped.notify_one();
             Ok(())
         };
         let kill = async {
+            stopped.notified().await;
             tokio::time::sleep(Duration::from_secs(1)).await;
             process.signal("-KILL");
         };

@@ -32,6 +32,6 @@ fn demo_serves_statements_and_keeps_data_across_restart() {
     while demo.admin(online) != (true, "count\n3\n".to_owned()) {
         assert!(start.elapsed() < std::time::Duration::from_secs(20), "{:?}", demo.admin(online));
     }
-    assert_eq!(demo.admin("select id from t;"), (true, "id\n1\n2\n".to_owned()));
+    assert_eq!(demo.admin("select id from t order by id;"), (true, "id\n1\n2\n".to_owned()));
     assert!(demo.interrupt());
 }

@@ -68,6 +68,10 @@ impl FaultBudget {
             {
                 continue;
             }
+            // An operator recovers from the loss of one of two replicas, which loses no data.
+            if fault.kind == FaultKind::QuorumLoss && topology.replica_set_size() == 2 {
+                continue;
+            }
             match fault.kind.damage() {
                 Damage::BeyondBudget => return false,
                 Damage::None if fault.kind == FaultKind::LateJoin => affected.extend(&fault.nodes),
