@@ -303,7 +303,14 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     // Global tables.
     (hot("hot-calm", Bank, |plan| is_sharded(plan) && is_global(plan)), &["SkipGlobalCopy"]),
-    (ordinary("membership", |plan| is_sharded(plan) && is_global(plan)), &["MissNewGlobalCopy"]),
+    (
+        ordinary("membership", |plan| {
+            // Writers must learn of a new copy late, which takes distant data centers.
+            let is_distant = plan.topology.latency_us.iter().flatten().any(|us| *us > 30_000);
+            is_sharded(plan) && is_global(plan) && is_distant && plan.topology.nodes.len() >= 5
+        }),
+        &["MissNewGlobalCopy"],
+    ),
     // Bucket migrations.
     (hot("hot-moves", Inserts, only_migrates), &["ServeLeavingBucket", "MoveDropsRow"]),
     (

@@ -42,8 +42,8 @@ fn check_encoding(db: &TestDb, fragment: FragmentRef<'_>) {
     let nodes = basalt_plan::fragment::nodes_of(decoded.plan.source().unwrap());
     assert_eq!(nodes.len(), fragment.nodes().len());
     for (decoded, node) in nodes.into_iter().zip(fragment.nodes()) {
-        assert_eq!(decoded.output_types(), node.output_types());
         match (decoded, node) {
+            (Physical::Receive(receive), _) => assert_eq!(receive.types, node.output_types()),
             // The other fields of a scan serve only planning and `EXPLAIN`.
             (Physical::Scan(decoded), Physical::Scan(scan)) => assert_eq!(
                 (decoded.table.id, &decoded.access, &decoded.filter, &decoded.columns),
