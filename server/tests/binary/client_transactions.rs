@@ -40,7 +40,10 @@ fn transactions_are_retried_or_rolled_back() {
         let second_seed = cluster.url(0).replace('@', "@127.0.0.1:1,");
         assert!(Client::connect(second_seed.parse().unwrap()).await.unwrap().is_basalt());
 
-        // The commit is sent to a process that never reads it.
+        // The commit is sent to a process that never reads it. The only connection of a new client
+        // must have committed before, because a failure to prepare `COMMIT` is safely retried.
+        let client = &Client::connect(cluster.config(0)).await.unwrap();
+        client.transaction(|tx| async move { tx.execute(ADD, &[&1, &1]).await }).await.unwrap();
         let (process, stopped) = (&cluster.processes[0], &Notify::new());
         let body = |tx: Transaction| async move {
             tx.execute(ADD, &[&1, &1]).await?;
