@@ -9,7 +9,8 @@
 //!
 //! Children changed by a referential action are checked in the same way, until nothing more
 //! changes. `NO ACTION` is checked last, because by then the child may have been deleted or another
-//! parent may have taken over the key.
+//! parent may have taken over the key. So is a new child of a table that the statement removes keys
+//! from, because an action may still give it its parent's new key.
 //!
 //! The child table is scanned once for all removed keys, unless an index can look up each key.
 //!
@@ -187,6 +188,8 @@ pub struct FkEnforcer<'p> {
     /// The column types of each foreign key in the plan, by position.
     types: Vec<KeyTypes>,
     search: Option<ChildSearch<'p>>,
+    /// Like `parent_checks`, for the rows that a referential action may still change.
+    checks_after_actions: VecDeque<(usize, RowLocation)>,
     /// The child rows to recheck for a parent at the end of the statement, as `NO ACTION` requires.
     /// Each is a (foreign key position in the plan, row location) pair.
     no_action_checks: VecDeque<(usize, RowLocation)>,
@@ -269,6 +272,7 @@ impl<'p> FkEnforcer<'p> {
             keys: plan.keys.iter().map(|_| KeyState::default()).collect(),
             types: types.collect(),
             search: None,
+            checks_after_actions: VecDeque::new(),
             no_action_checks: VecDeque::new(),
             writes: Vec::new(),
             locks: ConstraintLocks::new(),
@@ -292,6 +296,8 @@ impl<'p> FkEnforcer<'p> {
                 self.check_child(key, &location, false, context)?;
             } else if let Some(key) = self.keys.iter().position(|key| !key.removed.is_empty()) {
                 self.begin_search(key, context)?;
+            } else if let Some((key, location)) = self.checks_after_actions.pop_front() {
+                self.check_child(key, &location, false, context)?;
             } else if let Some((key, location)) = self.no_action_checks.pop_front() {
                 self.check_child(key, &location, true, context)?;
             } else {
@@ -457,13 +463,20 @@ impl<'p> FkEnforcer<'p> {
                 && self.changes[table].origin_of(location).is_some();
             let is_new = may_be_deferred
                 || before.is_none_or(|before| key_values(before, &key.columns) != values);
-            if is_new && context.reader.is_remote() {
-                context.memory.reserve_key(&location.1)?;
-                self.announce_parent(at, row, context);
-                self.parent_checks.push_back((at, location.clone()));
-            } else if is_new && !self.has_parent(at, &values, context)? {
+            let is_remote = context.reader.is_remote();
+            if !is_new || !is_remote && self.has_parent(at, &values, context)? {
+                continue;
+            }
+            if !is_remote && !key.has_actions() {
                 let error = self.no_parent(key, row);
                 self.fail_or_defer(at, location, false, error)?;
+                continue;
+            }
+            context.memory.reserve_key(&location.1)?;
+            self.announce_parent(at, row, context);
+            match key.has_actions() {
+                true => self.checks_after_actions.push_back((at, location.clone())),
+                false => self.parent_checks.push_back((at, location.clone())),
             }
         }
         Ok(())

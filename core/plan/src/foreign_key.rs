@@ -65,3 +65,11 @@ pub enum FkAction {
     /// `SET NULL` or `SET DEFAULT`, as row-independent assignments.
     Set(Vec<(ColumnIndex, Expr)>),
 }
+
+impl FkConstraint {
+    /// Returns whether a referential action may change child rows during the statement.
+    pub fn has_actions(&self) -> bool {
+        let changes = |action: &FkAction| matches!(action, FkAction::Cascade | FkAction::Set(_));
+        self.may_lose_parents && (changes(&self.on_delete) || changes(&self.on_update))
+    }
+}

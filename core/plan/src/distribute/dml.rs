@@ -103,7 +103,8 @@ impl Planner<'_> {
                     && !table.distribution_columns().iter().any(is_computed)
             };
             // A referential action may change any row of a related table, including the target.
-            let has_actions = references.is_some_and(|plan| plan.keys.iter().any(has_action));
+            let has_actions =
+                references.is_some_and(|plan| plan.keys.iter().any(FkConstraint::has_actions));
             id == target.id && !has_actions
                 || same.peek().is_some() && same.all(|related| is_local(&related.table))
         };
@@ -139,12 +140,6 @@ impl Planner<'_> {
             && !(key.may_lose_parents && sets_columns)
             && is_portable(&mut key.children.clone())
     }
-}
-
-/// Returns whether `key` may change child rows during the statement.
-fn has_action(key: &FkConstraint) -> bool {
-    let changes = |action: &FkAction| matches!(action, FkAction::Cascade | FkAction::Set(_));
-    key.may_lose_parents && (changes(&key.on_delete) || changes(&key.on_update))
 }
 
 /// Returns whether rows of `table` that agree in a unique key are always in the same bucket.
