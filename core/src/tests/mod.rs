@@ -9,6 +9,7 @@ mod address_change;
 mod advisory_locks;
 mod backpressure;
 mod catalog_changes;
+mod closed_drafts;
 mod commit_cost;
 mod concurrent_ddl;
 mod constraints;

@@ -229,11 +229,12 @@ impl Store {
     pub fn alter_table(&mut self, def: TableRef) {
         let id = def.id;
         let Some(known) = self.table(id).filter(|known| **known != def) else { return };
-        let is_compatible = def.is_compatible_with(known);
-        if is_compatible {
-            self.bump_definition_epoch(id);
-        } else {
+        // Under the same version, only the columns and indexes of an uncommitted schema change come
+        // or go. Other transactions do not use them, so their statements continue.
+        if !def.is_compatible_with(known) {
             self.redefine_incompatibly(id);
+        } else if def.version != known.version {
+            self.bump_definition_epoch(id);
         }
         let removed = self.change(id, |table| table.alter(def));
         self.queue_free_indexes(id, removed.into_iter().flatten());

@@ -133,11 +133,15 @@ impl ShardReplica {
             {
                 return None;
             }
-            // An aborted draft keeps its tables until their index builds end.
+            // A draft keeps its tables until their index builds end.
+            let is_committed = ring.drafts.committed.contains_key(&id);
             if !draft.tables.iter().any(|table| self.is_building_index_of(*table)) {
                 finished.insert(id);
-                let is_committed = ring.drafts.committed.contains_key(&id);
                 swaps.extend(draft.fenced.iter().filter(|(id, to)| is_committed && id != to));
+            } else if is_committed {
+                // The ring forgets a commit once its participants have reached its version. The
+                // draft would then look aborted, and its old rows would get the new definition.
+                return None;
             }
         }
         let version = ring.catalog.schema_version;
