@@ -109,6 +109,14 @@ impl Receivers {
         self.ranges.get(at).map(|(_, owner)| *owner)
     }
 
+    /// Returns every bucket in ascending order, with the position of its owner.
+    pub fn owners(&self) -> impl Iterator<Item = (BucketId, u16)> {
+        let before = std::iter::once(0).chain(self.ranges.iter().map(|(last, _)| last.0));
+        before.zip(&self.ranges).flat_map(|(before, (last, owner))| {
+            (before..last.0).map(|previous| (BucketId(previous + 1), *owner))
+        })
+    }
+
     pub fn bucket_count(&self) -> u16 {
         self.ranges.last().map_or(0, |(last, _)| last.0)
     }

@@ -469,6 +469,7 @@ impl Physical {
             Physical::Scan(scan) => {
                 scan.columns.iter().map(|at| scan.layout.column_type((*at).into())).collect()
             }
+            Physical::Receive(receive) => receive.types.clone(),
             Physical::Project { exprs, .. } => Some(exprs.iter().map(Expr::ty).collect()),
             Physical::HashJoin(HashJoin { kind, left, right, .. })
             | Physical::DependentJoin(DependentJoin { kind, left, right, .. }) => {

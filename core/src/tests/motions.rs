@@ -85,6 +85,38 @@ fn colocated_statements_move_no_rows() {
     world.check_stores();
 }
 
+#[test]
+fn index_join_from_a_global_table_runs_at_the_owners() {
+    let mut world = replica_sets(3);
+    let tables = "create table site (id int primary key, name text) distributed globally; \
+        create table sale (site int, n int, item int, note text, primary key (site, n)); \
+        create table stock (site int, item int, price int, primary key (site, item)); \
+        insert into site select g, repeat('s', 50) from generate_series(1, 12) g; \
+        insert into stock select s, i, 2 from generate_series(1, 12) s, generate_series(0, 99) i; \
+        insert into sale select s, n, n % 100, repeat('x', 5000) \
+            from generate_series(1, 12) s, generate_series(1, 100) n";
+    world.expect(0, A, &[(tables, "INSERT 0 1200")]);
+    let sales = "from site join sale on sale.site = id";
+    for from in [sales.to_owned(), format!("{sales} join stock using (site, item)")] {
+        let join = format!("select 'n', count(*) {from} where name <> ''");
+        world.expect(0, A, &[(&format!("explain analyze {join}"), "Index Cond: (site = $1)")]);
+        let (_, bytes) = traffic(&mut world, &join, "n1200");
+        assert!(bytes < 4_000, "{join}: {bytes} bytes");
+    }
+}
+
+#[test]
+fn nested_subqueries_read_a_small_table_once() {
+    let mut world = replica_sets(3);
+    let table = "create table t (id int primary key, k int); \
+        insert into t select g, g % 3 from generate_series(1, 8) g";
+    world.expect(0, A, &[(table, "INSERT 0 8")]);
+    let nested = "select 'n', sum((select max((select count(*) + a.id + b.id \
+        from t c full join t d on c.k = d.id)) from t b)) from t a";
+    let (messages, _) = traffic(&mut world, nested, "n212");
+    assert!(messages <= 20, "{messages} messages");
+}
+
 const TABLES: &str = "create table a (id int primary key, k int, v text); \
     create table b (id int8, n int, k int, primary key (id, n)) distributed by (id); \
     create table g (k int primary key, name text) distributed globally; \

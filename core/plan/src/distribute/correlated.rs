@@ -2,19 +2,24 @@
 //!
 //! A correlated subplan can run on the replica set of its outer row if everything that it reads is
 //! there: global tables, and rows whose distribution key equals the outer row's. If it looks rows
-//! up by another value of the outer row, that row is first sent to their owner. Otherwise the
-//! coordinator runs the subplan, and batches its lookups.
+//! up by another value of the outer row, that row is first sent to their owner. So are the rows of
+//! a global table if they have many matches. Otherwise the coordinator runs the subplan, and batches
+//! its lookups.
 
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::schema::ColumnIndex;
 
-use super::partitioning::{hashes_alike, is_same_key, without_casts};
+use super::partitioning::{Partitioning, hashes_alike, is_same_key, without_casts};
 use super::planner::{
     Demand, Locus, Output, Planner, broadcast, gather, keep_or_gather, repartition,
 };
 use super::shipping::Mobility;
-use crate::logical::{CorrelatedParam, MarkKind};
+use crate::fragment::nodes_of;
+use crate::logical::{CorrelatedParam, JoinKind, MarkKind};
 use crate::physical::{Access, Buckets, DependentJoin, MarkJoin, Physical, TableScan};
+
+/// The estimated number of rows up to which the coordinator runs the lookups of a replicated plan.
+const FETCHED_ROWS_MAX: f64 = 1_000.0;
 
 /// A subplan that runs once per row of an outer plan.
 struct Correlation<'p> {
@@ -36,7 +41,7 @@ impl Planner<'_> {
             (true, None) => Demand::first(1),
             (true, Some(_)) => Demand::Unknown,
         };
-        self.place_correlated(Correlation {
+        let mut output = self.place_correlated(Correlation {
             outer: &mut join.left,
             subplan: &mut join.right,
             arguments: &join.arguments,
@@ -44,7 +49,18 @@ impl Planner<'_> {
             is_conditional: false,
             outer_demand: &Demand::All,
             subplan_demand,
-        })
+        });
+        let (Physical::Scan(scan), false) = (&*join.right, join.kind.is_left_only()) else {
+            return output;
+        };
+        let matches = self.estimate_scan(scan);
+        output.rows = (output.rows * matches.rows).min(output.rows.max(matches.unfiltered_rows));
+        output.unfiltered_rows = output.unfiltered_rows.max(output.rows);
+        if let (Locus::Sharded(partitioning), JoinKind::Inner) = (&mut output.locus, join.kind) {
+            // The matches have the same distribution key as their outer row.
+            partitioning.merge(Partitioning::of_scan(scan).shifted(join.left_width));
+        }
+        output
     }
 
     pub fn place_mark_join(
@@ -93,10 +109,11 @@ impl Planner<'_> {
         let mut outer = self.place(join.outer, join.outer_demand);
         keep_or_gather(join.outer, &mut outer, join.mobility, join.outer_demand);
         let mut keys = Vec::new();
-        if let Some(partitioning) = outer.locus.partitioning()
+        if (outer.is_sharded() || self.fetches_many_rows(&outer, join.subplan))
             && self.collect_lookup_keys(join.subplan, join.arguments, &mut keys).is_some()
         {
-            if keys.iter().all(|key| partitioning.is_by(key)) {
+            let partitioning = outer.locus.partitioning();
+            if keys.iter().all(|key| partitioning.is_some_and(|by| by.is_by(key))) {
                 return outer;
             }
             let is_same = |key: &Vec<Expr>| {
@@ -119,6 +136,21 @@ impl Planner<'_> {
         let planner = Planner { is_correlated: true, ..*self };
         planner.place_on_coordinator(join.subplan, &join.subplan_demand);
         outer
+    }
+
+    /// Returns whether `outer` is replicated, and the coordinator would fetch so many rows to run
+    /// `subplan` for it that a round trip to every replica set is cheaper.
+    fn fetches_many_rows(&self, outer: &Output, subplan: &Physical) -> bool {
+        let scanned = |node: &Physical| match node {
+            Physical::Scan(scan) if !scan.table.is_global() => self.estimate_scan(scan).rows,
+            _ => 0.0,
+        };
+        let rows = outer.rows * nodes_of(subplan).into_iter().map(scanned).sum::<f64>();
+        matches!(outer.locus, Locus::Replicated)
+            && !self.is_correlated
+            && outer.rows > 1.0
+            && (rows > FETCHED_ROWS_MAX
+                || basalt_runtime::buggify!("distribute: few lookups run at their owners"))
     }
 
     /// Appends to `keys`, for each scan of a sharded table in `plan`, the expressions over the outer

@@ -87,6 +87,17 @@ impl<'p> Survey<'p> {
             self.spans_replica_sets |= scan.spans_replica_sets();
             self.is_unsuitable |= *self.tier.get_or_insert(tier) != tier;
         }
+        if let Physical::DependentJoin(_) | Physical::Mark(_) = plan
+            && let [outer, subplan] = plan.inputs()[..]
+        {
+            // The rows of global tables can look up rows on any replica set.
+            self.spans_replica_sets |= !reads_sharded_table(outer) && reads_sharded_table(subplan);
+        }
         plan.inputs().into_iter().for_each(|input| self.add(input, depth + 1));
     }
+}
+
+fn reads_sharded_table(plan: &Physical) -> bool {
+    matches!(plan, Physical::Scan(scan) if !scan.table.is_global())
+        || plan.inputs().into_iter().any(reads_sharded_table)
 }

@@ -1,16 +1,17 @@
 //! The traversal of a plan, and the placement of scans and of operators that need no co-location.
 
 use basalt_expr::{CompareOp, Expr, function};
-use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, SqlType};
 
-use super::partitioning::{Partitioning, distribution_key};
+use super::partitioning::Partitioning;
 use super::planner::{Demand, Locus, Output, Planner, gather, keep_or_gather, wrap};
 use super::shipping::Mobility;
 use crate::physical::{Access, Physical, TableScan};
 
 /// The assumed size of a stored row in bytes.
 const ROW_BYTES: f64 = 100.0;
+/// The size in bytes up to which the coordinator reads a table itself in a correlated subplan.
+const SMALL_TABLE_BYTES: u64 = 256 << 10;
 /// The assumed number of rows of a source whose size is unknown.
 const DEFAULT_ROWS: f64 = 1_000.0;
 /// The assumed fractions of rows that pass an equality and any other condition.
@@ -103,24 +104,33 @@ impl Planner<'_> {
             Mobility::Anywhere if is_global && self.layout.copies_global_tables => {
                 Locus::Replicated
             }
-            // The coordinator batches the lookups of many outer rows into one request.
-            _ if self.is_correlated && scan.is_lookup() => Locus::Coordinator,
+            // The coordinator batches the lookups of many outer rows into one request, and keeps
+            // the pages of a small table. Fragments would run again for each outer row.
+            _ if self.is_correlated && (scan.is_lookup() || self.is_small(scan)) => {
+                Locus::Coordinator
+            }
             Mobility::Anywhere | Mobility::OncePerRow if scan.spans_replica_sets() => {
-                let column = |at: &ColumnIndex| {
-                    Expr::column(usize::from(*at), scan.table.columns[usize::from(*at)].ty)
-                };
-                let outputs: Vec<Expr> = scan.columns.iter().map(column).collect();
-                Locus::Sharded(Partitioning::by(&distribution_key(&scan.table)).project(&outputs))
+                Locus::Sharded(Partitioning::of_scan(scan))
             }
             _ => Locus::Coordinator,
         };
+        Output { locus, ..self.estimate_scan(scan) }
+    }
+
+    fn is_small(&self, scan: &TableScan) -> bool {
+        (self.layout.table_bytes)(&scan.table) <= SMALL_TABLE_BYTES
+            && !basalt_runtime::buggify!("distribute: fragments run for each outer row")
+    }
+
+    /// Estimates the size of one execution of `scan` on the coordinator.
+    pub fn estimate_scan(&self, scan: &TableScan) -> Output {
         let unfiltered_rows = ((self.layout.table_bytes)(&scan.table) as f64 / ROW_BYTES).max(1.0);
         let conditions = scan.enforced.iter().chain(&scan.filter);
         let rows = match &scan.access {
             Access::Get { keys } => keys.len() as f64,
             _ => unfiltered_rows * conditions.map(selectivity).product::<f64>(),
         };
-        Output { locus, rows: rows.max(1.0), unfiltered_rows }
+        Output { locus: Locus::Coordinator, rows: rows.max(1.0), unfiltered_rows }
     }
 
     fn place_append(&self, [left, right]: [&mut Physical; 2]) -> Output {

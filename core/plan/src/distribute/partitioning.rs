@@ -4,6 +4,8 @@ use basalt_expr::Expr;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{SqlType, memcomparable};
 
+use crate::physical::TableScan;
+
 /// Returns whether equal values of the types `a` and `b` hash to the same bucket.
 pub fn hashes_alike(a: SqlType, b: SqlType) -> bool {
     let class = |ty| match ty {
@@ -41,9 +43,11 @@ pub fn without_casts(expr: &Expr) -> &Expr {
 
 /// Returns the distribution key of `table`, as expressions over all its columns.
 pub fn distribution_key(table: &TableDef) -> Vec<Expr> {
-    let column =
-        |at: &ColumnIndex| Expr::column(usize::from(*at), table.columns[usize::from(*at)].ty);
-    table.distribution_columns().iter().map(column).collect()
+    table.distribution_columns().iter().map(|at| column(table, *at)).collect()
+}
+
+fn column(table: &TableDef, at: ColumnIndex) -> Expr {
+    Expr::column(usize::from(at), table.columns[usize::from(at)].ty)
 }
 
 /// The knowledge that each row is on the owner of the bucket that its key hashes to.
@@ -56,6 +60,12 @@ pub struct Partitioning(Vec<Vec<Expr>>);
 impl Partitioning {
     pub fn by(key: &[Expr]) -> Partitioning {
         Partitioning(key.iter().map(|component| vec![component.clone()]).collect())
+    }
+
+    /// Returns the partitioning of the rows that `scan` outputs.
+    pub fn of_scan(scan: &TableScan) -> Partitioning {
+        let outputs: Vec<Expr> = scan.columns.iter().map(|at| column(&scan.table, *at)).collect();
+        Partitioning::by(&distribution_key(&scan.table)).project(&outputs)
     }
 
     /// Returns, for each component of the key, the first of the `count` candidates that `accepts`

@@ -150,6 +150,8 @@ pub struct Ledger {
     group: GroupId,
     /// The buckets whose state has changed since the replica set was created.
     buckets: BTreeMap<BucketId, BucketOwnership>,
+    /// Whether each bucket in `buckets` is owned, by bucket number. Every read consults this.
+    is_owned: Vec<Option<bool>>,
     /// The number of buckets in the `buckets` map that this replica set does not serve, because
     /// they are given away or still arriving.
     not_owned: usize,
@@ -345,7 +347,7 @@ impl Ledger {
 
     /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
-        let logged = self.buckets.get(&bucket).map(|held| held.state == OwnershipState::Owned);
+        let logged = self.is_owned.get(usize::from(bucket.0)).copied().flatten();
         logged.unwrap_or_else(|| self.is_initial_owner())
             && (!self.frozen.contains(&bucket) || basalt_runtime::canary!(ServeLeavingBucket))
     }
@@ -545,6 +547,9 @@ impl Ledger {
         let is_owned = ownership.state == OwnershipState::Owned;
         let before = self.owns(bucket);
         let replaced = self.buckets.insert(bucket, ownership);
+        let number = usize::from(bucket.0);
+        self.is_owned.resize(self.is_owned.len().max(number + 1), None);
+        self.is_owned[number] = Some(is_owned);
         self.not_owned -= usize::from(replaced.is_some_and(|h| h.state != OwnershipState::Owned));
         self.not_owned += usize::from(!is_owned);
         self.frozen.remove(&bucket);

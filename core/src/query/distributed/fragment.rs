@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::task::Poll;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp, TransactionId,
+    LogIndex, SqlError, SqlResult, SqlState, TableId, Term, Timestamp, TransactionId,
     TransactionProgress, UserId,
 };
 use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
@@ -319,9 +319,8 @@ impl State {
         let at = self.begin_statement(progress, tables.iter().map(|table| table.id))?;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
         if let Some(position) = request.position {
-            let is_assigned = |bucket| request.receivers.owner(bucket) == Some(position);
-            let mut buckets = (1..=request.receivers.bucket_count()).map(BucketId);
-            if buckets.any(|bucket| shard.ledger.owns(bucket) != is_assigned(bucket)) {
+            let mut owners = request.receivers.owners();
+            if owners.any(|(bucket, owner)| shard.ledger.owns(bucket) != (owner == position)) {
                 basalt_runtime::sometimes!("fragment: rows were repartitioned by a stale map");
                 return Err(SqlError::bucket_not_owned());
             }

@@ -30,6 +30,11 @@ use crate::state::State;
 const BATCH_READS_MAX: usize = SLICE_ROWS;
 /// The size of the keys and filters, in bytes, at which a request is full.
 const BATCH_BYTES: usize = 1 << 20;
+/// The total size in bytes of the consumed pages that are kept for repeated scans.
+const CONSUMED_BYTES_MAX: usize = 1 << 20;
+/// The approximate memory cost in bytes of a kept page, and of each of its rows, apart from their data.
+const PAGE_OVERHEAD_BYTES: usize = 256;
+const ROW_OVERHEAD_BYTES: usize = size_of::<Bytes>();
 
 /// The remote rows that a distributed statement has fetched or is about to fetch.
 pub struct RemoteRowCache {
@@ -42,6 +47,7 @@ pub struct RemoteRowCache {
     rows: RefCell<BTreeMap<RowKey, Slot<Option<Bytes>>>>,
     /// The pages that their scans have not consumed yet.
     pages: RefCell<BTreeMap<PageKey, PageSlot>>,
+    consumed: RefCell<ConsumedPages>,
     queues: RefCell<BTreeMap<QueueId, ReadQueue>>,
     /// Whether the statement locks the rows that it returns. If so, they are collected in
     /// `rows_to_lock`.
@@ -111,6 +117,30 @@ struct PageSlot {
     announced_uses: usize,
 }
 
+/// The pages that were consumed last. A correlated subquery scans them again for each outer row.
+#[derive(Default)]
+struct ConsumedPages {
+    pages: BTreeMap<PageKey, Rc<LookupResult>>,
+    bytes: usize,
+}
+
+impl ConsumedPages {
+    /// Keeps `page` unless it is large. Discards all others first if there is no room for it.
+    fn keep(&mut self, key: PageKey, page: Rc<LookupResult>) {
+        let rows: usize = page.rows.iter().map(|row| ROW_OVERHEAD_BYTES + row.len()).sum();
+        let bytes = PAGE_OVERHEAD_BYTES + key.bytes() + rows;
+        // An unchecked page omits the rows that were locked at the time.
+        if key.is_unchecked || bytes > CONSUMED_BYTES_MAX / 4 {
+            return;
+        }
+        if self.bytes + bytes > CONSUMED_BYTES_MAX {
+            *self = ConsumedPages::default();
+        }
+        self.bytes += bytes;
+        self.pages.insert(key, page);
+    }
+}
+
 /// The reason that a read is queued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Urgency {
@@ -156,6 +186,7 @@ impl RemoteRowCache {
             may_write_globally: Cell::new(false),
             rows: RefCell::default(),
             pages: RefCell::default(),
+            consumed: RefCell::default(),
             queues: RefCell::default(),
             locks_rows: false,
             rows_to_lock: RefCell::default(),
@@ -202,14 +233,19 @@ impl RemoteRowCache {
 
     /// Consumes a page. Returns `None` if it has not been fetched.
     pub fn take_page(&self, key: &PageKey) -> Option<Rc<LookupResult>> {
-        let pages = &mut *self.pages.borrow_mut();
+        let (pages, consumed) = (&mut *self.pages.borrow_mut(), &mut *self.consumed.borrow_mut());
+        if let Some(page) = consumed.pages.get(key) {
+            return Some(page.clone());
+        }
         let PageSlot { slot: Slot::Fetched(page), announced_uses } = pages.get_mut(key)? else {
             return None;
         };
         let page = page.clone();
         *announced_uses = announced_uses.saturating_sub(1);
-        if *announced_uses == 0 {
-            pages.remove(key);
+        if *announced_uses == 0
+            && let Some((key, _)) = pages.remove_entry(key)
+        {
+            consumed.keep(key, page.clone());
         }
         Some(page)
     }
@@ -242,6 +278,9 @@ impl RemoteRowCache {
         for (set, group) in groups.into_iter().enumerate().skip(*first).take(count) {
             let position = DistributedScanPosition { set, after: after.clone() };
             let key = PageKey { position, ..page.clone() };
+            if self.consumed.borrow().pages.contains_key(&key) {
+                continue;
+            }
             let pages = &mut *self.pages.borrow_mut();
             let entry = pages.entry(key.clone()).or_default();
             entry.announced_uses += usize::from(urgency == Urgency::Announced);
@@ -452,9 +491,7 @@ impl QueuedRead {
     fn bytes(&self) -> usize {
         match self {
             QueuedRead::Row(row) => row.key.len(),
-            QueuedRead::Page(page) => {
-                2 * page.range.start.len() + page.filter.as_ref().map_or(0, Bytes::len)
-            }
+            QueuedRead::Page(page) => page.bytes(),
         }
     }
 }
@@ -497,6 +534,11 @@ pub struct PageKey {
 }
 
 impl PageKey {
+    /// Returns the approximate size of the range and the filter, in bytes.
+    fn bytes(&self) -> usize {
+        2 * self.range.start.len() + self.filter.as_ref().map_or(0, Bytes::len)
+    }
+
     /// Returns the key of the page with which the scan of `request` continues at `position`.
     pub fn new(request: &ScanRequest<'_>, position: &ScanPosition) -> PageKey {
         PageKey {
