@@ -186,3 +186,27 @@ pub async fn respond_when_committed(
         _ => ResponseKind::NotLeader(None),
     }
 }
+
+/// Calls `start` now and after every `interval`, and returns the output of the first of its futures
+/// to complete. The earlier ones keep running, because they may be merely slow.
+pub async fn first_of_repeated<F: Future>(
+    instance: &InstanceHandle,
+    interval: Duration,
+    start: impl Fn() -> F,
+) -> F::Output {
+    let mut running = Vec::new();
+    loop {
+        running.push(Box::pin(start()));
+        let first = std::future::poll_fn(|context| {
+            let mut polled = running.iter_mut().map(|future| future.as_mut().poll(context));
+            polled.find(Poll::is_ready).unwrap_or(Poll::Pending).map(Some)
+        });
+        let timer = {
+            let state = &mut *instance.borrow_mut();
+            state.deadline(state.now.mono + interval)
+        };
+        if let Some(output) = with_timeout(first, timer).await {
+            return output;
+        }
+    }
+}

@@ -28,6 +28,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest that buckets stay frozen for their last rows, unless a round takes more than a
 /// quarter of that time.
 const LAST_ROWS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The shortest time after which an unanswered part is sent again. One lost message would otherwise
+/// end the attempt, which discards all rows copied so far.
+const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(600);
 /// The number of keys of an abandoned backlog that are freed per turn.
 const KEYS_FREED_PER_TURN: usize = 5_000;
 
@@ -199,8 +202,10 @@ impl<'a> RowStream<'a> {
     /// Sends `parts` concurrently, and repeats each until it is accepted or `deadline` passes.
     async fn deliver(&mut self, parts: Vec<ShardRequest>, deadline: Mono) -> SqlResult<()> {
         let RowStream { instance, term, to, .. } = *self;
+        let resend_interval = RESEND_INTERVAL_MIN.max(4 * self.round_time);
         let send = async |part: ShardRequest| loop {
-            match client::call_shard(instance, to, part.clone(), deadline).await {
+            let call = || client::call_shard(instance, to, part.clone(), deadline);
+            match wait::first_of_repeated(instance, resend_interval, call).await {
                 RpcOutcome::Response(ResponseKind::Done) => return Ok(()),
                 RpcOutcome::Response(ResponseKind::Failed(error))
                     if error.state == SqlState::OutOfMemory =>

@@ -518,3 +518,39 @@ fn expelled_replica_set_keeps_all_replicas_until_drained() {
     let refused = ring.apply(LogIndex(ring.applied.0 + 1), &last).unwrap_err();
     assert!(refused.message.ends_with("no other replica set can receive its buckets"), "{refused}");
 }
+
+/// Checks that a transaction does not find its deleted row on the replica set to which the row's
+/// bucket has moved, and which knows nothing of the deletion.
+#[test]
+fn deleted_row_does_not_reappear_after_its_bucket_has_moved() {
+    for level in ["serializable", "read committed"] {
+        let mut world = replica_sets(2);
+        world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+        disable_draining(&mut world);
+        let id = one_account_per_set(&world, 2)[1];
+        let (update, delete) = (
+            format!("update account set owner = 'gone' where id = {id}"),
+            format!("delete from account where id = {id}"),
+        );
+        let begin = format!("begin isolation level {level}; savepoint s");
+        world.expect(0, A, &[(&update, "UPDATE 1"), (&begin, "SAVEPOINT"), (&delete, "DELETE 1")]);
+        start_migration(&world, 1, vec![bucket_of(id)], GroupId(1));
+        world.run(Duration::from_secs(2));
+        assert!(world.state(0, |s| s.owns(bucket_of(id))));
+        world.expect(0, A, &[("select id from account where owner = 'gone'", "40001")]);
+    }
+}
+
+#[test]
+fn migration_survives_the_loss_of_a_part() {
+    let mut world = replica_sets(2);
+    world.expect(0, A, &[("alter system set governor_move_buckets = false", "ALTER SYSTEM")]);
+    let bucket = bucket_of(one_account_per_set(&world, 2)[1]);
+    world.nodes[1].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::IngestRows { .. }));
+    start_migration(&world, 1, vec![bucket], GroupId(1));
+    world.run(Duration::from_millis(100));
+    world.nodes[1].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(1));
+    assert!(world.state(0, |s| s.owns(bucket)));
+}
