@@ -16,8 +16,8 @@ pub const PARAMS_MAX: usize = 65_535;
 /// The maximum size of a value in bytes (54000). Limits both stored rows and the results of
 /// functions such as `repeat`, `lpad` and `||`.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// The maximum total size in bytes of the keys and rows that one statement writes (54000). They
-/// form a single Raft log entry, which is replicated in one message.
+/// An upper bound on the total size in bytes of the keys and rows in one Raft log entry, which is
+/// replicated in one message. A statement or transaction that writes more uses several entries.
 pub const WRITE_BYTES_MAX: usize = 32 << 20;
 /// The maximum size in bytes of a statement or plan fragment, with its parameters, when it is sent to
 /// another instance (54000).

@@ -16,8 +16,9 @@ use basalt_sysviews::virtual_table::SESSION_TABLE_OIDS;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
+use super::forwarded_settings::SESSION_USER;
 use super::local;
-use super::planning::{SESSION_USER, refresh_catalog};
+use super::planning::refresh_catalog;
 use super::receipt_source::{ReceiptSource, SharedResultWriter};
 use super::side_effects::SideEffects;
 use super::statement::Statement;

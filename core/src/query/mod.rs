@@ -27,6 +27,7 @@ pub mod eval_context;
 pub mod fiber;
 pub mod finish_attempt;
 pub mod forward;
+mod forwarded_settings;
 pub mod local;
 pub mod local_slice;
 mod login;

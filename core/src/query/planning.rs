@@ -9,25 +9,23 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::SessionValues;
-use basalt_parser::{SessionStmt, SetScope};
+use basalt_parser::SessionStmt;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::cache::CacheKey;
 use basalt_planner::prepare;
-use basalt_session::settings::{IN_HOT_STANDBY, LoginInfo, Settings};
+use basalt_session::settings::LoginInfo;
 use basalt_session::{Interrupt, SessionContext, Transaction, session_values};
 use basalt_types::SqlType;
 
 use super::catalog_view::CatalogView;
+use super::forwarded_settings::SESSION_USER;
 use crate::errors::starting;
 use crate::membership::readiness;
 use crate::rpc::message::ForwardedStatement;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, unless_interrupted};
 
-/// The setting in a forwarded statement that carries the session user, if it differs from the
-/// current user.
-pub const SESSION_USER: &str = "session_authorization";
 /// A catalog refresh may take the leader wait timeout divided by this number.
 const REFRESH_TIMEOUT_DIVISOR: u32 = 4;
 
@@ -185,19 +183,9 @@ impl State {
         let (name, superuser): (Arc<str>, _) = (known.name.as_str().into(), known.is_superuser());
         let session_user = forwarded.settings.iter().find(|(name, _)| name == SESSION_USER);
         let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
-        let mut settings = Settings::new(&LoginInfo { user: &session_user, superuser });
-        for (name, value) in forwarded.settings.iter().filter(|(name, _)| name != SESSION_USER) {
-            if name == IN_HOT_STANDBY {
-                settings.enter_hot_standby();
-                continue;
-            }
-            // Skip the membership check, because privileges are determined by the forwarded user
-            // ID.
-            if name == "role" {
-                settings.allow_role(value);
-            }
-            settings.set_text(SetScope::Session, name, value)?;
-        }
+        let login = LoginInfo { user: &session_user, superuser };
+        let settings =
+            self.query.resources.forwarded_settings.build(&login, &forwarded.settings)?;
         let values = session_values(&name, forwarded.backend_pid, settings.text_style());
         Ok(SessionContext {
             user: forwarded.user,

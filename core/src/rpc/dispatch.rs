@@ -48,6 +48,8 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
 
 /// Executes a request and returns its response. A request for a group's leader returns `NotLeader`
 /// if this instance is not that leader.
+///
+/// The large handlers are boxed, because every request would otherwise copy a future of their size.
 pub async fn dispatch(
     instance: &InstanceHandle,
     kind: RequestKind,
@@ -78,13 +80,15 @@ pub async fn dispatch(
             {
                 return not_leader(instance, group);
             }
-            forward::run_forwarded(instance, &statement, write_id, interrupt).await
+            Box::pin(forward::run_forwarded(instance, &statement, write_id, interrupt)).await
         }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
         RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
         }
-        RequestKind::CommitDraft(request) => decision::handle_commit(instance, *request).await,
+        RequestKind::CommitDraft(request) => {
+            Box::pin(decision::handle_commit(instance, *request)).await
+        }
         RequestKind::Membership { group, changes } => change_membership(instance, group, &changes),
         RequestKind::TransferLeadership { group, to } => transfer_leadership(instance, group, to),
         RequestKind::RingIndex => ring_index(instance).await,
@@ -100,7 +104,8 @@ pub async fn dispatch(
             position.map_or_else(ResponseKind::Failed, ResponseKind::SnapshotPosition)
         }
         RequestKind::Follower { group, request } => {
-            follower::participant::handle_request(instance, group, request, interrupt).await
+            Box::pin(follower::participant::handle_request(instance, group, request, interrupt))
+                .await
         }
         RequestKind::WaitRingApplied { index } => wait_ring_applied(instance, index).await,
         RequestKind::Describe(_) if !is_leader_of(instance, GroupId::RING) => {
@@ -138,16 +143,20 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
-            ddl::participant::handle_request(instance, request).await
+            Box::pin(ddl::participant::handle_request(instance, request)).await
         }
         RequestKind::Shard {
             request: ShardRequest::ApplyWrites { transaction, waiter }, ..
-        } => apply_writes::run(instance, transaction, waiter, interrupt).await,
+        } => Box::pin(apply_writes::run(instance, transaction, waiter, interrupt)).await,
         RequestKind::Shard { request: kind, .. } => {
             participant::handle_request(instance, kind, interrupt).await
         }
-        RequestKind::Stream(request) => stream_sender::handle_request(instance, request).await,
-        RequestKind::Advisory(kind) => service::handle_request(instance, kind, interrupt).await,
+        RequestKind::Stream(request) => {
+            Box::pin(stream_sender::handle_request(instance, request)).await
+        }
+        RequestKind::Advisory(kind) => {
+            Box::pin(service::handle_request(instance, kind, interrupt)).await
+        }
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);
             ResponseKind::Done
@@ -166,7 +175,7 @@ pub async fn dispatch(
             forwarded_write::report_outcome(instance, id, interrupt).await
         }
         RequestKind::Signal { pid, signal } => {
-            signals::receive(instance, pid, &signal, interrupt).await
+            Box::pin(signals::receive(instance, pid, &signal, interrupt)).await
         }
     }
 }

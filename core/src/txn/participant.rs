@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use basalt_base::{
     BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId,
-    TransactionProgress, limits,
+    TransactionProgress,
 };
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
-use basalt_shard::transactions::{ReadValidity, read_conflict, size_of_write, transaction_lost};
+use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
 use basalt_storage::Store;
@@ -59,7 +59,8 @@ pub async fn handle_request(
             return read(instance, transaction, waiter, lookups, mode, interrupt).await;
         }
         ShardRequest::RunFragment { transaction, waiter, request } => {
-            return fragment::run(instance, transaction, waiter, &request, interrupt).await;
+            return Box::pin(fragment::run(instance, transaction, waiter, &request, interrupt))
+                .await;
         }
         ShardRequest::BufferWrites {
             transaction,
@@ -100,7 +101,7 @@ pub async fn handle_request(
             instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
         }
         ShardRequest::DropGlobalTables => {
-            migration::drop_global_tables(instance).await.map(|()| None)
+            Box::pin(migration::drop_global_tables(instance)).await.map(|()| None)
         }
         ShardRequest::ListWaits => {
             let state = instance.borrow();
@@ -176,10 +177,10 @@ pub async fn handle_request(
             return resolve_outcome(instance, transaction).await;
         }
         ShardRequest::MigrateBuckets { buckets, to } => {
-            return migration::migrate(instance, buckets, to).await;
+            return Box::pin(migration::migrate(instance, buckets, to)).await;
         }
         ShardRequest::IngestRows { schema, versions, arrival } => {
-            destination::ingest(instance, schema, &versions, arrival, interrupt)
+            Box::pin(destination::ingest(instance, schema, &versions, arrival, interrupt))
                 .await
                 .map(|()| None)
         }
@@ -215,11 +216,11 @@ async fn prepare(
         return respond_when_committed(instance, index, ResponseKind::Prepared { has_read: true })
             .await;
     }
-    if let Err(error) = lock_deferred_parents(instance, progress, interrupt).await {
+    if let Err(error) = Box::pin(lock_deferred_parents(instance, progress, interrupt)).await {
         return ResponseKind::Failed(error);
     }
     if instance.borrow().transactions.is_large(progress.id) {
-        return prepare_large(instance, progress, primary, interrupt).await;
+        return Box::pin(prepare_large(instance, progress, primary, interrupt)).await;
     }
     let mut waited = false;
     loop {
@@ -596,15 +597,6 @@ impl State {
         let writes = transactions.validate(shard, progress)?.next_writes(None, usize::MAX);
         let writes = shard.without_noop_deletes(writes);
         transactions.check_writes(shard, &writes, id)?;
-        let bytes: usize = writes.iter().map(size_of_write).sum();
-        if bytes > limits::WRITE_BYTES_MAX {
-            let limit = limits::WRITE_BYTES_MAX;
-            let message = format!(
-                "transaction over several replica sets writes {bytes} bytes to one of them, maximum {limit}"
-            );
-            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message)
-                .with_hint("Write the rows in several transactions."));
-        }
         self.admit(Store::memory_for(&writes))?;
         let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
         let is_written = |table, key: &[u8]| written.contains(&(table, key));

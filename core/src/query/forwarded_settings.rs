@@ -1,0 +1,69 @@
+//! The reconstruction of a remote session's settings from a forwarded statement.
+
+use std::cell::RefCell;
+
+use basalt_base::SqlResult;
+use basalt_parser::SetScope;
+use basalt_session::settings::{IN_HOT_STANDBY, LoginInfo, Settings};
+
+/// The setting in a forwarded statement that carries the session user, if it differs from the
+/// current user.
+pub const SESSION_USER: &str = "session_authorization";
+
+/// A cache of the settings that were reconstructed last. Most statements come from the sessions of
+/// one application, and parsing their settings costs as much as a simple statement.
+#[derive(Debug, Default)]
+pub struct ForwardedSettings(RefCell<Option<CachedSettings>>);
+
+#[derive(Debug)]
+struct CachedSettings {
+    user: String,
+    is_superuser: bool,
+    changed: Vec<(String, String)>,
+    settings: Settings,
+}
+
+impl ForwardedSettings {
+    /// Returns the settings of a session of `login` in which those in `changed` have non-default
+    /// values.
+    ///
+    /// # Errors
+    /// As `SET`, for an unknown name or an invalid value.
+    pub fn build(
+        &self,
+        login: &LoginInfo<'_>,
+        changed: &[(String, String)],
+    ) -> SqlResult<Settings> {
+        let cached = &mut *self.0.borrow_mut();
+        if let Some(known) = cached
+            && (known.user.as_str(), known.is_superuser) == (login.user, login.superuser)
+            && known.changed == changed
+        {
+            return Ok(known.settings.clone());
+        }
+        let settings = parse(login, changed)?;
+        *cached = Some(CachedSettings {
+            user: login.user.to_owned(),
+            is_superuser: login.superuser,
+            changed: changed.to_vec(),
+            settings: settings.clone(),
+        });
+        Ok(settings)
+    }
+}
+
+fn parse(login: &LoginInfo<'_>, changed: &[(String, String)]) -> SqlResult<Settings> {
+    let mut settings = Settings::new(login);
+    for (name, value) in changed.iter().filter(|(name, _)| name != SESSION_USER) {
+        if name == IN_HOT_STANDBY {
+            settings.enter_hot_standby();
+            continue;
+        }
+        // Skip the membership check, because privileges are determined by the forwarded user ID.
+        if name == "role" {
+            settings.allow_role(value);
+        }
+        settings.set_text(SetScope::Session, name, value)?;
+    }
+    Ok(settings)
+}
