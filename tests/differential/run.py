@@ -3,12 +3,14 @@
     cargo build --profile dist -p basalt-server
     tests/python -m tests.differential.run [--queries 1000000] [--seed 1] [--only program]
 
-Starts PostgreSQL and a Basalt cluster of three replica sets, or as many as --replica-sets says. All
-other options are passed to the basalt-differential crate, which fails on any unexplained difference
-in rows, column names, types or SQLSTATEs. Needs postgres, initdb and psql on PATH.
+Starts PostgreSQL and a Basalt cluster of three replica sets, or as many as --replica-sets says. With
+--move-buckets, a further replica set keeps joining and leaving, so that buckets move all the time.
+All other options are passed to the basalt-differential crate, which fails on any unexplained
+difference in rows, column names, types or SQLSTATEs. Needs postgres, initdb and psql on PATH.
 """
 
 import argparse
+import itertools
 import os
 import subprocess
 import sys
@@ -16,31 +18,64 @@ import tempfile
 import time
 
 from tests.bench.servers import BINARY
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import Cluster, Node
 from tests.harness.paths import ROOT
 from tests.harness.postgres import Postgres
+from tests.harness.process import run
 
 PASSWORD = "Admin-pass1"
-BUCKETS = 3000
 MEMORY_DIRECTORY = "/dev/shm"
-SMALLEST_SHARE = """
-    SELECT CASE WHEN count(*) = {sets} THEN min(buckets) ELSE 0 END FROM (
+BUCKETS_PER_MOVE = 10
+SHARES = """
+    SELECT string_agg(buckets::text, ' ') FROM (
         SELECT sum(bucket_id_end - bucket_id_start + 1) AS buckets
         FROM _pico_bucket GROUP BY current_replicaset_name) AS shares"""
 
 
+def is_balanced(cluster):
+    """Returns whether each node's replica set, and no other, has an equal share of the buckets."""
+    shares = [int(buckets) for buckets in cluster.live().value(SHARES).split()]
+    return len(shares) == len(cluster.nodes) and max(shares) - min(shares) <= 1
+
+
 def wait_until_balanced(cluster, seconds=120):
-    """Waits until no more buckets will move, because a move can fail a statement with 40001."""
-    sets, end = len(cluster.nodes), time.monotonic() + seconds
-    while int(cluster.live().value(SMALLEST_SHARE.format(sets=sets))) < BUCKETS // sets:
+    end = time.monotonic() + seconds
+    while not is_balanced(cluster):
         if time.monotonic() > end:
             sys.exit("the buckets are still not balanced")
         time.sleep(0.2)
 
 
+def move_buckets(cluster, tester):
+    """Adds and expels a replica set in turn, until the process `tester` has exited."""
+
+    def wait_for(condition):
+        while tester.poll() is None and not condition():
+            time.sleep(0.2)
+        return tester.poll() is None
+
+    first = cluster.nodes[0]
+    peer = f"127.0.0.1:{first.port}"
+    first.admin(f"ALTER SYSTEM SET governor_buckets_at_once = {BUCKETS_PER_MOVE};\n")
+    for number in itertools.count(len(cluster.nodes) + 1):
+        node = Node(cluster.directory, number, peer, 1, f"dc{number}", BINARY)
+        cluster.nodes.append(node)
+        node.start()
+        if not wait_for(lambda: is_balanced(cluster)):
+            break
+        name = first.value("SELECT replicaset_name FROM _pico_instance ORDER BY raft_id DESC")
+        secret = ["--peer", peer, "--cluster-secret-file", first.secret]
+        run(BINARY, "expel", "--replicaset", name, *secret, stdin=subprocess.DEVNULL)
+        if not wait_for(lambda node=node: not node.alive()):
+            break
+        cluster.nodes.pop()
+        print(f"replica set {name} has received its buckets and given them back", flush=True)
+
+
 def main():
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--replica-sets", type=int, default=3)
+    parser.add_argument("--move-buckets", action="store_true")
     options, others = parser.parse_known_args()
     # Statements run one at a time, so syncing a real disk would take most of the time.
     if "TMPDIR" not in os.environ and os.path.isdir(MEMORY_DIRECTORY):
@@ -54,7 +89,10 @@ def main():
         basalt = f"postgresql://admin:{PASSWORD}@127.0.0.1:{cluster.live().pg}/basalt"
         cargo = ["cargo", "run", "--quiet", "--release", "-p", "basalt-differential", "--"]
         servers = ["--postgres", postgres.url(), "--basalt", basalt]
-        return subprocess.run([*cargo, *servers, *others], cwd=ROOT).returncode
+        with subprocess.Popen([*cargo, *servers, *others], cwd=ROOT) as tester:
+            if options.move_buckets:
+                move_buckets(cluster, tester)
+            return tester.wait()
 
 
 if __name__ == "__main__":
