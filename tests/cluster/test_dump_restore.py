@@ -127,6 +127,19 @@ def test_clean_dump_replaces_an_earlier_restore(source, target, tmp_path):
         check_restored(source, target, bank)
 
 
+def test_create_option_restores_database_privileges_and_settings(source, target, tmp_path):
+    source[0].nodes[0].admin(
+        "REVOKE TEMPORARY ON DATABASE basalt FROM PUBLIC;\nALTER DATABASE basalt SET app.x = 7;\n"
+    )
+    bank = dump_under_load(source, "--format=custom", "--file", tmp_path / "dump")
+    restore = ["--create", "--exit-on-error", "--dbname", url(target.nodes[0]), tmp_path / "dump"]
+    run("pg_restore", *restore)
+    check_restored(source, target, bank)
+    query = "SELECT has_database_privilege('basalt', 'TEMPORARY'), current_setting('app.x')"
+    with psycopg.connect(target.nodes[1].url()) as db:
+        assert db.execute(query).fetchone() == (False, "7")
+
+
 def test_roles_and_privileges(source, target, tmp_path):
     node = source[0].nodes[0]
     node.admin(

@@ -11,6 +11,7 @@ use basalt_types::{Datum, FormatSettings, RowRef, TextContext};
 use super::function::Function;
 use super::regex::RegexCache;
 use crate::step_budget::StepBudget;
+use crate::style_changes::StyleChanges;
 
 /// A row whose column values can be read by position.
 pub trait ColumnSource {
@@ -65,6 +66,16 @@ pub struct SessionValues {
     pub backend_pid: i32,
     /// The settings that control text input and output, such as `DateStyle` and `TimeZone`.
     pub style: FormatSettings,
+    /// The running statement's changes to `style`.
+    pub style_changes: StyleChanges,
+}
+
+impl SessionValues {
+    /// Returns the format settings, including the changes that the running statement has made.
+    #[inline]
+    pub fn current_style(&self) -> &FormatSettings {
+        self.style_changes.current(&self.style)
+    }
 }
 
 /// The evaluator of functions that read the catalog or session settings. A higher layer implements
@@ -123,7 +134,7 @@ impl<'a> EvalContext<'a> {
     /// Returns the context for parsing text input: the format settings and the transaction time.
     #[inline]
     pub fn text(&self) -> TextContext<'a> {
-        TextContext::new(&self.session.style, self.transaction_time)
+        TextContext::new(self.session.current_style(), self.transaction_time)
     }
 
     /// Returns the result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
@@ -134,7 +145,7 @@ impl<'a> EvalContext<'a> {
     /// Returns the session's time zone.
     #[inline]
     pub fn zone(&self) -> &'a TimeZone {
-        &self.session.style.zone
+        &self.session.current_style().zone
     }
 }
 
@@ -149,6 +160,7 @@ pub fn with_detached_context<T>(steps: u64, body: impl FnOnce(&EvalContext) -> T
         version: empty,
         backend_pid: 0,
         style: FormatSettings::default(),
+        style_changes: StyleChanges::default(),
     };
     let rng = RefCell::new(Rng::from_u64(0));
     body(&EvalContext {
@@ -176,6 +188,7 @@ pub(super) fn test_context<T>(params: &[Datum], body: impl FnOnce(&EvalContext) 
         version: "PostgreSQL 15.0 (Basalt)".into(),
         backend_pid: 42,
         style: FormatSettings::default(),
+        style_changes: StyleChanges::default(),
     };
     let rng = RefCell::new(Rng::from_u64(7));
     body(&EvalContext {

@@ -312,6 +312,7 @@ pub struct CreateTableAsStmt {
     pub temporary: Option<ast::OnCommit>,
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
+    pub distribution: Option<DistributedClause>,
     pub query: Box<ast::Query>,
     /// The byte range of the query in the statement text.
     pub text: Range<usize>,
@@ -415,6 +416,8 @@ pub struct DdlOptions {
     /// instances.
     pub wait: Option<WaitApplied>,
     pub timeout: Option<Duration>,
+    /// Whether the statement creates or drops an index `CONCURRENTLY`.
+    pub is_concurrent: bool,
 }
 
 /// The instances that must apply a schema change before the statement completes: all of them, or
@@ -528,6 +531,11 @@ pub enum SessionStmt {
     /// A maintenance command such as `VACUUM` or `ANALYZE`. It has no effect, because row versions,
     /// statistics, indexes and the WAL are maintained automatically.
     Maintenance(Maintenance),
+    /// A statement of `pg_dump --create` that describes the database as it always is. It therefore
+    /// has nothing to change.
+    DescribeDatabase {
+        tag: &'static str,
+    },
     /// `SET CONSTRAINTS`.
     SetConstraints {
         /// The constraint names. Empty means `ALL`.

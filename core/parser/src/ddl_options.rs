@@ -43,6 +43,8 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
         }
     }
     ddl.options = options(cursor)?;
+    ddl.options.is_concurrent =
+        matches!(&ddl.base, Statement::CreateIndex(create) if create.concurrently);
     Ok(ddl)
 }
 

@@ -6,6 +6,7 @@ mod alter_system;
 mod comment;
 mod copy;
 mod create_table_as;
+mod database;
 mod distribution;
 mod do_block;
 mod function;
@@ -30,6 +31,9 @@ use crate::token_cursor::Cursor;
 /// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
 /// if the statement is left to sqlparser.
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
+    if let Some(stmt) = database::parse(cursor) {
+        return Ok(Some(Stmt::Session(stmt)));
+    }
     if let Some(feature) =
         ["CREATE", "DROP"].into_iter().find(|verb| cursor.peek_keywords(&[verb, "DATABASE"]))
     {

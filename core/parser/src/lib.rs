@@ -240,13 +240,16 @@ fn keyword_of(token: &Token) -> Keyword {
 }
 
 fn parse_one(cursor: &mut Cursor<'_>) -> SqlResult<Stmt> {
+    let is_concurrent = cursor.consume_token(&token_rewrite::name(token_rewrite::CONCURRENTLY));
     if let Some(stmt) = grammar::parse(cursor)? {
         return Ok(stmt);
     }
     // Box the statement immediately, because it is large and is moved several times.
     let statement = cursor.with_sqlparser(|parser| parser.parse_statement().map(Box::new))?;
     if ddl_options::is_ddl(&statement) {
-        return Ok(Stmt::Ddl(Box::new(ddl_options::parse(cursor, *statement)?)));
+        let mut ddl = Box::new(ddl_options::parse(cursor, *statement)?);
+        ddl.options.is_concurrent |= is_concurrent;
+        return Ok(Stmt::Ddl(ddl));
     }
     Ok(Stmt::Sql(statement))
 }

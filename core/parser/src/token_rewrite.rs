@@ -18,7 +18,7 @@
 //! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
 //! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
 //! | `f(a := 1)` | `f(a => 1)` |
-//! | `drop index concurrently i` | `drop index i` (which does not block other sessions either) |
+//! | `drop index concurrently i` | `"$concurrently" drop index i`, see [`CONCURRENTLY`] |
 //! | `x between a = b and c` | `x between (a = b) and c` |
 //! | `select` with an empty select list | `select from (select 1) as "?"` |
 //! | `current_schema`, `current_role` | `current_schema()`, `current_role()` |
@@ -187,11 +187,15 @@ struct TokenRewriter<'a> {
     insert_source: Option<usize>,
 }
 
+/// The quoted name that precedes a `DROP INDEX` in place of its keyword `CONCURRENTLY`.
+pub const CONCURRENTLY: &str = "$concurrently";
+
 fn word(keyword: &str) -> Token {
     Token::make_keyword(keyword)
 }
 
-fn name(quoted: &str) -> Token {
+/// Returns the token of a quoted name.
+pub fn name(quoted: &str) -> Token {
     Token::Word(Word { value: quoted.into(), quote_style: Some('"'), keyword: Keyword::NoKeyword })
 }
 
@@ -292,7 +296,10 @@ impl<'a> TokenRewriter<'a> {
             Keyword::ALL if self.follows(at, &[Keyword::GROUP, Keyword::BY]) => self.remove(at),
             Keyword::AS if self.is(at + 1, &Token::LParen) => self.definitions_without_alias(at),
             Keyword::EXPLAIN if at == 0 => self.explain(),
-            Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => self.remove(at),
+            Keyword::CONCURRENTLY if at == 2 && self.keyword(0) == Keyword::DROP => {
+                self.insert(0, vec![name(CONCURRENTLY)]);
+                self.remove(at);
+            }
             Keyword::SELECT => self.select(at),
             Keyword::CURRENT_SCHEMA | Keyword::CURRENT_ROLE => self.add_empty_arguments(at),
             Keyword::BETWEEN => self.between(at),

@@ -166,6 +166,9 @@ pub struct TableAccess {
     pub writes: Vec<TableId>,
     /// The relations that the statement itself names and writes.
     pub direct_writes: Vec<TableId>,
+    /// Whether the statement writes or locks rows, but only of temporary tables, and changes no
+    /// definition.
+    pub changes_only_temporary_tables: bool,
     /// The privileges that the statement needs, in the order in which they are checked.
     pub required: Vec<Required>,
     /// The catalog version of each referenced table's definition. If these are equal on two

@@ -18,7 +18,7 @@ use basalt_types::SqlType;
 
 use super::bind::{
     BindContext, Binder, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM, Returning,
-    SUBQUERY_PARAM, SubqueryBody, finish_requirements,
+    SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::rewrite;
 
@@ -40,7 +40,19 @@ pub fn prepare(
         prepared = plan_statement(&mut binder, stmt, source, context, params);
     }
     binder.check_schema_usage(stmt)?;
-    prepared.map(finish_requirements)
+    let mut prepared = finish_requirements(prepared?);
+    prepared.access.changes_only_temporary_tables =
+        changes_only_temporary_tables(&prepared, context.catalog);
+    Ok(prepared)
+}
+
+fn changes_only_temporary_tables(prepared: &Prepared, catalog: &dyn Catalog) -> bool {
+    let access = &prepared.access;
+    let locked = access.reads.iter().filter(|_| access.locks_any_rows());
+    let mut changed = access.writes.iter().chain(locked).peekable();
+    !matches!(prepared.plan, Plan::Ddl(..) | Plan::Access(_))
+        && changed.peek().is_some()
+        && changed.all(|id| catalog.table(*id).is_some_and(|table| is_temporary(&table.schema)))
 }
 
 fn plan_statement(

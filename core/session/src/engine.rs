@@ -779,6 +779,7 @@ pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &FormatSettings)
         version: format!("PostgreSQL {SERVER_VERSION}").into(),
         backend_pid,
         style: style.clone(),
+        style_changes: Default::default(),
     }
 }
 

@@ -95,7 +95,8 @@ async fn run_into<E: Engine>(
     let must_wait = client.is_in_doubt() || prepared.analyze.is_some();
     let OutputSegment { bytes, memory, .. } = &mut client.out;
     let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
-        .with_overflow(spooled, result_bytes);
+        .with_overflow(spooled, result_bytes)
+        .with_style_changes(&context.values.style_changes);
     let attempt =
         if must_wait { FastPathResult::MustWait } else { engine.try_execute(&call, &mut rows) };
     let mut outcome = match attempt {
@@ -107,7 +108,8 @@ async fn run_into<E: Engine>(
             mark = client.out.bytes.len();
             let OutputSegment { bytes, memory, .. } = &mut client.out;
             let mut rows = RowWriter::new(bytes, columns, presentation, limit, memory)
-                .with_overflow(spooled, result_bytes);
+                .with_overflow(spooled, result_bytes)
+                .with_style_changes(&context.values.style_changes);
             let running = async {
                 let began = engine.now();
                 let outcome = engine.execute(&call, &mut rows).await;

@@ -92,6 +92,7 @@ fn notify(context: &SessionContext, channel: &Datum, payload: &Datum) -> SqlResu
         Datum::Text(text) => text.to_string(),
         _ => String::new(),
     };
+    context.settings.borrow().check_not_standby("NOTIFY")?;
     let action = listen_notify::notify(&text(channel), &text(payload))?;
     context.channels.statement_actions.borrow_mut().add(action)?;
     Ok(Datum::text(""))
@@ -140,6 +141,9 @@ fn set_config(
     }
     let shown = Datum::text(&*trial.show(name)?.1);
     if takes_effect {
+        if trial.text_style() != context.values.current_style() {
+            context.values.style_changes.select(trial.text_style())?;
+        }
         *settings = trial;
     }
     Ok(shown)
@@ -165,6 +169,7 @@ mod tests {
             version: "".into(),
             backend_pid: 1,
             style: Default::default(),
+            style_changes: Default::default(),
         };
         SessionContext {
             user: UserId(1),

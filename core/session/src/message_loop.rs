@@ -302,6 +302,7 @@ impl<E: Engine> Session<E> {
         if self.context.values.style != *style {
             self.context.values.style = style.clone();
         }
+        self.context.values.style_changes = Default::default();
     }
 
     /// Returns the context for parsing values in text format. The settings must already be applied.
@@ -350,8 +351,9 @@ impl<E: Engine> Session<E> {
         }
         let writing = utility::write_command(&prepared.plan)
             .or_else(|| utility::modifying_cte_command(prepared));
+        let is_temporary = prepared.access.changes_only_temporary_tables;
         match writing.or_else(|| utility::locking_command(prepared)) {
-            Some(words) if self.settings.borrow().read_only() => {
+            Some(words) if self.settings.borrow().forbids_write(is_temporary) => {
                 let message = format!("cannot execute {words} in a read-only transaction");
                 Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
             }

@@ -8,6 +8,7 @@ use std::task::Poll;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Memory, RowSink};
+use basalt_expr::StyleChanges;
 use basalt_pgwire::backend::DataRow;
 use basalt_pgwire::{Encoding, Format, Formats};
 use basalt_plan::ResultColumn;
@@ -69,6 +70,7 @@ pub struct RowWriter<'a> {
     rows: u64,
     start: usize,
     overflow: Option<Overflow<'a>>,
+    style_changes: Option<&'a StyleChanges>,
 }
 
 /// The destination of the rows that fill a block of a [`RowWriter`]'s buffer.
@@ -92,14 +94,35 @@ impl<'a> RowWriter<'a> {
         let start = out.len();
         let limit = start.saturating_add(limit);
         let reserved = limit.min(start + UNCOUNTED_BYTES);
-        let overflow = None;
-        RowWriter { out, columns, presentation, limit, reserved, memory, rows: 0, start, overflow }
+        let (overflow, style_changes) = (None, None);
+        RowWriter {
+            out,
+            columns,
+            presentation,
+            limit,
+            reserved,
+            memory,
+            rows: 0,
+            start,
+            overflow,
+            style_changes,
+        }
     }
 
     /// Makes the writer move each full block of rows from its buffer to `rows`, up to `limit` bytes.
     /// The buffer then ends up with only the last rows of a large result.
     pub(crate) fn with_overflow(self, rows: &'a mut SpooledRows, limit: usize) -> RowWriter<'a> {
         RowWriter { overflow: Some(Overflow { rows, limit }), ..self }
+    }
+
+    /// Makes the writer follow the `changes` that the statement makes to the format settings.
+    pub(crate) fn with_style_changes(self, changes: &'a StyleChanges) -> RowWriter<'a> {
+        RowWriter { style_changes: Some(changes), ..self }
+    }
+
+    fn style(&self) -> &'a FormatSettings {
+        let initial = self.presentation.style;
+        self.style_changes.map_or(initial, |changes| changes.current(initial))
     }
 
     /// Returns the number of rows written so far.
@@ -183,10 +206,13 @@ impl<'a> RowWriter<'a> {
             return self.write_converted(k, value, data);
         }
         match self.presentation.formats.get(k) {
-            Format::Text => data.value(self.out, |out| {
-                text_format::write_in(ty, value, self.presentation.style, out);
-                Ok(())
-            }),
+            Format::Text => {
+                let style = self.style();
+                data.value(self.out, |out| {
+                    text_format::write_in(ty, value, style, out);
+                    Ok(())
+                })
+            }
             Format::Binary => data.value(self.out, |out| binary_format::send(ty, value, out)),
         }
     }
@@ -198,7 +224,7 @@ impl<'a> RowWriter<'a> {
         let is_binary = self.presentation.formats.get(k) == Format::Binary;
         let text = match value {
             Datum::Text(text) => text.to_string(),
-            value => text_format::to_string_in(ty, value, self.presentation.style),
+            value => text_format::to_string_in(ty, value, self.style()),
         };
         if !is_binary || matches!(value, Datum::Text(_)) {
             return data.bytes(self.out, &self.presentation.encoding.encode(&text)?);

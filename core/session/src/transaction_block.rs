@@ -400,6 +400,7 @@ impl<E: Engine> Session<E> {
             }
             SessionStmt::SetSnapshot { id } => self.import_snapshot(id).await.map(|()| tag("SET")),
             SessionStmt::Listen { channel } => {
+                self.settings.borrow().check_not_standby("LISTEN")?;
                 self.queue_channel_actions(Some(ChannelAction::Listen(channel.clone()))).await?;
                 Ok(tag("LISTEN"))
             }
@@ -408,6 +409,7 @@ impl<E: Engine> Session<E> {
                 Ok(tag("UNLISTEN"))
             }
             SessionStmt::Notify { channel, payload } => {
+                self.settings.borrow().check_not_standby("NOTIFY")?;
                 self.notify(channel, payload).await?;
                 Ok(tag("NOTIFY"))
             }
@@ -567,6 +569,10 @@ pub(super) fn transaction_mode_settings(
 fn standalone_command(plan: &Plan) -> Option<&'static str> {
     match plan {
         Plan::AlterSystem(_) => Some("ALTER SYSTEM"),
+        Plan::Ddl(ddl, options) if options.is_concurrent => Some(match ddl.tag {
+            "CREATE INDEX" => "CREATE INDEX CONCURRENTLY",
+            _ => "DROP INDEX CONCURRENTLY",
+        }),
         Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum)) => Some("VACUUM"),
         Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),
         _ => None,

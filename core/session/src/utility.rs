@@ -94,6 +94,7 @@ pub(super) fn run<E: Engine>(
             Maintenance::Reindex => "REINDEX",
             Maintenance::Cluster => "CLUSTER",
         }),
+        SessionStmt::DescribeDatabase { tag } => done(tag),
         SessionStmt::CreateExtension { name, if_not_exists } => {
             if !EXTENSIONS.iter().any(|(known, _)| known == name) {
                 return Err(SqlError::unsupported(format_args!("extension \"{name}\"")));

@@ -363,6 +363,7 @@ fn try_execute_on_leader(
     }
     if transaction.is_some_and(|own| own.needs_validation_after(state.own_group()))
         && !reads_ring_only(call.prepared)
+        && !only_appends(call.prepared)
     {
         return FastPathResult::MustWait;
     }
@@ -415,6 +416,18 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
         state.record_remote_statement(call, route, &mut outcome);
     }
     outcome
+}
+
+/// Returns whether the statement inserts rows that can neither depend on stored rows nor conflict
+/// with them. Its result then cannot contradict the earlier reads of its transaction.
+fn only_appends(prepared: &Prepared) -> bool {
+    let Plan::Insert(insert) = &prepared.plan else { return false };
+    let (table, access) = (&insert.table, &prepared.access);
+    access.reads.is_empty()
+        && prepared.subqueries.is_empty()
+        && prepared.foreign_keys.is_none()
+        && table.primary_key.iter().any(|column| table.columns[usize::from(*column)].hidden)
+        && table.indexes.iter().all(|index| !index.unique)
 }
 
 /// Returns whether `call` may send the first notification of its session.
@@ -496,7 +509,7 @@ async fn run_and_finish(
             .await;
         return ended;
     };
-    if !ended.reveals_rows() || reads_ring_only(call.prepared) {
+    if !ended.reveals_rows() || reads_ring_only(call.prepared) || only_appends(call.prepared) {
         return ended;
     }
     // A statement that only reads may have used an old snapshot, but a leader buffers writes only
@@ -661,10 +674,20 @@ async fn execute_on_leader(
             return failed(error.err().unwrap_or_else(outcome_unknown));
         };
         let mut delivered = Ok(());
-        if let RpcOutcome::Response(ResponseKind::Rows { types, rows: result, .. }) = &response {
+        if let RpcOutcome::Response(ResponseKind::Rows { types, rows: result, changes, .. }) =
+            &mut response
+        {
+            // Repeat the statement's changes to its session first, because they can affect the
+            // format of its rows.
+            let applied = {
+                let (state, statement) = (instance.borrow(), statement_of(call, effects));
+                std::mem::take(changes)
+                    .apply(&CallContext::new(CallMode::FastPath(&state), statement))
+            };
             // A cancellation comes too late for a write that has committed.
             let interrupt = if commits { &Interrupt::default() } else { call.interrupt };
-            delivered = Box::pin(read_result(instance, result, types, interrupt, rows)).await;
+            delivered =
+                applied.and(Box::pin(read_result(instance, result, types, interrupt, rows)).await);
             if delivered.as_ref().is_err_and(|error| error.state == SqlState::SerializationFailure)
             {
                 rows.restart();
@@ -677,10 +700,7 @@ async fn execute_on_leader(
         }
         match response {
             RpcOutcome::Response(response @ ResponseKind::Rows { .. }) => {
-                let state = instance.borrow();
-                let session =
-                    CallContext::new(CallMode::FastPath(&state), statement_of(call, effects));
-                let result = process_response(call, &session, group, response, delivered);
+                let result = process_response(call, effects, group, response, delivered);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
@@ -719,25 +739,23 @@ async fn execute_on_leader(
 }
 
 /// Processes the response of `group`'s leader to a forwarded statement: updates the transaction's
-/// progress, unless the rows could not be `delivered`. The statement's changes to its session are
-/// repeated through `session`.
+/// progress, unless the rows could not be `delivered`.
 ///
 /// # Errors
 /// `08007` if an autocommit write was executed but its result rows cannot be delivered.
 fn process_response(
     call: &Call<'_>,
-    session: &CallContext<'_>,
+    effects: &SideEffects,
     group: GroupId,
     response: ResponseKind,
     delivered: SqlResult<()>,
 ) -> SqlResult<CommandCompletion> {
-    let ResponseKind::Rows { tag, count, warnings, sequences, changes, .. } = response else {
+    let ResponseKind::Rows { tag, count, warnings, sequences, .. } = response else {
         return Err(SqlError::internal("unexpected response type"));
     };
     if let Some(sequences) = sequences {
-        *session.statement.side_effects.change_sequences(call.context) = sequences;
+        *effects.change_sequences(call.context) = sequences;
     }
-    let delivered = changes.apply(session).and(delivered);
     let done = delivered.and_then(|()| match CommandTag::from_wire(tag, count) {
         Some(tag) => Ok(CommandCompletion { tag: tag.into(), notices: as_notices(warnings) }),
         None => Err(SqlError::internal("unknown command tag in response")),

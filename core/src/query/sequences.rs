@@ -4,6 +4,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Access;
 use basalt_expr::function;
+use basalt_planner::bind::is_temporary;
 use basalt_shard::sequences::{SequenceRef, row_location};
 use basalt_types::Datum;
 use basalt_types::privilege::Privileges;
@@ -118,8 +119,16 @@ impl CallContext<'_> {
         Ok(SequenceRef { shard, table: known, def, buckets: ring.bucket_count(known) })
     }
 
-    fn check_may_write(&self, function: &str) -> SqlResult<()> {
-        if !self.statement.context.settings.borrow().read_only() {
+    fn check_may_write(&self, function: &str, sequence: TableId) -> SqlResult<()> {
+        let context = self.statement.context;
+        let is_in_temporary_schema = |state: &State| {
+            let ring = state.ring_for(context).ok()?;
+            Some(is_temporary(&ring.catalog.by_id(sequence)?.schema))
+        };
+        let settings = context.settings.borrow();
+        if !settings.read_only()
+            || !settings.forbids_write(self.with_state(is_in_temporary_schema) == Some(true))
+        {
             return Ok(());
         }
         let message = format!("cannot execute {function}() in a read-only transaction");
@@ -128,7 +137,7 @@ impl CallContext<'_> {
 
     fn next(&self, sequence: &Datum, operation: SequenceOperation) -> SqlResult<i64> {
         let id = self.sequence_id(sequence)?;
-        self.check_may_write("nextval")?;
+        self.check_may_write("nextval", id)?;
         let table = self.with_state(|state| self.sequence(state, id, operation))?;
         let effects = self.statement.side_effects;
         let is_prefetched = effects.sequence_values.borrow().contains_key(&id);
@@ -182,7 +191,7 @@ impl CallContext<'_> {
 
     fn set(&self, sequence: &Datum, value: SequenceValue) -> SqlResult<i64> {
         let id = self.sequence_id(sequence)?;
-        self.check_may_write("setval")?;
+        self.check_may_write("setval", id)?;
         let (effects, context) = (self.statement.side_effects, self.statement.context);
         let is_remote = matches!(self.mode, CallMode::Distributed(..));
         // Detect a stale plan or route while the statement can still be retried.

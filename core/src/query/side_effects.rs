@@ -211,6 +211,7 @@ impl SideEffects {
         let saved = self.attempt.borrow_mut().as_mut().and_then(|of| of.saved_settings.take());
         if let Some(saved) = saved {
             context.settings.borrow_mut().rollback_to_savepoint(saved);
+            context.values.style_changes.reset();
         }
     }
 

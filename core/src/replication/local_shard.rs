@@ -287,6 +287,7 @@ impl InternalContext {
             version: "".into(),
             backend_pid: 0,
             style: FormatSettings::default(),
+            style_changes: Default::default(),
         };
         let eval = EvalContext {
             params: &[],

@@ -3,17 +3,16 @@
 //!
 //! ```text
 //! block   rows, up to its end
-//! row     varint number of values, then for each value:
-//!           0                      NULL
-//!           1, varint length, …    the value in PostgreSQL's binary format
+//! row     varint number of values, then each value in the self-describing encoding of `Datum`
 //! ```
+//! PostgreSQL's binary format would not do, because it rejects some values that can be computed.
 
 use std::task::Poll;
 
 use basalt_base::codec::{Reader, Writer};
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, Wire};
 use basalt_exec::{RowSink, Spool};
-use basalt_types::{Datum, SqlType, binary_format};
+use basalt_types::{Datum, SqlType};
 use bytes::Bytes;
 
 /// The smallest size in bytes at which a block ends. A result below it is never split.
@@ -22,7 +21,7 @@ const BLOCK_BYTES_MIN: usize = 8 << 10;
 /// Decodes the rows of `block` and sends them to `sink`.
 ///
 /// # Errors
-/// Any error of `sink`, or `XX000` if the values do not match `types`.
+/// Any error of `sink`, or `XX000` if a row does not have one value for each of `types`.
 pub fn decode_rows(block: Bytes, types: &[SqlType], sink: &mut dyn RowSink) -> SqlResult<()> {
     let mut reader = Reader::new(block, "result rows");
     let mut row = Vec::with_capacity(types.len());
@@ -43,11 +42,8 @@ fn read_row(reader: &mut Reader, types: &[SqlType], row: &mut Vec<Datum>) -> Sql
             "response row has {values} values for {columns} columns"
         )));
     }
-    for ty in types {
-        row.push(match reader.option(Reader::bytes).map_err(malformed)? {
-            None => Datum::Null,
-            Some(bytes) => binary_format::decode(*ty, &bytes)?,
-        });
+    for _ in types {
+        row.push(Datum::read(reader).map_err(malformed)?);
     }
     Ok(())
 }
@@ -59,14 +55,12 @@ pub struct ResultWriter {
     /// The finished blocks.
     spool: Spool,
     block: Writer,
-    /// A scratch buffer for one value, reused to avoid allocations.
-    value: Vec<u8>,
 }
 
 impl ResultWriter {
     /// Creates a writer that adds rows of `types` to the empty `spool`.
     pub fn new(types: Vec<SqlType>, spool: Spool) -> ResultWriter {
-        ResultWriter { types, spool, block: Writer::new(), value: Vec::new() }
+        ResultWriter { types, spool, block: Writer::new() }
     }
 
     pub fn types(&self) -> &[SqlType] {
@@ -96,14 +90,7 @@ impl RowSink for ResultWriter {
             )));
         }
         self.block.varint(values.len() as u64);
-        for (ty, value) in self.types.iter().zip(values) {
-            self.block.bool(!value.is_null());
-            if !value.is_null() {
-                self.value.clear();
-                binary_format::encode(*ty, value, &mut self.value)?;
-                self.block.bytes(&self.value);
-            }
-        }
+        values.iter().for_each(|value| value.write(&mut self.block));
         if self.block.len() < self.spool.block_bytes().max(BLOCK_BYTES_MIN) {
             return Ok(());
         }

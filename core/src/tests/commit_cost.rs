@@ -48,6 +48,7 @@ fn transfer_with_a_log_row_sends_the_minimum_of_requests() {
         world.expect(0, A, &[("begin", "BEGIN"), (&update(0), "UPDATE 1")]);
         assert_eq!(requests(&mut world, "insert into history values (1)", "INSERT 0 1"), [""; 0]);
         assert_eq!(requests(&mut world, &update(1), "UPDATE 1"), ["execute"]);
+        assert_eq!(requests(&mut world, "insert into history values (2)", "INSERT 0 1"), [""; 0]);
         assert_eq!(requests(&mut world, "commit", "COMMIT"), ["prepare", "end"]);
     }
 }

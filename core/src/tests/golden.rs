@@ -243,6 +243,17 @@ fn stored_definitions_script() {
 }
 
 #[test]
+fn self_references_script() {
+    check_on_one_and_three_sets("self_references.txt", include_str!("scripts/self_references.txt"));
+}
+
+#[test]
+fn statement_contexts_script() {
+    let script = include_str!("scripts/statement_contexts.txt");
+    check_on_one_and_three_sets("statement_contexts.txt", script);
+}
+
+#[test]
 fn query_sources_script() {
     check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
 }

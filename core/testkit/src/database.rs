@@ -356,6 +356,7 @@ impl TestDb {
             version: "PostgreSQL 15.0 (Basalt)".into(),
             backend_pid: 1,
             style: FormatSettings::default(),
+            style_changes: Default::default(),
         };
         body(EvalContext {
             params,

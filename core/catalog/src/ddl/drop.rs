@@ -131,6 +131,11 @@ impl<'a> Resolver<'a> {
         let (mut dependents, mut columns) = (named, Vec::new());
         let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
         let DropSet { functions, types, .. } = dropped;
+        // A view's `sources` also contains the OIDs of the functions and types that it uses.
+        gone.extend(functions.iter().map(|def| TableId(def.oid)));
+        gone.extend(types.iter().map(|def| TableId(def.oid())));
+        let mut dependent_views = Vec::new();
+        self.add_views(&mut gone, &mut dependent_views);
         let dependent_columns = self.columns_of_types(&types, &gone);
         if cascade && !dependent_columns.is_empty() {
             return Err(SqlError::unsupported(
@@ -139,11 +144,6 @@ impl<'a> Resolver<'a> {
             .with_hint("Drop the columns first."));
         }
         dependent_types.extend(dependent_columns);
-        // A view's `sources` also contains the OIDs of the functions and types that it uses.
-        gone.extend(functions.iter().map(|def| TableId(def.oid)));
-        gone.extend(types.iter().map(|def| TableId(def.oid())));
-        let mut dependent_views = Vec::new();
-        self.add_views(&mut gone, &mut dependent_views);
         let mut changed = Vec::new();
         let survives = |table: &&TableRef| !gone.contains(&table.id);
         for table in self.catalog.tables.iter().filter(survives) {

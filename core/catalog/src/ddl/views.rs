@@ -33,6 +33,9 @@ impl Resolver<'_> {
             catalog.check(self.requester, Access::OwnTable(&planned))?;
             check_replaceable(&planned, columns)?;
             let mut columns = columns.clone();
+            for column in &mut columns {
+                self.refresh_column_type(column)?;
+            }
             let key = add_hidden_key(&mut columns)?;
             let primary_key = vec![key];
             let distribution =
@@ -154,8 +157,12 @@ fn check_replaceable(planned: &TableDef, columns: &[ColumnDef]) -> SqlResult<()>
         if name != to {
             return invalid(format!("cannot change name of view column \"{name}\" to \"{to}\""));
         }
-        if (old.ty, old.typmod) != (new.ty, new.typmod) {
-            let (from, to) = (old.ty.info().sql_name, new.ty.info().sql_name);
+        let domain = |column: &ColumnDef| column.domain.as_ref().map(|domain| domain.oid);
+        if (old.ty, old.typmod, domain(old)) != (new.ty, new.typmod, domain(new)) {
+            let [from, to] = [old, new].map(|column| match &column.domain {
+                Some(domain) => domain.name.clone(),
+                None => column.ty.info().sql_name.to_owned(),
+            });
             return invalid(format!(
                 "cannot change data type of view column \"{name}\" from {from} to {to}"
             ));

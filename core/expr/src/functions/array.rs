@@ -52,11 +52,15 @@ pub(super) static ROWS: &[Function] = &[
         dimensions => count(dimensions),
     }),
     row(3179, "cardinality", &[ANY_ARRAY], INT4, |a, _| count(elements(a, 0)?.len())),
-    row(395, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
-        .stable(),
-    row(384, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT, TEXT], TEXT, |a, c| to_text(a, &c.session.style))
-        .non_strict()
-        .stable(),
+    row(395, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT], TEXT, |a, c| {
+        to_text(a, c.session.current_style())
+    })
+    .stable(),
+    row(384, ARRAY_TO_STRING, &[ANY_ARRAY, TEXT, TEXT], TEXT, |a, c| {
+        to_text(a, c.session.current_style())
+    })
+    .non_strict()
+    .stable(),
     row(2289, "pg_options_to_table", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
         options(a, |_, value| value)
     }),

@@ -7,6 +7,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{CreateTableAsStmt, Definition};
+use crate::ddl_options::distributed;
 use crate::token_cursor::Cursor;
 
 const ON_COMMIT: [(&[&str], OnCommit); 3] = [
@@ -35,6 +36,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         .iter()
         .find(|(words, _)| cursor.consume_keywords(words))
         .map(|(_, action)| *action);
+    let distribution =
+        cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
     let query = cursor.with_sqlparser(Parser::parse_query)?;
@@ -50,6 +53,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         unlogged,
         temporary: is_temporary.then(|| on_commit.unwrap_or(OnCommit::PreserveRows)),
         columns,
+        distribution,
         query,
         text,
         into: None,
@@ -68,7 +72,7 @@ pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
     true
 }
 
-/// Returns whether `CREATE TABLE name [(column, …)] AS` comes next.
+/// Returns whether `CREATE TABLE name [(column, …)] [DISTRIBUTED …] AS` comes next.
 fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
     if !cursor.peek_keywords(&["CREATE"]) {
         return false;
@@ -97,5 +101,14 @@ fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
         .iter()
         .find(|(words, _)| cursor.peek_keywords_at(offset, words))
         .map_or(0, |(words, _)| words.len());
+    if cursor.peek_keywords_at(offset, &["DISTRIBUTED"]) {
+        let is_in_clause = |offset: usize| match cursor.peek_token_at(offset) {
+            Token::Word(_) => !cursor.peek_keywords_at(offset, &["AS"]),
+            token => matches!(token, Token::LParen | Token::Comma | Token::RParen),
+        };
+        while is_in_clause(offset) {
+            offset += 1;
+        }
+    }
     cursor.peek_keywords_at(offset, &["AS"])
 }

@@ -110,6 +110,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         unlogged: false,
         temporary: None,
         columns,
+        distribution: None,
         query,
         text,
         into: None,

@@ -46,7 +46,7 @@ impl Binder<'_> {
         let name = object_name(&alter.name)?;
         let table = match self.find_relation(&name) {
             None if alter.if_exists => {
-                let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+                let notice = format!("relation \"{}\" does not exist, skipping", name.name);
                 return Ok(Ddl::skipped(tag, notice));
             }
             _ => self.relation_to_alter(&name)?,

@@ -22,7 +22,7 @@ impl Binder<'_> {
     ) -> SqlResult<Ddl> {
         let tag = "ALTER TABLE";
         if if_exists && self.find_relation(name).is_none() {
-            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            let notice = format!("relation \"{}\" does not exist, skipping", name.name);
             return Ok(Ddl::skipped(tag, notice));
         }
         let table = self.relation_to_alter(name)?;

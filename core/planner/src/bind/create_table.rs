@@ -90,8 +90,6 @@ impl Binder<'_> {
             return Err(storage_parameters::conflicting_distributions());
         }
         self.set_distribution(from_parameters.as_ref().or(stmt.distribution.as_ref()), &mut table)?;
-        check_orderable(&table)?;
-        check_distribution(&table)?;
         Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
     }
 
@@ -278,17 +276,20 @@ impl Binder<'_> {
         Ok(DistributionRequest::Sharded { columns, tier: tier.clone() })
     }
 
-    fn set_distribution(
+    /// Gives `table` the distribution of `clause`, if there is one, and checks its keys.
+    pub(super) fn set_distribution(
         &self,
         clause: Option<&DistributedClause>,
         table: &mut CreateTableRequest,
     ) -> SqlResult<()> {
-        let Some(clause) = clause else { return Ok(()) };
-        table.distribution = self.distribution_request(clause, &table.columns)?;
-        if let DistributionRequest::Sharded { columns, .. } = &table.distribution {
-            columns.iter().for_each(|at| table.columns[usize::from(*at)].nullable = false);
+        if let Some(clause) = clause {
+            table.distribution = self.distribution_request(clause, &table.columns)?;
+            if let DistributionRequest::Sharded { columns, .. } = &table.distribution {
+                columns.iter().for_each(|at| table.columns[usize::from(*at)].nullable = false);
+            }
         }
-        Ok(())
+        check_orderable(table)?;
+        check_distribution(table)
     }
 
     fn create_index(&mut self, create: &CreateIndex) -> SqlResult<Ddl> {

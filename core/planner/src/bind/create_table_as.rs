@@ -18,7 +18,7 @@ use basalt_types::schema::RelationKind;
 use super::Binder;
 use super::create_table::{already_exists, check_column_count};
 use super::stored_text::TextEdit;
-use super::view::{named_query, query_column_defs};
+use super::view::named_query;
 
 const TAG: &str = "CREATE TABLE AS";
 
@@ -39,7 +39,11 @@ impl Binder<'_> {
             return already_exists(name, stmt.if_not_exists, tag);
         }
         let too_many = "too many column names were specified";
-        let columns = query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        let mut columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        // An outer join can fill such a column with NULL, which the `INSERT` would reject.
+        for column in &mut columns {
+            column.domain.take_if(|domain| !domain.nullable);
+        }
         check_column_count(columns.len())?;
         for (at, column) in columns.iter().enumerate() {
             if columns[..at].iter().any(|other| other.name == column.name) {
@@ -48,11 +52,12 @@ impl Binder<'_> {
             }
         }
         let table = format!("{}.{}", quote_identifier(&schema), quote_identifier(name));
-        let request = CreateTableRequest {
+        let mut request = CreateTableRequest {
             columns,
             unlogged: stmt.unlogged,
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
+        self.set_distribution(stmt.distribution.as_ref(), &mut request)?;
         let populate = stmt.with_data.then(|| Populate {
             clear: None,
             insert: format!("INSERT INTO {table} {query}"),

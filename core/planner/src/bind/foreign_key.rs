@@ -87,7 +87,8 @@ impl Binder<'_> {
             }
             None => {
                 let message = format!("relation \"{}\" does not exist", named.display());
-                return Err(SqlError::new(SqlState::UndefinedTable, message));
+                let missing = SqlError::new(SqlState::UndefinedTable, message);
+                return Err(self.missing_schema(&named).unwrap_or(missing));
             }
         };
         self.check_same_persistence(&table.schema, &references.schema)?;

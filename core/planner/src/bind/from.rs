@@ -347,7 +347,7 @@ impl Binder<'_> {
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
             return self.aliased(bound, &name.name, alias);
         }
-        let relation = self.relation(name)?;
+        let relation = self.queried_relation(name)?;
         match self.view_owner {
             Some(_) => self.access.read_indirectly(relation.id()),
             None => self.access.read(relation.id()),

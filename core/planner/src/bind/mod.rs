@@ -85,6 +85,7 @@ use std::rc::Rc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_catalog::access::Required;
 use basalt_expr::{Expr, ExprBuilder, ParamTypes};
 use basalt_parser::Source;
 use basalt_parser::identifiers::QualifiedName;
@@ -228,6 +229,8 @@ struct BoundCte {
     /// An upper bound on the number of relations that each inlined copy adds to the statement.
     relations: usize,
     uses: usize,
+    /// The privileges that the CTE needs. They are checked only if it is referenced.
+    required: Vec<Required>,
 }
 
 /// An uncorrelated subquery or CTE, which can be evaluated independently of the main query.
@@ -389,9 +392,26 @@ impl<'a> Binder<'a> {
         self.with_position(SqlError::new(state, message), span)
     }
 
-    /// Resolves a relation name and records the plan's dependency on its definition. Returns
-    /// `42P01` if there is no such relation.
+    /// Resolves the name of the relation that a utility statement applies to, and records the
+    /// plan's dependency on its definition.
+    ///
+    /// # Errors
+    /// `3F000` if its schema does not exist, and otherwise `42P01` if it does not.
     fn relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {
+        self.queried_relation(name).map_err(|error| self.missing_schema(name).unwrap_or(error))
+    }
+
+    /// Returns the error (`3F000`) for `name` if it is in a schema that does not exist.
+    fn missing_schema(&self, name: &QualifiedName) -> Option<SqlError> {
+        let schema = name.schema.as_ref()?;
+        let exists = self.context.catalog.has_schema(self.resolve_schema_alias(schema));
+        let message = format!("schema \"{schema}\" does not exist");
+        (!exists).then(|| SqlError::new(SqlState::InvalidSchemaName, message))
+    }
+
+    /// Like [`Binder::relation`], for a query or DML statement, in which a missing schema also gives
+    /// `42P01`.
+    fn queried_relation(&mut self, name: &QualifiedName) -> SqlResult<Relation> {
         match self.find_relation(name) {
             Some(relation) => {
                 if let Relation::Table(table) = &relation {

@@ -75,6 +75,7 @@ impl Binder<'_> {
             max_inlined_uses: 0,
             relations: 0,
             uses: 0,
+            required: Vec::new(),
         })
     }
 }

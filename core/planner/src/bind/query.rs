@@ -1,10 +1,12 @@
 //! Binding of queries: `WITH`, set operations, `VALUES`, and the `ORDER BY`, `LIMIT` and locking
 //! clauses that follow a query body.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Required;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
 use basalt_parser::{Exclusion, fold, lock_clauses, with_ties};
@@ -143,7 +145,8 @@ impl Binder<'_> {
         is_recursive: bool,
     ) -> SqlResult<BoundCte> {
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
-        let relations_before = self.expanded_relations;
+        let (relations_before, required_before) =
+            (self.expanded_relations, self.access.required.len());
         let recursive = if is_recursive { self.recursive_cte(cte, &name) } else { Ok(None) };
         let bound = match recursive {
             Ok(None) => self.cte(cte),
@@ -182,6 +185,7 @@ impl Binder<'_> {
             max_inlined_uses,
             relations,
             uses: 0,
+            required: distinct(self.access.required.split_off(required_before)),
         })
     }
 
@@ -194,6 +198,7 @@ impl Binder<'_> {
         let is_run_once = self.outer.is_empty() && !self.in_cte && self.view_owner.is_none();
         let table = &mut self.ctes[at];
         table.uses += 1;
+        self.access.required.extend(table.required.iter().copied());
         // A correlated CTE cannot be materialized, so every reference copies it.
         let is_correlated = table.subquery.is_none();
         if is_correlated && table.uses > 1 && table.relations > basalt_base::limits::RELATIONS_MAX {
@@ -822,4 +827,11 @@ pub(super) fn as_dml(query: &Query) -> Option<&ast::Statement> {
 fn mentions(query: &Query, name: &str) -> bool {
     let text = query.to_string().to_lowercase();
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word == name)
+}
+
+/// Removes the repeated requirements, which would double along a chain of CTEs.
+fn distinct(mut required: Vec<Required>) -> Vec<Required> {
+    let mut seen = BTreeSet::new();
+    required.retain(|one| seen.insert(*one));
+    required
 }

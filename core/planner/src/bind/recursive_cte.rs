@@ -76,6 +76,7 @@ impl Binder<'_> {
             max_inlined_uses: usize::MAX,
             relations: 0,
             uses: 0,
+            required: Vec::new(),
         });
         let next = self.with_depth_check(|binder| binder.body(term, QueryModifiers::default()));
         let uses = self.ctes.pop().map_or(0, |table| table.uses);

@@ -48,7 +48,7 @@ impl Binder<'_> {
     ) -> SqlResult<Ddl> {
         let tag = "ALTER SEQUENCE";
         if if_exists && self.find_relation(name).is_none() {
-            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            let notice = format!("relation \"{}\" does not exist, skipping", name.name);
             return Ok(Ddl::skipped(tag, notice));
         }
         let relation = self.relation_to_alter(name)?;

@@ -100,7 +100,7 @@ impl Binder<'_> {
     /// Resolves the target of a DML statement, looking through updatable views. `action` is "insert
     /// into", "update", "delete from" or "merge into", for error messages.
     pub(super) fn dml_target(&mut self, name: &ObjectName, action: &str) -> SqlResult<DmlTarget> {
-        let relation = self.relation(&object_name(name)?)?;
+        let relation = self.queried_relation(&object_name(name)?)?;
         if let Relation::Table(view) = &relation
             && view.view().is_some()
         {

@@ -103,7 +103,7 @@ impl Binder<'_> {
         }
         let query = self.apply_edits(stmt.text.clone());
         let too_many = "CREATE VIEW specifies more column names than columns";
-        let columns = query_column_defs(&bound.columns, &stmt.columns, too_many)?;
+        let columns = self.query_column_defs(&bound.columns, &stmt.columns, too_many)?;
         let query = named_query(query, &bound.columns, &columns);
         let is_temporary_table = |id: &TableId| {
             self.context.catalog.table(*id).is_some_and(|table| is_temporary(&table.schema))
@@ -124,6 +124,32 @@ impl Binder<'_> {
         Ok(Ddl { temporary, ..Ddl::new("CREATE VIEW", DdlRequest::CreateView(request)) })
     }
 
+    /// Returns the column definitions of a relation created from a query. `names` overrides the
+    /// names of the leading columns. A plain column of another relation keeps its domain.
+    ///
+    /// # Errors
+    /// `42601` with the message `too_many` if there are more names than columns.
+    pub(super) fn query_column_defs(
+        &self,
+        bound: &[ResultColumn],
+        names: &[String],
+        too_many: &str,
+    ) -> SqlResult<Vec<ColumnDef>> {
+        if names.len() > bound.len() {
+            return Err(SqlError::new(SqlState::SyntaxError, too_many));
+        }
+        let domain = |column: &ResultColumn| {
+            let (table, number) = column.origin?;
+            let table = self.context.catalog.table(table)?;
+            table.columns.get(usize::try_from(number - 1).ok()?)?.domain.clone()
+        };
+        let named = bound.iter().enumerate().map(|(k, column)| ColumnDef {
+            domain: domain(column),
+            ..ColumnDef::plain(names.get(k).unwrap_or(&column.name), column.ty, column.typmod)
+        });
+        Ok(named.collect())
+    }
+
     pub(super) fn view_def(&self, query: String) -> ViewDef {
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
@@ -141,7 +167,7 @@ impl Binder<'_> {
             false => ("ALTER VIEW", "view"),
         };
         if if_exists && self.find_relation(name).is_none() {
-            let notice = format!("relation \"{}\" does not exist, skipping", name.display());
+            let notice = format!("relation \"{}\" does not exist, skipping", name.name);
             return Ok(Ddl::skipped(tag, notice));
         }
         let relation = self.relation_to_alter(name)?;
@@ -168,25 +194,6 @@ impl Binder<'_> {
         let mut seen = BTreeSet::new();
         all.filter(|id| seen.insert(*id)).collect()
     }
-}
-
-/// Returns the column definitions of a relation created from a query. `names` overrides the names
-/// of the leading columns.
-///
-/// # Errors
-/// `42601` with the message `too_many` if there are more names than columns.
-pub(super) fn query_column_defs(
-    bound: &[ResultColumn],
-    names: &[String],
-    too_many: &str,
-) -> SqlResult<Vec<ColumnDef>> {
-    if names.len() > bound.len() {
-        return Err(SqlError::new(SqlState::SyntaxError, too_many));
-    }
-    let named = bound.iter().enumerate().map(|(k, column)| {
-        ColumnDef::plain(names.get(k).unwrap_or(&column.name), column.ty, column.typmod)
-    });
-    Ok(named.collect())
 }
 
 /// Returns the text of `query`, rewritten if necessary so that its output columns `found` have the

@@ -26,6 +26,21 @@ impl Settings {
         self.is_hot_standby
     }
 
+    /// Fails with SQLSTATE 25006 if the session acts as one on a hot standby, which rejects `command`.
+    pub fn check_not_standby(&self, command: &str) -> SqlResult<()> {
+        if !self.is_hot_standby {
+            return Ok(());
+        }
+        let message = format!("cannot execute {command} during recovery");
+        Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
+    }
+
+    /// Returns whether the transaction may not write. `is_temporary` tells whether it would write
+    /// only temporary relations, which just a hot standby forbids.
+    pub fn forbids_write(&self, is_temporary: bool) -> bool {
+        self.read_only() && (!is_temporary || self.is_hot_standby)
+    }
+
     /// Ends the startup of a session. `is_follower` tells whether its instance is a follower.
     pub fn finish_startup(&mut self, is_follower: bool) {
         self.has_started = true;

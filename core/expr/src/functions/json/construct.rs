@@ -92,7 +92,7 @@ fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
         return Ok(text(args, 0)?.to_owned());
     }
     // JSON always uses ISO dates, regardless of the session's DateStyle.
-    let mut style = Cow::Borrowed(&context.session.style);
+    let mut style = Cow::Borrowed(context.session.current_style());
     if style.date_style != DateStyle::Iso {
         style.to_mut().date_style = DateStyle::Iso;
     }
