@@ -170,11 +170,26 @@ impl<'a> Resolver<'a> {
         Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
     }
 
-    /// Adds the domains and functions that call a dropped function, directly or transitively, to
-    /// `dropped`. Returns the dependent domains and the dependent functions.
+    /// Adds to `dropped` the functions with a dropped type in their signature, and the domains and
+    /// functions that call a dropped function, directly or transitively. Returns the dependent
+    /// domains and the dependent functions.
     fn add_callers(&self, dropped: &mut DropSet<'a>) -> (Vec<Dependent>, Vec<Dependent>) {
         let catalog = self.catalog;
         let (mut dependent_types, mut dependent_functions) = (Vec::new(), Vec::new());
+        for def in catalog.functions.iter() {
+            let is_used = |dropped: &&&Arc<TypeDef>| {
+                def.signature_types()
+                    .any(|ty| ty.element().unwrap_or(ty).info().oid == dropped.oid())
+            };
+            if let Some(ty) = dropped.types.iter().find(is_used)
+                && !dropped.functions.contains(&def)
+            {
+                let object = format!("function {}", def.signature());
+                dependent_functions
+                    .push(Dependent { object, depends_on: format!("type {}", ty.name()) });
+                dropped.functions.push(def);
+            }
+        }
         let mut pending = dropped.functions.clone();
         while let Some(called) = pending.pop() {
             let on = format!("function {}", called.signature());
@@ -192,7 +207,8 @@ impl<'a> Resolver<'a> {
             for def in catalog.functions.iter() {
                 // A function body given as a string is resolved at run time and creates no
                 // dependency.
-                let is_bound = def.body != FunctionBody::Text && text_calls(&def.query, called);
+                let is_bound = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic)
+                    && text_calls(&def.query, called);
                 if is_bound && !dropped.functions.contains(&def) {
                     let description = format!("function {}", def.signature());
                     dependent_functions
