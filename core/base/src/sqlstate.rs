@@ -103,6 +103,7 @@ states! {
     InvalidPassword = "28P01",
     DependentObjectsStillExist = "2BP01",
     InvalidCursorName = "34000",
+    ExternalRoutineException = "38000",
     InvalidSavepointSpecification = "3B001",
     InvalidCatalogName = "3D000",
     InvalidSchemaName = "3F000",
@@ -167,6 +168,9 @@ states! {
     CannotConnectNow = "57P03",
     IdleSessionTimeout = "57P05",
     IoError = "58030",
+    UndefinedFile = "58P01",
+    RaiseException = "P0001",
+    NoDataFound = "P0002",
     InternalError = "XX000",
     DataCorrupted = "XX001",
 }

@@ -14,6 +14,7 @@ use super::ddl::{
 };
 pub use crate::access::Access;
 use crate::access::Acls;
+use crate::plugins::Plugins;
 use crate::roles::{User, Users, role_denied};
 
 /// All schemas, tables, types, functions, roles and privileges at one catalog version.
@@ -32,6 +33,7 @@ pub struct Catalog {
     pub comments: Comments,
     pub users: Users,
     pub acls: Acls,
+    pub plugins: Plugins,
 }
 
 impl Default for Catalog {
@@ -47,6 +49,7 @@ impl Default for Catalog {
             comments: Comments::default(),
             users: Users::default(),
             acls: Acls::default(),
+            plugins: Plugins::new(),
         }
     }
 }
@@ -118,6 +121,7 @@ impl Catalog {
                     self.comments.remove(PG_PROC, *oid);
                 }
                 SchemaOp::PutComment(comment) => self.comments.put(comment),
+                SchemaOp::ChangePlugin(change) => change.apply(&mut self.plugins),
                 SchemaOp::Batch(_) => {}
             }
         }
@@ -184,6 +188,7 @@ impl Wire for Catalog {
             comments: Comments::default(),
             users: Wire::read(r)?,
             acls: Wire::read(r)?,
+            plugins: Plugins::new(),
         })
     }
 }

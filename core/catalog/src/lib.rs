@@ -27,5 +27,6 @@ pub mod access;
 pub mod catalog;
 pub mod ddl;
 pub mod index_deparse;
+pub mod plugins;
 pub mod roles;
 pub mod tier;

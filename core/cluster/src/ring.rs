@@ -11,7 +11,7 @@
 //!
 //! See [`RingState::encode_snapshot`] for the snapshot format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
@@ -68,6 +68,9 @@ pub struct RingState {
     pub migration_destinations: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
     pub catalog: Arc<Catalog>,
     pub drafts: DraftRegistry,
+    /// The services of each instance and plugin that could not start or fail their health check.
+    /// There are no empty sets.
+    pub failing_services: BTreeMap<(InstanceId, String), BTreeSet<String>>,
     /// The explicitly set configuration parameters, keyed by name and tier. An empty tier means the
     /// whole cluster.
     pub config: BTreeMap<(String, String), String>,
@@ -171,6 +174,21 @@ impl RingState {
         self.replicasets.get(&set).is_some_and(|s| s.state == ReplicasetState::Expelled)
     }
 
+    /// Returns whether `instance` has reported that it cannot run `service` of `plugin`.
+    pub fn is_service_failing(&self, instance: InstanceId, plugin: &str, service: &str) -> bool {
+        let failing = self.failing_services.get(&(instance, plugin.to_owned()));
+        failing.is_some_and(|services| services.contains(service))
+    }
+
+    /// Returns the online instances of `tiers`.
+    pub fn online_in<'a>(
+        &'a self,
+        tiers: &'a BTreeSet<String>,
+    ) -> impl Iterator<Item = &'a Instance> {
+        let online = self.instances.values().filter(|i| i.is_online() && i.is_member());
+        online.filter(|instance| tiers.contains(&instance.tier))
+    }
+
     /// Returns the replica sets to which `source` may be migrating buckets.
     pub fn migration_destinations_of(&self, source: GroupId) -> &[GroupId] {
         self.migration_destinations.get(&source).map_or(&[], |(_, destinations)| destinations)
@@ -244,6 +262,14 @@ impl RingState {
             RingEntry::RemoveNotifier { id, since } => {
                 let added = &mut self.instance_mut(*id)?.notifies_since;
                 Ok(done_if(added.take_if(|added| *added <= *since).is_some()))
+            }
+            RingEntry::SetFailingServices { instance, plugin, services } => {
+                let key = (*instance, plugin.clone());
+                let before = match services.is_empty() {
+                    true => self.failing_services.remove(&key),
+                    false => self.failing_services.insert(key, services.clone()),
+                };
+                Ok(done_if(before.unwrap_or_default() != *services))
             }
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
             RingEntry::Access(request) => self.change_access(request),
@@ -733,8 +759,9 @@ impl RingState {
     /// older builds can read it.
     pub fn encode_snapshot(&self) -> Bytes {
         let mut w = Writer::with_capacity(4096);
-        let Catalog { types, comments, functions, .. } = &*self.catalog;
+        let Catalog { types, comments, functions, plugins, .. } = &*self.catalog;
         let format = match &self.secret {
+            _ if !plugins.is_empty() || !self.failing_services.is_empty() => SNAPSHOT_WITH_PLUGINS,
             _ if !self.migration_destinations.is_empty() => SNAPSHOT_WITH_MIGRATIONS,
             _ if !functions.is_empty() => SNAPSHOT_WITH_FUNCTIONS,
             _ if !comments.is_empty() => SNAPSHOT_WITH_COMMENTS,
@@ -770,13 +797,17 @@ impl RingState {
         if format >= SNAPSHOT_WITH_MIGRATIONS {
             self.migration_destinations.write(&mut w);
         }
+        if format >= SNAPSHOT_WITH_PLUGINS {
+            plugins.write(&mut w);
+            self.failing_services.write(&mut w);
+        }
         w.into_bytes()
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
         let mut r = Reader::new(bytes, "ring snapshot");
         let version = r.u8()?;
-        if version > SNAPSHOT_WITH_MIGRATIONS {
+        if version > SNAPSHOT_WITH_PLUGINS {
             return Err(CodecError::NewerVersion {
                 subject: "ring snapshot",
                 version: version.into(),
@@ -791,6 +822,7 @@ impl RingState {
             buckets: Wire::read(&mut r)?,
             global_copies: Wire::read(&mut r)?,
             migration_destinations: BTreeMap::new(),
+            failing_services: BTreeMap::new(),
             catalog: Wire::read(&mut r)?,
             drafts: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
@@ -812,6 +844,10 @@ impl RingState {
         if version >= SNAPSHOT_WITH_MIGRATIONS {
             state.migration_destinations = Wire::read(&mut r)?;
         }
+        if version >= SNAPSHOT_WITH_PLUGINS {
+            Arc::make_mut(&mut state.catalog).plugins = Wire::read(&mut r)?;
+            state.failing_services = Wire::read(&mut r)?;
+        }
         r.finish()?;
         Ok(state)
     }
@@ -824,6 +860,7 @@ impl RingState {
 }
 
 const SNAPSHOT_WITH_MIGRATIONS: u8 = 6;
+const SNAPSHOT_WITH_PLUGINS: u8 = 7;
 const SNAPSHOT_WITH_FUNCTIONS: u8 = 5;
 const SNAPSHOT_WITH_COMMENTS: u8 = 4;
 const SNAPSHOT_WITH_TYPES: u8 = 3;

@@ -10,6 +10,8 @@
 //! logs of all earlier ones. An entry with an unknown format or tag stops the replica. The cluster
 //! version prevents a leader from writing entries that a member cannot read.
 
+use std::collections::BTreeSet;
+
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{GroupId, InstanceId, LogIndex, Wire, wire_struct};
 use basalt_catalog::access::AccessRequest;
@@ -138,6 +140,12 @@ pub enum RingEntry {
         id: InstanceId,
         since: LogIndex,
     },
+    /// Records which services of `plugin` could not start on `instance` or fail their health check.
+    SetFailingServices {
+        instance: InstanceId,
+        plugin: String,
+        services: BTreeSet<String>,
+    },
 }
 
 const FORMAT: u8 = 1;
@@ -164,6 +172,7 @@ mod tag {
     pub const REMOVE_GLOBAL_COPY: u8 = 11;
     pub const ADD_NOTIFIER: u8 = 28;
     pub const REMOVE_NOTIFIER: u8 = 29;
+    pub const SET_FAILING_SERVICES: u8 = 50;
 }
 
 impl RingEntry {
@@ -234,6 +243,9 @@ impl Wire for RingEntry {
             }
             RingEntry::AddNotifier { id } => put!(w, tag::ADD_NOTIFIER, id),
             RingEntry::RemoveNotifier { id, since } => put!(w, tag::REMOVE_NOTIFIER, id, since),
+            RingEntry::SetFailingServices { instance, plugin, services } => {
+                put!(w, tag::SET_FAILING_SERVICES, instance, plugin, services);
+            }
             RingEntry::Draft(entry) => put!(w, tag::DRAFT, entry),
             RingEntry::Access(request) => put!(w, tag::ACCESS, request),
             RingEntry::SetConfig { key, tier, value } => {
@@ -292,6 +304,11 @@ impl Wire for RingEntry {
             tag::REMOVE_NOTIFIER => {
                 RingEntry::RemoveNotifier { id: Wire::read(r)?, since: Wire::read(r)? }
             }
+            tag::SET_FAILING_SERVICES => RingEntry::SetFailingServices {
+                instance: Wire::read(r)?,
+                plugin: Wire::read(r)?,
+                services: Wire::read(r)?,
+            },
             tag::DRAFT => RingEntry::Draft(Wire::read(r)?),
             tag::ACCESS => RingEntry::Access(Wire::read(r)?),
             tag::SET_CONFIG => RingEntry::SetConfig {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use basalt_types::function_def::{FunctionBody, FunctionVolatility};
+use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{Engine, Identity};
 use basalt_types::sequence::SequenceOptions;
@@ -48,6 +48,9 @@ pub enum Stmt {
     Access(AccessStmt),
     AlterSystem(AlterSystem),
     Copy(Box<CopyStmt>),
+    /// A query, DML statement or `CALL` whose parameters have names.
+    InRoutine(Box<ast::Statement>, crate::variables::Variables),
+    Plugin(crate::plugin_ast::PluginStmt),
 }
 
 /// A DDL statement parsed by sqlparser, with the additional clauses that Basalt parses itself.
@@ -146,11 +149,27 @@ pub enum FunctionStmt {
         functions: Vec<FunctionName>,
         if_exists: bool,
         cascade: bool,
+        kind: RoutineKind,
     },
     OwnerTo {
         function: FunctionName,
         owner: RoleName,
+        kind: RoutineKind,
     },
+    /// `ALTER PROCEDURE … SET basalt.route_by`, or `RESET` if there is no value.
+    SetRoute {
+        procedure: FunctionName,
+        route_by: Option<String>,
+    },
+}
+
+/// The keyword with which a statement refers to functions or procedures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoutineKind {
+    Function,
+    Procedure,
+    /// Either a function or a procedure.
+    Routine,
 }
 
 /// `CREATE FUNCTION … LANGUAGE sql`.
@@ -163,6 +182,11 @@ pub struct CreateFunctionStmt {
     pub volatility: FunctionVolatility,
     pub is_strict: bool,
     pub text: Option<FunctionText>,
+    pub is_procedure: bool,
+    /// Whether the language is `plugin`.
+    pub is_plugin: bool,
+    /// The value of `SET basalt.route_by`.
+    pub route_by: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,6 +196,7 @@ pub struct ParameterStmt {
     pub ty: ast::DataType,
     /// The byte range of the default expression in the statement text.
     pub default: Option<Range<usize>>,
+    pub mode: ParameterMode,
 }
 
 /// The return type of a function, from its `RETURNS` clause or its output parameters.

@@ -10,6 +10,7 @@ mod database;
 mod distribution;
 mod do_block;
 mod function;
+mod plugin;
 mod prepare_cursor;
 mod role;
 mod schema;
@@ -71,6 +72,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     }
     if let Some(definition) = definition {
         return Ok(Some(Stmt::Definition(Box::new(definition), ddl_options::options(cursor)?)));
+    }
+    if let Some(stmt) = plugin::parse(cursor)? {
+        return Ok(Some(Stmt::Plugin(stmt)));
     }
     if let Some(stmt) = role::parse(cursor)? {
         return Ok(Some(Stmt::Access(stmt)));

@@ -55,6 +55,7 @@ pub mod insert_overriding;
 mod lexer;
 mod natural_join;
 mod parameterize;
+mod plugin_ast;
 mod select_into;
 pub mod span;
 pub mod split;
@@ -62,6 +63,7 @@ pub mod subscripts;
 mod table_query;
 mod token_cursor;
 mod token_rewrite;
+mod variables;
 
 pub use access_ast::*;
 pub use ast::*;
@@ -72,12 +74,14 @@ pub use forward_option::ForwardMode;
 pub use identifiers::{fold, object_name};
 pub use natural_join::{NaturalJoinText, locate_natural_join};
 pub use parameterize::{Parameterized, parameterize};
+pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use token_rewrite::{
     DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
     with_ties,
 };
+pub use variables::Variables;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::keywords::Keyword;
@@ -149,7 +153,9 @@ pub fn parse_statement_at(text: &str, span: StatementSpan) -> SqlResult<ParsedSt
 /// `has_semicolon` is set. Also returns the value of its `FORWARD` option.
 fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Option<ForwardMode>)> {
     let source = Source::new(text);
-    let mut tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
+    let mut tokens = lexer::tokens(&source)?;
+    let variables = variables::extract(&mut tokens)?;
+    let mut tokens = table_query::expand(tokens, &source)?;
     let forward = forward_option::extract(&mut tokens, &source)?;
     let tokens = token_rewrite::rewrite_tokens(tokens);
     let tokens = subscripts::encode_targets(tokens, &source);
@@ -175,6 +181,11 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
         }
         stmt = select_into::into_create_table_as(stmt, into, cursor.offset())?;
     }
+    stmt = match (variables, stmt) {
+        (Some(variables), Stmt::Sql(statement)) => Stmt::InRoutine(statement, variables),
+        (Some(_), _) => return Err(SqlError::unsupported("USING VARIABLES with this statement")),
+        (None, stmt) => stmt,
+    };
     if cursor.consume_token(&Token::SemiColon) == has_semicolon && cursor.at_end() {
         return Ok((stmt, forward));
     }

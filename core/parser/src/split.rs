@@ -127,6 +127,16 @@ pub(super) fn lexeme(text: &str, offset: usize) -> Option<(Lexeme, usize)> {
     Some(found)
 }
 
+/// Splits `text` into words, literals, comments and single punctuation characters, which together
+/// are the whole text. Never fails.
+pub fn lexemes(text: &str) -> impl Iterator<Item = &str> {
+    let mut offset = 0;
+    std::iter::from_fn(move || {
+        let (_, end) = lexeme(text, offset)?;
+        text.get(std::mem::replace(&mut offset, end)..end)
+    })
+}
+
 /// Returns the offset after a block comment, which may be nested, or `None` if it is unterminated.
 /// `offset` points just past the opening `/*`.
 fn comment_end(bytes: &[u8], mut offset: usize) -> Option<usize> {

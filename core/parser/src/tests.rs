@@ -45,6 +45,8 @@ fn shape(stmt: &Stmt) -> String {
         Stmt::Access(s) => format!("Access {s:?}"),
         Stmt::AlterSystem(s) => format!("AlterSystem {s:?}"),
         Stmt::Copy(s) => format!("Copy {s:?}"),
+        Stmt::InRoutine(statement, variables) => format!("{variables:?} {statement}"),
+        Stmt::Plugin(s) => format!("{s:?}"),
     }
 }
 

@@ -215,4 +215,21 @@ impl<'a> Cursor<'a> {
             self.parser.advance_token();
         }
     }
+
+    /// Consumes a version such as `1.2.0` or `1.2.0-rc.1`, which consists of several tokens.
+    pub fn version(&mut self) -> SqlResult<String> {
+        let start = self.offset();
+        let rest = &self.source.text()[start..];
+        let is_part = |c: &char| c.is_ascii_alphanumeric() || ".-+".contains(*c);
+        let version: String = rest.chars().take_while(is_part).collect();
+        let release = version.split(['-', '+']).next().unwrap_or_default();
+        let is_number = |part: &str| part.parse::<u32>().is_ok();
+        if release.split('.').count() != 3 || !release.split('.').all(is_number) {
+            return Err(self.unexpected().with_hint("A version has three numbers, such as 0.1.0."));
+        }
+        while !self.at_end() && self.offset() < start + version.len() {
+            self.parser.advance_token();
+        }
+        Ok(version)
+    }
 }

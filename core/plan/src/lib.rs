@@ -30,6 +30,7 @@
 //! either.
 
 pub mod access_path;
+mod call;
 pub mod catalog;
 mod columns_read;
 pub mod copy;
@@ -47,6 +48,7 @@ mod row_lock;
 pub mod window;
 
 pub use access_path::lookup_cost;
+pub use call::{CallArguments, CallPlan, CallRoute};
 pub use columns_read::{ColumnSet, ColumnsRead};
 pub use copy::Copy;
 pub use ddl::{Ddl, OnCommit, Populate};
@@ -64,7 +66,7 @@ use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
-use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, SessionStmt};
+use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, PluginStmt, SessionStmt};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
 use basalt_types::user_type::DomainDef;
@@ -303,6 +305,9 @@ pub enum Plan {
     AlterSystem(AlterSystem),
     Session(SessionStmt),
     Copy(Arc<Copy>),
+    Call(Box<CallPlan>),
+    /// `CREATE`, `ALTER` or `DROP PLUGIN`.
+    Plugin(PluginStmt),
 }
 
 impl Plan {

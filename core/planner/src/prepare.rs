@@ -10,15 +10,15 @@ use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::Catalog;
 use basalt_plan::logical::WORKING_TABLE;
 use basalt_plan::{
-    ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction, MergeClause, OnConflict,
-    Physical, Plan, PointPlan, Prepared, ResultColumn, RowQuery, Subquery, TableAccess, Update,
-    lower,
+    CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
+    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowQuery, Subquery,
+    TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 
 use super::bind::{
-    BindContext, Binder, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM, Returning,
-    SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
+    BindContext, Binder, BoundCall, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM,
+    Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::rewrite;
 
@@ -84,6 +84,13 @@ fn plan_statement(
     };
     let statement = match stmt {
         Stmt::Sql(statement) => statement,
+        Stmt::InRoutine(statement, variables) => {
+            binder.variables = variables.clone();
+            statement
+        }
+        Stmt::Plugin(stmt) => {
+            return Ok(without_rows(Plan::Plugin(stmt.clone()), &mut binder.access));
+        }
         Stmt::Ddl(ddl) => {
             let change = binder.schema_change(ddl)?;
             return Ok(without_rows(Plan::Ddl(change, ddl.options), &mut binder.access));
@@ -226,6 +233,12 @@ impl<'a> Planner<'a> {
                     && access.direct_writes.is_empty();
                 (self.query(plan, allows_point_plan), Some(columns))
             }
+            BoundStatement::Call(call) => {
+                let BoundCall { procedure, arguments, statements, route, columns } = call;
+                let arguments = self.call_arguments(arguments, &prepared);
+                let plan = CallPlan { procedure, arguments, statements, route };
+                (Plan::Call(Box::new(plan)), columns)
+            }
             change => self.change(change),
         };
         prepared.plan = plan;
@@ -262,6 +275,23 @@ impl<'a> Planner<'a> {
                 }
             }
         }
+    }
+
+    /// Plans the `arguments` of the `CALL` statement whose other properties are in `call`.
+    fn call_arguments(&self, arguments: Vec<Expr>, call: &Prepared) -> CallArguments {
+        if !arguments.iter().any(Expr::is_volatile) {
+            return CallArguments::Pure(arguments.into_iter().map(|e| self.expr(e)).collect());
+        }
+        let column = |value: &Expr| ResultColumn {
+            name: String::new(),
+            ty: value.ty(),
+            typmod: -1,
+            origin: None,
+        };
+        let columns = arguments.iter().map(column).collect();
+        let plan = Logical::Project { input: Box::new(Logical::one_row()), exprs: arguments };
+        let query = self.statement(BoundStatement::Query { plan, columns }, call.clone());
+        CallArguments::Query(Arc::new(query))
     }
 
     /// Returns whether the table has an expression index or partial index whose definition contains
@@ -349,6 +379,7 @@ impl<'a> Planner<'a> {
                 (Plan::Query(self.plan(plan)), Some(columns))
             }
             BoundStatement::Explain { statement, .. } => self.change(*statement),
+            BoundStatement::Call(_) => unreachable!("CALL is never part of another statement"),
         }
     }
 

@@ -19,6 +19,7 @@
 //! the caller collects cluster-wide activity before the scan.
 
 pub mod pg_catalog;
+mod plugin_tables;
 pub mod system_tables;
 #[cfg(test)]
 mod tests;

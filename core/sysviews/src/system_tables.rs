@@ -17,8 +17,9 @@ use basalt_types::privilege::{AclKind, Privileges, RoleAttribute};
 use basalt_types::schema::{Distribution, Engine, IndexColumn, RelationKind, TableDef};
 use serde_json::{Value, json};
 
+use super::plugin_tables;
 use super::virtual_table::{
-    VirtualColumn, VirtualTable, VirtualTableContext, bigint, no_rows, text, text_or_null,
+    VirtualColumn, VirtualTable, VirtualTableContext, bigint, text, text_or_null,
 };
 
 /// The number of seconds from the Unix epoch to PostgreSQL's epoch, 2000-01-01.
@@ -177,7 +178,7 @@ pub static TABLES: [VirtualTable; 16] = [
             ("description", Text),
             ("migration_list", Json),
         ],
-        no_rows,
+        plugin_tables::plugins,
     ),
     table(
         12,
@@ -189,7 +190,7 @@ pub static TABLES: [VirtualTable; 16] = [
             ("tiers", Json),
             ("description", Text),
         ],
-        no_rows,
+        plugin_tables::services,
     ),
     table(
         13,
@@ -201,19 +202,19 @@ pub static TABLES: [VirtualTable; 16] = [
             ("instance_name", Text),
             ("poison", Bool),
         ],
-        no_rows,
+        plugin_tables::routes,
     ),
     table(
         14,
         "_pico_plugin_migration",
         &[("plugin_name", Text), ("migration_file", Text), ("hash", Text)],
-        no_rows,
+        plugin_tables::migrations,
     ),
     table(
         15,
         "_pico_plugin_config",
         &[("plugin", Text), ("version", Text), ("entity", Text), ("key", Text), ("value", Json)],
-        no_rows,
+        plugin_tables::config,
     ),
 ];
 

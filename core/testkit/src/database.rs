@@ -131,8 +131,12 @@ impl TestDb {
             lines.push(self.change_schema(ddl));
             return Ok(());
         }
-        if let Plan::Session(_) | Plan::Access(_) | Plan::AlterSystem(_) | Plan::Copy(_) =
-            &prepared.plan
+        if let Plan::Session(_)
+        | Plan::Access(_)
+        | Plan::AlterSystem(_)
+        | Plan::Copy(_)
+        | Plan::Call(_)
+        | Plan::Plugin(_) = &prepared.plan
         {
             lines.push("not run here".into());
             return Ok(());

@@ -26,6 +26,11 @@ pub struct FunctionDef {
     pub body: FunctionBody,
     /// The SQL text of the body, which refers to arguments by name or as `$1`, `$2` and so on.
     pub query: String,
+    /// Whether the routine is a procedure, which runs only through `CALL`. Its result consists of
+    /// its output parameters, and `returns` lists them as columns.
+    pub is_procedure: bool,
+    /// The value of a procedure's [`ROUTE_BY`] setting, such as `account(id)`.
+    pub route_by: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +40,20 @@ pub struct Parameter {
     pub ty: SqlType,
     /// The SQL text of the default expression.
     pub default: Option<String>,
+    /// Always `In` for a function, whose output parameters are part of its result type.
+    pub mode: ParameterMode,
 }
+
+/// The direction in which a parameter is passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ParameterMode {
+    In,
+    Out,
+    InOut,
+}
+
+/// The setting of a procedure that names a table and the arguments that form its distribution key.
+pub const ROUTE_BY: &str = "basalt.route_by";
 
 /// The `RETURNS` clause of a function.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +85,8 @@ pub enum FunctionBody {
     Return,
     /// An SQL-standard block: `BEGIN ATOMIC … END`.
     Atomic,
+    /// `LANGUAGE plugin`. The query is the name under which the plugin registers the procedure.
+    Plugin,
 }
 
 /// The level of detail in a formatted parameter list.
@@ -87,7 +107,17 @@ impl FunctionDef {
     }
 
     pub fn types(&self) -> Vec<SqlType> {
-        self.parameters.iter().map(|parameter| parameter.ty).collect()
+        self.inputs().map(|parameter| parameter.ty).collect()
+    }
+
+    /// Returns the parameters through which values are passed in.
+    pub fn inputs(&self) -> impl Iterator<Item = &Parameter> {
+        self.parameters.iter().filter(|parameter| parameter.mode != ParameterMode::Out)
+    }
+
+    /// Returns `function` or `procedure`, for messages.
+    pub fn noun(&self) -> &'static str {
+        if self.is_procedure { "procedure" } else { "function" }
     }
 
     /// Returns the types of the parameters and of the result.
@@ -104,10 +134,21 @@ impl FunctionDef {
     /// Formats the parameter list as SQL. Unless only types are shown, user-defined objects appear
     /// as [stored references](crate::stored_name), as they do in the other SQL texts below.
     pub fn arguments(&self, style: ArgumentStyle) -> String {
-        let shown = self.parameters.iter().map(|Parameter { name, ty, default }| {
+        let is_shown = |parameter: &&Parameter| {
+            style != ArgumentStyle::TypesOnly || parameter.mode != ParameterMode::Out
+        };
+        let shown = self.parameters.iter().filter(is_shown);
+        let shown = shown.map(|Parameter { name, ty, default, mode }| {
             let mut text = String::new();
+            if style != ArgumentStyle::TypesOnly && self.is_procedure {
+                text += match mode {
+                    ParameterMode::In => "IN ",
+                    ParameterMode::Out => "OUT ",
+                    ParameterMode::InOut => "INOUT ",
+                };
+            }
             if style != ArgumentStyle::TypesOnly && !name.is_empty() {
-                text = format!("{} ", quote_identifier(name));
+                text += &format!("{} ", quote_identifier(name));
             }
             text += &match style {
                 ArgumentStyle::TypesOnly => format_type(*ty, -1),
@@ -153,19 +194,24 @@ impl FunctionDef {
         if !properties.is_empty() {
             properties += "\n";
         }
-        let body = match self.body {
-            FunctionBody::Text if self.query.contains("$function$") => {
-                format!("AS {}", quote_literal(&self.query))
-            }
-            FunctionBody::Text => format!("AS $function${}$function$", self.query),
-            FunctionBody::Return | FunctionBody::Atomic => self.sql_body().unwrap_or_default(),
+        if let Some(route) = &self.route_by {
+            properties += &format!(" SET \"{ROUTE_BY}\" TO {}\n", quote_literal(route));
+        }
+        let quote = format!("${}$", self.noun());
+        let body = match self.sql_body() {
+            Some(body) => body,
+            None if self.query.contains(&quote) => format!("AS {}", quote_literal(&self.query)),
+            None => format!("AS {quote}{}{quote}", self.query),
         };
+        let returns =
+            if self.is_procedure { String::new() } else { format!(" RETURNS {}\n", self.result()) };
         format!(
-            "CREATE OR REPLACE FUNCTION {}.{}({})\n RETURNS {}\n LANGUAGE sql\n{properties}{body}\n",
+            "CREATE OR REPLACE {} {}.{}({})\n{returns} LANGUAGE {}\n{properties}{body}\n",
+            self.noun().to_uppercase(),
             quote_identifier(&self.schema),
             quote_identifier(&self.name),
             self.arguments(ArgumentStyle::Full),
-            self.result(),
+            if self.body == FunctionBody::Plugin { "plugin" } else { "sql" },
         )
     }
 
@@ -173,7 +219,7 @@ impl FunctionDef {
     /// string literal.
     pub fn sql_body(&self) -> Option<String> {
         match self.body {
-            FunctionBody::Text => None,
+            FunctionBody::Text | FunctionBody::Plugin => None,
             FunctionBody::Return => {
                 let expression = self.query.strip_prefix("SELECT ").unwrap_or(&self.query);
                 Some(format!("RETURN {expression}"))
@@ -188,8 +234,9 @@ impl FunctionDef {
 }
 
 wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });
-wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2 });
-wire_struct!(Parameter { name, ty, default });
+wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2, Plugin = 3 });
+wire_tags!(ParameterMode { In = 0, Out = 1, InOut = 2 });
+wire_struct!(Parameter { name, ty, default, mode });
 wire_struct!(FunctionReturn { is_set, ty, columns, relation });
 
 wire_struct!(FunctionDef {
@@ -204,4 +251,6 @@ wire_struct!(FunctionDef {
     is_strict,
     body,
     query,
+    is_procedure,
+    route_by,
 });

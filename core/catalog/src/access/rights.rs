@@ -211,9 +211,9 @@ pub(super) fn denial_message(access: Access<'_>) -> String {
         Access::OwnType(def) => {
             format!("must be owner of type {}", qualified_name(&def.schema, def.name()))
         }
-        Access::Execute(def) => format!("permission denied for function {}", def.name),
+        Access::Execute(def) => format!("permission denied for {} {}", def.noun(), def.name),
         Access::OwnFunction(def) => {
-            format!("must be owner of function {}", qualified_name(&def.schema, &def.name))
+            format!("must be owner of {} {}", def.noun(), qualified_name(&def.schema, &def.name))
         }
         Access::Administer => "permission denied: this operation requires a superuser".into(),
     }

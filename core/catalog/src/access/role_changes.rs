@@ -15,6 +15,7 @@ use super::request::{
 };
 use super::{Editor, check_change_count};
 use crate::ddl::{PG_AUTHID, check_name};
+use crate::plugins::plugin_of_role;
 use crate::roles::{
     self, ADMIN, CREATE_ROLES, DATABASE_OWNER, MAX_USERS, Membership, PUBLIC_NAME, User,
 };
@@ -179,7 +180,15 @@ impl Editor {
         if role.id == ADMIN {
             return Err(SqlError::unsupported("renaming the bootstrap superuser"));
         }
-        Ok(())
+        self.check_not_of_plugin(role, "rename")
+    }
+
+    /// Fails with SQLSTATE 2BP01 if an installed plugin acts as `role`.
+    fn check_not_of_plugin(&self, role: &User, verb: &str) -> SqlResult<()> {
+        let Some(plugin) = plugin_of_role(&self.catalog.plugins, role.id) else { return Ok(()) };
+        let name = &role.name;
+        let message = format!("cannot {verb} role {name} because plugin {plugin} requires it");
+        Err(SqlError::new(SqlState::DependentObjectsStillExist, message))
     }
 
     pub(super) fn drop_roles(&mut self, drop: &DropRoles) -> SqlResult<()> {
@@ -228,6 +237,7 @@ impl Editor {
                 format!("cannot drop role {name} because it is required by the database system");
             return Err(SqlError::new(state, message));
         }
+        self.check_not_of_plugin(role, "drop")?;
         let Some(dependents) = self.catalog.describe_dependents(role.id) else { return Ok(()) };
         let message =
             format!("role \"{name}\" cannot be dropped because some objects depend on it");

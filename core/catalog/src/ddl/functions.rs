@@ -114,10 +114,15 @@ impl Resolver<'_> {
 /// Checks that `CREATE OR REPLACE` keeps the function's return type and parameter names and removes
 /// no parameter defaults. Fails with 42P13 otherwise.
 fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()> {
+    let kind = existing.noun().to_uppercase();
     let invalid = |message: String| {
         Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)
-            .with_hint(format!("Use DROP FUNCTION {} first.", existing.signature())))
+            .with_hint(format!("Use DROP {kind} {} first.", existing.signature())))
     };
+    if existing.is_procedure != new.is_procedure {
+        return Err(SqlError::new(SqlState::WrongObjectType, "cannot change routine kind")
+            .with_detail(format!("\"{}\" is a {}.", existing.name, existing.noun())));
+    }
     let shape = |returns: &FunctionReturn| (returns.is_set, returns.ty, returns.columns.clone());
     if shape(&existing.returns) != shape(&new.returns) {
         return invalid("cannot change return type of existing function".into());

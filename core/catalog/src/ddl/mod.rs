@@ -37,6 +37,7 @@ use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::user_type::TypeDef;
 use bytes::Bytes;
 
+use crate::plugins::PluginChange;
 pub use comments::{
     Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT,
     PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
@@ -99,6 +100,8 @@ pub enum SchemaOp {
     DropFunction(u32),
     /// Sets or removes a comment.
     PutComment(Comment),
+    /// Stores or removes the definition of a plugin.
+    ChangePlugin(PluginChange),
 }
 
 /// The members of a [`SchemaOp::Batch`].
@@ -236,5 +239,6 @@ wire_enum!(SchemaOp {
     16 = PutComment(comment),
     17 = PutFunction(def),
     18 = DropFunction(oid),
+    50 = ChangePlugin(change),
 });
 wire_struct!(BackfillSpec { table, copy, columns, sequences, converted });

@@ -14,6 +14,8 @@ use basalt_types::schema::{
 use basalt_types::sequence::SequenceOptions;
 use bytes::Bytes;
 
+use crate::plugins::PluginChange;
+
 use super::CommentRequest;
 
 /// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
@@ -104,6 +106,8 @@ pub enum DdlRequest {
         roles: Vec<UserId>,
         cascade: bool,
     },
+    /// The catalog change of `CREATE`, `ALTER` or `DROP PLUGIN`.
+    Plugin(PluginChange),
 }
 
 /// A schema-qualified object name.
@@ -639,6 +643,10 @@ impl Wire for DdlRequest {
                 roles.write(w);
                 cascade.write(w);
             }
+            DdlRequest::Plugin(change) => {
+                w.u8(50);
+                change.write(w);
+            }
             DdlRequest::Comment(request) => {
                 w.u8(15);
                 request.write(w);
@@ -678,6 +686,7 @@ impl Wire for DdlRequest {
                 view: Wire::read(r)?,
                 is_populated: tag == 14,
             },
+            50 => DdlRequest::Plugin(Wire::read(r)?),
             15 => DdlRequest::Comment(Wire::read(r)?),
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },

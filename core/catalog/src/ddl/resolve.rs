@@ -83,6 +83,11 @@ impl Resolver<'_> {
                 self.create_materialized_view(table, view, *is_populated)
             }
             DdlRequest::Comment(request) => self.comment(request),
+            DdlRequest::Plugin(change) => {
+                self.catalog.check(self.requester, Access::Administer)?;
+                let change = change.resolve(&self.catalog.plugins, self.version.0)?;
+                Ok(Some(SchemaOp::ChangePlugin(change)))
+            }
             DdlRequest::CreateNamespace { name, owner, if_not_exists } => {
                 self.create_namespace(name, *owner, *if_not_exists)
             }

@@ -27,6 +27,7 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
             "leader": facts.and_then(|f| f.leader).map(|id| id.0),
             "voters": facts.map(|f| f.voters.iter().map(|id| id.0).collect::<Vec<_>>()),
         },
+        "plugins": plugins_json(view),
         "schema": {
             "catalog_version": ring.catalog.version.0,
             "schema_version": ring.catalog.schema_version.0,
@@ -92,4 +93,33 @@ fn instance(view: &ClusterView<'_>, i: &Instance) -> Value {
 fn memory(used: MemoryUse) -> Value {
     let MemoryUse { limit, counted, held, resident } = used;
     json!({ "limit": limit, "counted": counted, "held": held, "resident": resident })
+}
+
+/// Returns the installed plugin versions, with the instances on which each service should run and
+/// those on which it fails. Configuration values are left out, because they may be secret.
+fn plugins_json(view: &ClusterView<'_>) -> Vec<Value> {
+    let mut all = Vec::new();
+    for (plugin, def) in &view.ring.catalog.plugins {
+        for (version, installed) in &def.versions {
+            let is_enabled = def.enabled.as_ref() == Some(version);
+            let services = installed.services.iter().map(|(name, service)| {
+                let hosts = || view.ring.online_in(&service.tiers).filter(|_| is_enabled);
+                let failing =
+                    hosts().filter(|host| view.ring.is_service_failing(host.id, plugin, name));
+                json!({
+                    "name": name,
+                    "tiers": service.tiers,
+                    "instances": hosts().count(),
+                    "failing_on": failing.map(|host| &host.name).collect::<Vec<_>>(),
+                })
+            });
+            all.push(json!({
+                "name": plugin,
+                "version": version,
+                "enabled": is_enabled,
+                "services": services.collect::<Vec<_>>(),
+            }));
+        }
+    }
+    all
 }

@@ -71,6 +71,14 @@ fn entry_encodings_match_golden_bytes() {
             RingEntry::RemoveNotifier { id: InstanceId(3), since: basalt_base::LogIndex(9) },
             "011d0309",
         ),
+        (
+            RingEntry::SetFailingServices {
+                instance: InstanceId(3),
+                plugin: "p".into(),
+                services: ["s".to_owned()].into(),
+            },
+            "0132030170010173",
+        ),
         (drop_user("u"), "010c0a0a0201017500"),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },
@@ -120,6 +128,31 @@ fn secret_is_appended_to_older_encodings() {
     for state in [state, without] {
         assert_eq!(RingState::decode_snapshot(state.encode_snapshot()), Ok(state));
     }
+}
+
+#[test]
+fn snapshot_keeps_plugins_and_their_failing_services() {
+    use basalt_catalog::plugins::{AppliedMigration, PluginDef, PluginVersion, ServiceDef};
+    let config = [("k".to_owned(), "1".to_owned())].into();
+    let service = ServiceDef { description: "d".into(), tiers: ["t".to_owned()].into(), config };
+    let services = [("s".to_owned(), service)].into();
+    let version =
+        PluginVersion { id: 9, services, migrations: vec!["f".into()], ..Default::default() };
+    let def = PluginDef {
+        revision: 2,
+        role: basalt_base::UserId(3),
+        versions: [("v".to_owned(), version)].into(),
+        enabled: Some("v".into()),
+        applied: vec![AppliedMigration { file: "f".into(), hash: "h".into() }],
+    };
+    let mut state = RingState::new();
+    std::sync::Arc::make_mut(&mut state.catalog).plugins.insert("p".into(), def.into());
+    state.failing_services.insert((InstanceId(1), "p".into()), ["s".to_owned()].into());
+    let encoded = state.encode_snapshot();
+    let expected =
+        "0101700203010176090000010173016401017401016b013101016600010176010166016801010170010173";
+    assert!(hex(&encoded).ends_with(expected), "{}", hex(&encoded));
+    assert_eq!(RingState::decode_snapshot(encoded), Ok(state));
 }
 
 #[test]

@@ -41,7 +41,6 @@ const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
     &["LANGUAGE"],
     &["LARGE", "OBJECT"],
     &["PARAMETER"],
-    &["PROCEDURE"],
     &["ALL", "PROCEDURES"],
     &["TABLESPACE"],
 ];
@@ -240,11 +239,12 @@ fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
         ("FUNCTIONS", AclKind::Function),
         ("ROUTINES", AclKind::Function),
     ];
-    const KINDS: [(&str, AclKind); 10] = [
+    const KINDS: [(&str, AclKind); 11] = [
         ("TABLE", AclKind::Table),
         ("SEQUENCE", AclKind::Sequence),
         ("FUNCTION", AclKind::Function),
         ("ROUTINE", AclKind::Function),
+        ("PROCEDURE", AclKind::Function),
         ("TYPE", AclKind::Type),
         ("DOMAIN", AclKind::Type),
         ("SCHEMA", AclKind::Schema),
@@ -258,7 +258,11 @@ fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
         }
     }
     if let Some(words) = UNSUPPORTED_OBJECTS.iter().find(|words| consume_kind(cursor, words)) {
-        let noun = words.join(" ").replace("ALL PROCEDURES", "PROCEDURE");
+        if words.contains(&"PROCEDURES") {
+            return Err(SqlError::unsupported("a privilege on ALL PROCEDURES")
+                .with_hint("Use ALL ROUTINES, or name the procedures."));
+        }
+        let noun = words.join(" ");
         return Err(SqlError::unsupported(format_args!("a privilege on a {noun}")));
     }
     let named = KINDS.into_iter().find(|(word, _)| consume_kind(cursor, &[word]));

@@ -48,7 +48,7 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
         }
         return Ok(CommentOn::Constraint { constraint, table: cursor.qualified_name()? });
     }
-    if cursor.consume_keyword("FUNCTION") {
+    if ["FUNCTION", "PROCEDURE", "ROUTINE"].iter().any(|word| cursor.consume_keyword(word)) {
         return Ok(CommentOn::Function(signature(cursor)?));
     }
     if cursor.consume_keyword("ROLE") {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::function_def::{FunctionBody, FunctionVolatility};
+use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode, ROUTE_BY};
 use sqlparser::ast::DataType;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -12,7 +12,7 @@ use sqlparser::tokenizer::Token;
 use super::schema::role;
 use crate::ast::{
     CreateFunctionStmt, Definition, FunctionName, FunctionStmt, FunctionText, ParameterStmt,
-    ReturnsStmt,
+    ReturnsStmt, RoutineKind,
 };
 use crate::token_cursor::Cursor;
 
@@ -21,28 +21,118 @@ const MULTIWORD_TYPES: &[&str] =
     &["DOUBLE", "CHARACTER", "CHAR", "NATIONAL", "BIT", "TIMESTAMP", "TIME", "INTERVAL"];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    let or_replace = cursor.consume_keywords(&["CREATE", "OR", "REPLACE", "FUNCTION"]);
-    if or_replace || cursor.consume_keywords(&["CREATE", "FUNCTION"]) {
-        let create = create(cursor, or_replace)?;
-        return Ok(Some(Definition::Function(FunctionStmt::Create(Box::new(create)))));
-    }
-    if cursor.consume_keywords(&["DROP", "FUNCTION"]) {
-        return drop_functions(cursor).map(|stmt| Some(Definition::Function(stmt)));
-    }
-    if cursor.consume_keywords(&["ALTER", "FUNCTION"]) {
-        let function = signature(cursor)?;
-        if !cursor.consume_keywords(&["OWNER", "TO"]) {
-            return Err(cursor
-                .unsupported_clause("ALTER FUNCTION")
-                .with_hint("Use CREATE OR REPLACE FUNCTION to redefine the function."));
-        }
-        let stmt = FunctionStmt::OwnerTo { function, owner: role(cursor)? };
+    for (word, kind) in [
+        ("FUNCTION", RoutineKind::Function),
+        ("PROCEDURE", RoutineKind::Procedure),
+        ("ROUTINE", RoutineKind::Routine),
+    ] {
+        let may_create = kind != RoutineKind::Routine;
+        let or_replace = may_create && cursor.consume_keywords(&["CREATE", "OR", "REPLACE", word]);
+        let stmt = if or_replace || may_create && cursor.consume_keywords(&["CREATE", word]) {
+            FunctionStmt::Create(Box::new(create(cursor, or_replace, kind)?))
+        } else if cursor.consume_keywords(&["DROP", word]) {
+            drop_functions(cursor, kind)?
+        } else if cursor.consume_keywords(&["ALTER", word]) {
+            alter(cursor, word, kind)?
+        } else {
+            continue;
+        };
         return Ok(Some(Definition::Function(stmt)));
     }
     Ok(None)
 }
 
-fn create(cursor: &mut Cursor<'_>, or_replace: bool) -> SqlResult<CreateFunctionStmt> {
+/// Parses the rest of `ALTER FUNCTION`, `PROCEDURE` or `ROUTINE`, whose second keyword is `word`.
+fn alter(cursor: &mut Cursor<'_>, word: &str, kind: RoutineKind) -> SqlResult<FunctionStmt> {
+    let function = signature(cursor)?;
+    if cursor.consume_keywords(&["OWNER", "TO"]) {
+        return Ok(FunctionStmt::OwnerTo { function, owner: role(cursor)?, kind });
+    }
+    let is_set = cursor.peek_keywords(&["SET"]) && !cursor.peek_keywords(&["SET", "SCHEMA"]);
+    if kind == RoutineKind::Procedure && is_set {
+        return Ok(FunctionStmt::SetRoute { procedure: function, route_by: Some(route(cursor)?) });
+    }
+    if kind == RoutineKind::Procedure && cursor.consume_keyword("RESET") {
+        if !cursor.consume_keyword("ALL") {
+            route_setting_name(cursor)?;
+        }
+        return Ok(FunctionStmt::SetRoute { procedure: function, route_by: None });
+    }
+    let created = if kind == RoutineKind::Procedure { "PROCEDURE" } else { "FUNCTION" };
+    let hint =
+        format!("Use CREATE OR REPLACE {created} to redefine the {}.", created.to_lowercase());
+    Err(cursor.unsupported_clause(&format!("ALTER {word}")).with_hint(hint))
+}
+
+/// Parses `SET basalt.route_by = 'value'` and returns the value.
+fn route(cursor: &mut Cursor<'_>) -> SqlResult<String> {
+    cursor.expect_keyword("SET")?;
+    route_setting_name(cursor)?;
+    if !cursor.consume_keyword("TO") {
+        cursor.expect_token(&Token::Eq)?;
+    }
+    cursor.string()
+}
+
+fn route_setting_name(cursor: &mut Cursor<'_>) -> SqlResult<()> {
+    let mut name = cursor.name()?;
+    if cursor.consume_token(&Token::Period) {
+        name = format!("{name}.{}", cursor.name()?);
+    }
+    match name == ROUTE_BY {
+        true => Ok(()),
+        false => Err(SqlError::unsupported(format_args!("setting \"{name}\" for a procedure"))),
+    }
+}
+
+/// Parses the rest of `CREATE PROCEDURE` after the name.
+fn procedure(cursor: &mut Cursor<'_>, create: &mut CreateFunctionStmt) -> SqlResult<()> {
+    cursor.expect_token(&Token::LParen)?;
+    while !cursor.consume_token(&Token::RParen) {
+        if !create.parameters.is_empty() {
+            cursor.expect_token(&Token::Comma)?;
+        }
+        let (count, mut outputs) = (create.parameters.len(), Vec::new());
+        parameter(cursor, &mut create.parameters, &mut outputs)?;
+        // Unlike a function, a procedure is called with arguments for its output parameters.
+        if let Some((name, ty)) = outputs.pop().filter(|_| create.parameters.len() == count) {
+            let mode = ParameterMode::Out;
+            create.parameters.push(ParameterStmt { name, ty, default: None, mode });
+        }
+    }
+    let invalid = |message| Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+    let mut language = None;
+    while !cursor.at_end() && cursor.peek().token != Token::SemiColon {
+        let is_one_of = |words: &[&str]| words.iter().any(|word| cursor.peek_keywords(&[word]));
+        if is_one_of(&["LANGUAGE", "SECURITY", "EXTERNAL", "AS"]) {
+            option(cursor, create, &mut language)?;
+        } else if is_one_of(&["SET"]) {
+            create.route_by = Some(route(cursor)?);
+        } else if is_one_of(&["IMMUTABLE", "STABLE", "VOLATILE", "STRICT", "COST", "PARALLEL"]) {
+            return invalid("invalid attribute in procedure definition");
+        } else if cursor.peek_keywords(&["BEGIN", "ATOMIC"]) {
+            // Its names would have to be resolved now, and its tables kept from being dropped.
+            return Err(SqlError::unsupported("BEGIN ATOMIC in a procedure")
+                .with_hint("Give the body as a string, with LANGUAGE sql."));
+        } else {
+            return Err(cursor.unexpected());
+        }
+    }
+    match language.as_deref() {
+        Some(language @ ("sql" | "plugin")) => {
+            create.is_plugin = language == "plugin";
+            Ok(())
+        }
+        None => invalid("no language specified"),
+        Some(other) => Err(SqlError::unsupported(format_args!("a procedure in {other}"))),
+    }
+}
+
+fn create(
+    cursor: &mut Cursor<'_>,
+    or_replace: bool,
+    kind: RoutineKind,
+) -> SqlResult<CreateFunctionStmt> {
     let mut create = CreateFunctionStmt {
         name: cursor.qualified_name()?,
         or_replace,
@@ -51,7 +141,13 @@ fn create(cursor: &mut Cursor<'_>, or_replace: bool) -> SqlResult<CreateFunction
         volatility: FunctionVolatility::Volatile,
         is_strict: false,
         text: None,
+        is_procedure: kind == RoutineKind::Procedure,
+        is_plugin: false,
+        route_by: None,
     };
+    if create.is_procedure {
+        return procedure(cursor, &mut create).map(|()| create);
+    }
     let mut outputs = Vec::new();
     cursor.expect_token(&Token::LParen)?;
     while !cursor.consume_token(&Token::RParen) {
@@ -121,7 +217,8 @@ fn parameter(
         }
         false => None,
     };
-    inputs.push(ParameterStmt { name, ty, default });
+    let mode = if is_both { ParameterMode::InOut } else { ParameterMode::In };
+    inputs.push(ParameterStmt { name, ty, default, mode });
     Ok(())
 }
 
@@ -244,7 +341,7 @@ pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
 }
 
 /// Parses the rest of `DROP FUNCTION`: `[IF EXISTS] name [(type, …)] [, …] [CASCADE | RESTRICT]`.
-fn drop_functions(cursor: &mut Cursor<'_>) -> SqlResult<FunctionStmt> {
+fn drop_functions(cursor: &mut Cursor<'_>, kind: RoutineKind) -> SqlResult<FunctionStmt> {
     let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
     let mut functions = Vec::new();
     loop {
@@ -257,5 +354,5 @@ fn drop_functions(cursor: &mut Cursor<'_>) -> SqlResult<FunctionStmt> {
     if !cascade {
         cursor.consume_keyword("RESTRICT");
     }
-    Ok(FunctionStmt::Drop { functions, if_exists, cascade })
+    Ok(FunctionStmt::Drop { functions, if_exists, cascade, kind })
 }

@@ -13,17 +13,12 @@ use crate::token_cursor::Cursor;
 
 /// The leading keywords of unsupported statements, without `OR REPLACE`.
 const STATEMENTS: &[&str] = &[
-    "CREATE PLUGIN",
-    "ALTER PLUGIN",
-    "DROP PLUGIN",
     "BACKUP",
     "AUDIT POLICY",
     "SECURITY LABEL",
     "IMPORT FOREIGN SCHEMA",
     "ALTER EXTENSION",
     "ALTER LARGE OBJECT",
-    "ALTER ROUTINE",
-    "DROP ROUTINE",
     "CREATE DEFAULT CONVERSION",
     "CREATE UNLOGGED MATERIALIZED VIEW",
     "EXPLAIN CREATE",
@@ -45,7 +40,6 @@ const OBJECTS: &[&str] = &[
     "GROUP",
     "LANGUAGE",
     "PROCEDURAL LANGUAGE",
-    "PROCEDURE",
     "PUBLICATION",
     "RULE",
     "SERVER",

@@ -34,7 +34,11 @@ impl Binder<'_> {
                 constraint: constraint.clone(),
             },
             CommentOn::Function(function) => {
-                let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
+                let (oids, _) = self.functions_named(
+                    std::slice::from_ref(function),
+                    false,
+                    basalt_parser::RoutineKind::Routine,
+                )?;
                 CommentTarget::Oid { class: PG_PROC, oid: oids.first().copied().unwrap_or(0) }
             }
             CommentOn::Role(name) => {

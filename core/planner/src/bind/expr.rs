@@ -38,8 +38,8 @@ impl Binder<'_> {
     fn bind_expr_node(&mut self, expr: &ast::Expr, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         use ast::Expr as E;
         match expr {
-            E::Identifier(ident) => self.column(std::slice::from_ref(ident), at),
-            E::CompoundIdentifier(parts) => self.column(parts, at),
+            E::Identifier(ident) => self.column_or_variable(std::slice::from_ref(ident), at),
+            E::CompoundIdentifier(parts) => self.column_or_variable(parts, at),
             E::Value(value) => self.value(&value.value, value.span),
             E::Nested(inner) => self.expr(inner, at),
             E::BinaryOp { .. } => self.binary_chain(expr, at),
@@ -142,7 +142,7 @@ impl Binder<'_> {
 
     /// Resolves a column reference: `column`, `table.column` or `schema.table.column`. A name that
     /// is not a column in scope may be an outer reference or a whole-row reference.
-    fn column(&mut self, parts: &[Ident], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
+    pub(super) fn column(&mut self, parts: &[Ident], at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
         let found = match parts {
             [name] => match at.scope.column(&fold(name)) {
                 ColumnLookup::Column(index) => Ok(index),
@@ -311,7 +311,7 @@ impl Binder<'_> {
         number.map_err(|e| self.with_position(e, span))
     }
 
-    fn param(&mut self, name: &str, span: Span) -> SqlResult<Expr> {
+    pub(super) fn param(&mut self, name: &str, span: Span) -> SqlResult<Expr> {
         let number = name.strip_prefix('$').and_then(|digits| digits.parse::<usize>().ok());
         let Some(number) = number.filter(|n| (1..=basalt_base::limits::PARAMS_MAX).contains(n))
         else {

@@ -27,7 +27,9 @@ impl Binder<'_> {
                 if names.iter().any(|(name, _)| is_built_in(name)) {
                     return Err(built_in_object());
                 }
-                GrantObjects::Resolved(AclKind::Function, self.functions_named(names, false)?.0)
+                let (oids, _) =
+                    self.functions_named(names, false, basalt_parser::RoutineKind::Routine)?;
+                GrantObjects::Resolved(AclKind::Function, oids)
             }
             other => other.clone(),
         };

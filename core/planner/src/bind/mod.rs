@@ -47,6 +47,7 @@ mod json_record;
 mod merge;
 mod modifying_cte;
 mod privileges;
+mod procedure;
 mod query;
 mod recursive_cte;
 mod row_query;
@@ -73,6 +74,7 @@ mod window;
 
 pub use merge::BoundMerge;
 pub use privileges::finish_requirements;
+pub use procedure::BoundCall;
 pub use query::BoundQuery;
 pub use scope::Scope;
 pub use statement::{
@@ -154,6 +156,8 @@ pub struct Binder<'a> {
     exprs: ExprBuilder,
     pub subqueries: Vec<BoundSubquery>,
     pub access: TableAccess,
+    /// The names of the parameters, if the statement is part of a routine.
+    pub variables: basalt_parser::Variables,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -321,6 +325,7 @@ impl<'a> Binder<'a> {
             exprs: ExprBuilder::new(ParamTypes::declared(params), context.style.clone()),
             subqueries: Vec::new(),
             access: TableAccess::default(),
+            variables: Default::default(),
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),

@@ -24,14 +24,14 @@ use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, Stmt, object_name,
-    parse_cached, parse_expression,
+    CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, RoutineKind, Stmt,
+    object_name, parse_cached, parse_expression,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
 use basalt_plan::{Ddl, Logical, ResultColumn};
 use basalt_types::function_def::{
-    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter,
+    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter, ParameterMode,
 };
 use basalt_types::{Datum, SqlType, stored_name};
 use sqlparser::ast::{self, Statement, TableAlias};
@@ -52,8 +52,8 @@ pub(super) const COPIED_NODES_MAX: usize = 64;
 
 /// A resolved call to a SQL function, with one coerced argument per parameter.
 pub(super) struct SqlCall {
-    def: Arc<FunctionDef>,
-    args: Vec<Expr>,
+    pub def: Arc<FunctionDef>,
+    pub args: Vec<Expr>,
 }
 
 /// An unbound call in `FROM`, with the user-defined functions that match its name.
@@ -92,6 +92,23 @@ impl Binder<'_> {
     /// # Errors
     /// `42883` if no function matches, `42725` if the call is ambiguous.
     pub(super) fn sql_call(
+        &mut self,
+        name: &QualifiedName,
+        overloads: &[Arc<FunctionDef>],
+        args: Vec<Expr>,
+        names: &[String],
+    ) -> SqlResult<SqlCall> {
+        let call = self.routine_call(name, overloads, args, names)?;
+        if call.def.is_procedure {
+            let message = format!("{} is a procedure", call.def.signature());
+            return Err(SqlError::new(SqlState::WrongObjectType, message)
+                .with_hint("To call a procedure, use CALL."));
+        }
+        Ok(call)
+    }
+
+    /// Resolves a call as [`Binder::sql_call`] does, but may choose a procedure.
+    pub(super) fn routine_call(
         &mut self,
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
@@ -480,17 +497,31 @@ impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
         match stmt {
             FunctionStmt::Create(create) => self.create_function(create),
-            FunctionStmt::Drop { functions, if_exists, cascade } => {
-                let (oids, notices) = self.functions_named(functions, *if_exists)?;
+            FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
+                let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
                 let cascade = *cascade;
                 let request =
                     (!oids.is_empty()).then_some(DdlRequest::DropFunctions { oids, cascade });
-                Ok(Ddl { request, ..Ddl::no_op("DROP FUNCTION", notices) })
+                let tag = match kind {
+                    RoutineKind::Function => "DROP FUNCTION",
+                    RoutineKind::Procedure => "DROP PROCEDURE",
+                    RoutineKind::Routine => "DROP ROUTINE",
+                };
+                Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
             }
-            FunctionStmt::OwnerTo { function, owner } => {
-                let (oids, _) = self.functions_named(std::slice::from_ref(function), false)?;
+            FunctionStmt::SetRoute { procedure, route_by } => {
+                self.set_route(procedure, route_by.as_ref())
+            }
+            FunctionStmt::OwnerTo { function, owner, kind } => {
+                let (oids, _) =
+                    self.functions_named(std::slice::from_ref(function), false, *kind)?;
                 let request = DdlRequest::AlterFunctionsOwner { oids, owner: self.role(owner)? };
-                Ok(Ddl::new("ALTER FUNCTION", request))
+                let tag = match kind {
+                    RoutineKind::Function => "ALTER FUNCTION",
+                    RoutineKind::Procedure => "ALTER PROCEDURE",
+                    RoutineKind::Routine => "ALTER ROUTINE",
+                };
+                Ok(Ddl::new(tag, request))
             }
         }
     }
@@ -518,10 +549,18 @@ impl Binder<'_> {
                 let message = format!("parameter name \"{name}\" used more than once");
                 return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
             }
-            parameters.push(Parameter { name, ty, default });
+            let mode = if stmt.is_procedure { parameter.mode } else { ParameterMode::In };
+            parameters.push(Parameter { name, ty, default, mode });
         }
-        let returns = self.return_type(stmt.returns.as_ref())?;
+        let returns = match stmt.is_procedure {
+            true => super::procedure::output_columns(&parameters),
+            false => self.return_type(stmt.returns.as_ref())?,
+        };
         let (body, query) = match &stmt.text {
+            Some(FunctionText::String(symbol)) if stmt.is_plugin => {
+                (FunctionBody::Plugin, symbol.clone())
+            }
+            None if stmt.is_plugin => (FunctionBody::Plugin, stmt.name.name.clone()),
             Some(FunctionText::String(query)) => (FunctionBody::Text, query.clone()),
             Some(FunctionText::Query { text: range, body }) => {
                 let query = self.source.part(range.clone()).trim();
@@ -545,7 +584,16 @@ impl Binder<'_> {
             is_strict: stmt.is_strict,
             body,
             query,
+            is_procedure: stmt.is_procedure,
+            route_by: stmt.route_by.clone(),
         };
+        if def.is_procedure {
+            if self.context.checks_function_bodies {
+                self.check_procedure(&def)?;
+            }
+            let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
+            return Ok(Ddl::new("CREATE PROCEDURE", request));
+        }
         // As in PostgreSQL, the setting applies only to a body that is given as a string.
         if self.context.checks_function_bodies || body != FunctionBody::Text {
             self.in_definition(|binder| binder.check_function(&def))?;
@@ -657,7 +705,9 @@ impl Binder<'_> {
         &mut self,
         functions: &[FunctionName],
         if_exists: bool,
+        kind: RoutineKind,
     ) -> SqlResult<(Vec<u32>, Vec<String>)> {
+        let noun = if kind == RoutineKind::Procedure { "procedure" } else { "function" };
         let (mut oids, mut notices) = (Vec::new(), Vec::new());
         for (name, types) in functions {
             let mut overloads = self.sql_functions(name);
@@ -667,26 +717,38 @@ impl Binder<'_> {
                 for ty in types {
                     expected.push(self.signature_type(ty)?);
                 }
-                overloads.retain(|def| def.types() == expected);
+                // A procedure may also be named with the types of its output parameters.
+                let has_inputs = overloads.iter().any(|def| def.types() == expected);
+                overloads.retain(|def| match has_inputs {
+                    true => def.types() == expected,
+                    false => def.parameters.iter().map(|parameter| &parameter.ty).eq(&expected),
+                });
                 let types: Vec<&str> = expected.iter().map(|ty| ty.info().sql_name).collect();
                 display_name = format!("{}({})", name.name, types.join(","));
             }
+            let is_other_kind =
+                |def: &FunctionDef| kind != RoutineKind::Routine && def.noun() != noun;
+            if types.is_some() && overloads.first().is_some_and(|def| is_other_kind(def)) {
+                let message = format!("{display_name} is not a {noun}");
+                return Err(SqlError::new(SqlState::WrongObjectType, message));
+            }
+            overloads.retain(|def| !is_other_kind(def));
             match overloads.as_slice() {
                 [] if if_exists => {
-                    notices.push(format!("function {display_name} does not exist, skipping"));
+                    notices.push(format!("{noun} {display_name} does not exist, skipping"));
                 }
                 [] if types.is_none() => {
-                    let message = format!("could not find a function named \"{display_name}\"");
+                    let message = format!("could not find a {noun} named \"{display_name}\"");
                     return Err(SqlError::new(SqlState::UndefinedFunction, message));
                 }
                 [] => {
-                    let message = format!("function {display_name} does not exist");
+                    let message = format!("{noun} {display_name} does not exist");
                     return Err(SqlError::new(SqlState::UndefinedFunction, message));
                 }
                 [one] => oids.push(one.oid),
                 [first, ..] if types.is_some() => oids.push(first.oid),
                 _ => {
-                    let message = format!("function name \"{display_name}\" is not unique");
+                    let message = format!("{noun} name \"{display_name}\" is not unique");
                     return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
                         "Specify the argument list to select the function unambiguously.",
                     ));

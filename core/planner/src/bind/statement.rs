@@ -20,6 +20,7 @@ pub enum BoundStatement {
     Update(BoundUpdate),
     Delete(BoundDelete),
     Merge(BoundMerge),
+    Call(super::BoundCall),
     /// `EXPLAIN`. `analyze` is set if the statement is also to be executed.
     Explain {
         statement: Box<BoundStatement>,
@@ -91,6 +92,7 @@ impl Binder<'_> {
             Statement::Update(update) => self.update(update).map(BoundStatement::Update),
             Statement::Delete(delete) => self.delete(delete).map(BoundStatement::Delete),
             Statement::Merge(merge) => self.merge(merge).map(BoundStatement::Merge),
+            Statement::Call(call) => self.call_statement(call),
             Statement::Explain { analyze, verbose, statement, format, options, .. } => {
                 let _ = verbose;
                 if format.is_some() {
@@ -151,7 +153,7 @@ impl Binder<'_> {
             }
         }
         let explained = self.with_depth_check(|binder| binder.statement(statement))?;
-        if matches!(explained, BoundStatement::Explain { .. }) {
+        if matches!(explained, BoundStatement::Explain { .. } | BoundStatement::Call(_)) {
             return Err(SqlError::unsupported("EXPLAIN of this statement"));
         }
         let analyze = analyze.then_some(AnalyzeOptions { json, buckets, summary });

@@ -289,7 +289,7 @@ fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Null,
         ]
     };
-    vec![row(12, "internal"), row(14, "sql")]
+    vec![row(12, "internal"), row(14, "sql"), row(15, "plugin")]
 }
 
 /// Returns one Boolean column for each of these attributes of `role`.

@@ -11,7 +11,7 @@ use basalt_base::UserId;
 use basalt_catalog::access::{Acl, AclObject, DefaultAcl, Securable};
 use basalt_catalog::ddl::PG_AUTHID;
 use basalt_catalog::ddl::namespaces::{DATABASE, PG_CATALOG};
-use basalt_types::function_def::FunctionDef;
+use basalt_types::function_def::{FunctionDef, ParameterMode};
 use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
@@ -403,6 +403,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let definition =
             rights.includes(function.owner).then(|| default_display(view.ring, &function.query));
         let returned = match (function.returns.ty, &function.returns.relation) {
+            _ if function.is_procedure => Vec::new(),
             (Some(ty), _) => type_names(view, ty),
             (None, None) => type_names(view, SqlType::Record),
             (None, Some(relation)) => {
@@ -419,7 +420,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("routine_catalog", text(DATABASE)),
             ("routine_schema", name(&function.schema)),
             ("routine_name", name(&function.name)),
-            ("routine_type", text("FUNCTION")),
+            ("routine_type", text(function.noun().to_uppercase())),
             ("dtd_identifier", text("0")),
             ("routine_body", text("SQL")),
             ("routine_definition", text_or_null(definition.as_deref())),
@@ -446,12 +447,18 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    let mode_name = |mode| match mode {
+        ParameterMode::In => "IN",
+        ParameterMode::Out => "OUT",
+        ParameterMode::InOut => "INOUT",
+    };
     let mut rows = Vec::new();
     for function in visible_functions(view) {
         let is_owner = rights(view).includes(function.owner);
         let given = function.parameters.iter();
-        let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), "IN"));
-        let columns = function.returns.columns.iter();
+        let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), mode_name(p.mode)));
+        // The result of a procedure consists of parameters that are listed already.
+        let columns = function.returns.columns.iter().filter(|_| !function.is_procedure);
         let columns = columns.map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
         for (index, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
             let default = default.map(|default| default_display(view.ring, default));

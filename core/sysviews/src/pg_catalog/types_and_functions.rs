@@ -12,7 +12,9 @@ use basalt_types::SqlType::{
     Bool, Char, CharArray, Float4, Int2, Int4, Name, Oid, OidArray, OidVector, Regproc, Text,
     TextArray,
 };
-use basalt_types::function_def::{FunctionDef, FunctionVolatility};
+use basalt_types::function_def::{
+    FunctionBody, FunctionDef, FunctionVolatility, ParameterMode, ROUTE_BY,
+};
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
@@ -491,10 +493,10 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
         },
         variadic: 0,
         result: def.returns.ty.map_or(RECORD, |ty| ty.info().oid),
-        args: def.parameters.iter().map(|parameter| parameter.ty.info().oid).collect(),
+        args: def.inputs().map(|parameter| parameter.ty.info().oid).collect(),
     });
     let (inputs, columns) = (def.parameters.len(), &def.returns.columns);
-    let is_table = !columns.is_empty() && def.returns.relation.is_none();
+    let is_table = !columns.is_empty() && def.returns.relation.is_none() && !def.is_procedure;
     row[2] = Datum::Oid(schema_oid(catalog, &def.schema));
     row[3] = Datum::Oid(def.owner.0);
     row[4] = Datum::Oid(SQL);
@@ -518,7 +520,32 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
     row[25] = text(if def.sql_body().is_none() { &def.query } else { "" });
     row[27] = def.sql_body().map_or(Datum::Null, Datum::text);
     row[29] = stored_acl(catalog, AclObject::Function(def.oid));
+    if def.is_procedure {
+        describe_procedure(def, &mut row);
+    }
     row
+}
+
+/// Fills in the columns of a `pg_proc` row in which a procedure differs from a function.
+fn describe_procedure(def: &FunctionDef, row: &mut [Datum]) {
+    const PLUGIN: u32 = 15;
+    if def.body == FunctionBody::Plugin {
+        row[4] = Datum::Oid(PLUGIN);
+    }
+    row[9] = letter('p');
+    if def.returns.columns.is_empty() {
+        row[18] = Datum::Oid(SqlType::Void.info().oid);
+    } else {
+        row[20] = array(def.parameters.iter().map(|parameter| Datum::Oid(parameter.ty.info().oid)));
+        row[21] = array(def.parameters.iter().map(|parameter| match parameter.mode {
+            ParameterMode::In => letter('i'),
+            ParameterMode::Out => letter('o'),
+            ParameterMode::InOut => letter('b'),
+        }));
+    }
+    if let Some(route) = &def.route_by {
+        row[28] = array([text(format!("{ROUTE_BY}={route}"))].into_iter());
+    }
 }
 
 /// The fields of a `pg_proc` row that vary between functions.
