@@ -25,6 +25,7 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::membership::phase::Phase;
 use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown};
+use crate::plugin;
 use crate::rebalance::{destination, handover};
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
@@ -57,6 +58,7 @@ impl Instance {
             Rng::from_seed(seed),
             executor.spawner(),
             crate::rpc::dispatch::dispatch_local,
+            crate::routine::call::execute,
         );
         Instance {
             executor,
@@ -64,6 +66,18 @@ impl Instance {
             has_events: false,
             has_more_work: false,
         }
+    }
+
+    /// Gives the instance access to the files and libraries of plugins. Without a loader, every
+    /// plugin is missing.
+    pub fn with_plugins(self, loader: Rc<dyn plugin::Loader>) -> Instance {
+        self.state.borrow_mut().plugins.loader = Some(loader);
+        self
+    }
+
+    /// Returns whether a plugin is enabled, so that a host must deliver inbound [`Event::Http`].
+    pub fn serves_http(&self) -> bool {
+        plugin::http::has_enabled_plugin(&self.state.borrow())
     }
 
     /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
@@ -106,6 +120,13 @@ impl Instance {
                     self.state.clone(),
                     request,
                 ));
+            }
+            Event::Inspect { request, subject: Inspect::Metrics } if !state.plugins.is_empty() => {
+                let page = state.inspect(Inspect::Metrics);
+                state.spawner.spawn(plugin::metrics::respond(self.state.clone(), request, page));
+            }
+            Event::Http { exchange, message } => {
+                plugin::http::on_message(&self.state, state, exchange, &message);
             }
             Event::Inspect { request, subject } => {
                 let body = state.inspect(subject);
@@ -162,6 +183,7 @@ impl Instance {
             peer_file_update::advance(&self.state);
             readiness::advance(&self.state);
             crate::rpc::notifications::advance(&self.state);
+            plugin::supervisor::advance(&self.state);
         }
         let mut has_more_work = true;
         let rounds =

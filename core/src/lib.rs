@@ -16,6 +16,8 @@
 //! | `txn` | commits, lock waits, two-phase commit and global snapshots |
 //! | `follower` | reads on followers: read indexes, the choice of a replica, and fallback |
 //! | `ddl` | catalog changes, table rewrites and constraint validation |
+//! | `routine` | `CALL`, and SQL execution for procedural code |
+//! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `advisory` | cluster-wide advisory locks |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
 //! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
@@ -58,11 +60,13 @@ mod instance;
 mod membership;
 mod memory;
 pub mod monitor;
+pub mod plugin;
 mod query;
 mod quorum_loss;
 mod rebalance;
 pub mod replay;
 mod replication;
+mod routine;
 pub mod rpc;
 mod state;
 mod term_scoped;

@@ -3,13 +3,22 @@
 //! The replayed instance gets the recorded configuration and seed, and then the recorded events,
 //! turn by turn. The trace hash after each turn must match the recorded one. A mismatch means that
 //! the code is nondeterministic or differs from the code that made the recording.
+//!
+//! A recording lacks the files and behavior of plugins, so a replay ends where the instance first
+//! uses one.
 
+use std::cell::OnceCell;
+use std::rc::Rc;
+use std::task::Poll;
+
+use basalt_plugin_abi::manifest::Manifest;
 use basalt_runtime::{
     BadRecording, Effects, Event, Now, RecordTooLarge, RecordingHeader, RecordingItem,
     RecordingReader, RecordingWriter, Trace,
 };
 
 use super::{Config, Instance, Msg};
+use crate::plugin::{LoadError, Loader, Loading};
 
 impl Config {
     /// Starts a recording of an instance created from this configuration and `seed`.
@@ -30,6 +39,35 @@ pub enum ReplayError {
     Damaged(#[from] BadRecording),
     #[error("recorded configuration is not valid for this program: {0}")]
     Config(serde_json::Error),
+    #[error(
+        "turn {turn} uses plugin \"{plugin}\", and plugins are not recorded; all earlier turns match"
+    )]
+    Plugin { turn: u64, plugin: String },
+}
+
+/// A loader without plugins, which keeps the name of the first one that is requested.
+#[derive(Default)]
+struct AbsentPlugins(OnceCell<String>);
+
+impl AbsentPlugins {
+    fn refuse(&self, plugin: &str) -> LoadError {
+        LoadError::Missing(self.0.get_or_init(|| plugin.to_owned()).clone())
+    }
+}
+
+impl Loader for AbsentPlugins {
+    fn manifest(&self, plugin: &str, _: &str) -> Result<Manifest, LoadError> {
+        Err(self.refuse(plugin))
+    }
+
+    fn read(&self, plugin: &str, _: &str, _: &str) -> Result<String, LoadError> {
+        Err(self.refuse(plugin))
+    }
+
+    fn load(&self, plugin: &str, _: &str) -> Loading {
+        let error = self.refuse(plugin);
+        Box::new(move || Poll::Ready(Err(error.clone())))
+    }
 }
 
 /// A replay in progress: an instance that is fed the events of a recording.
@@ -37,6 +75,7 @@ pub struct Replay {
     reader: RecordingReader,
     /// The instance and the recorded program version, once the header has been read.
     started: Option<(Instance, String)>,
+    plugins: Rc<AbsentPlugins>,
     trace: Trace,
     turns: u64,
     events: Vec<(Now, Event<Msg>)>,
@@ -73,6 +112,7 @@ impl Replay {
         Replay {
             reader: RecordingReader::new(),
             started: None,
+            plugins: Rc::default(),
             trace: Trace::new(),
             turns: 0,
             events: Vec::new(),
@@ -99,18 +139,25 @@ impl Replay {
     /// Replays the next turn. Returns `None` if more input is needed.
     ///
     /// # Errors
-    /// The recording is corrupt or was made by an incompatible program.
+    /// The recording is corrupt or was made by an incompatible program, or the turn uses a plugin.
     pub fn next_turn(&mut self) -> Result<Option<Turn>, ReplayError> {
         if self.started.is_none() {
             let Some(header) = self.reader.header()? else { return Ok(None) };
             let config: Config =
                 serde_json::from_str(&header.config).map_err(ReplayError::Config)?;
-            self.started = Some((Instance::new(config, header.seed), header.program));
+            let instance = Instance::new(config, header.seed).with_plugins(self.plugins.clone());
+            self.started = Some((instance, header.program));
         }
         while let Some(item) = self.reader.next_item()? {
             match item {
                 RecordingItem::Event(now, event) => self.events.push((now, event)),
-                RecordingItem::EndOfTurn(now, hash) => return Ok(self.run_turn(now, Some(hash))),
+                RecordingItem::EndOfTurn(now, hash) => {
+                    let turn = self.run_turn(now, Some(hash));
+                    return match self.plugins.0.get().cloned() {
+                        Some(plugin) => Err(ReplayError::Plugin { turn: self.turns, plugin }),
+                        None => Ok(turn),
+                    };
+                }
             }
         }
         Ok(None)

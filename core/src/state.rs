@@ -14,9 +14,11 @@ use basalt_cluster::activity::WaitEvent;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft;
+use basalt_exec::RowSink;
 use basalt_runtime::{
     Completion, Effect, Effects, Lane, Mono, Now, PeerAddr, Rng, Spawner, StopReason, WorkMeter,
 };
+use basalt_session::{Call, Outcome};
 use basalt_shard::ShardReplica;
 use basalt_shard::transactions::Transactions;
 use basalt_storage::SpillSpace;
@@ -31,6 +33,7 @@ use crate::housekeeping::Deadlines;
 use crate::membership::state::MembershipState;
 use crate::monitor::state::MonitorState;
 use crate::monitor::wait_events::SessionWait;
+use crate::plugin::state::PluginState;
 use crate::query::shared_resources::{MemorySample, StatementResources};
 use crate::query::state::QueryState;
 use crate::rebalance::bucket_map::BucketMap;
@@ -50,10 +53,19 @@ pub type InstanceHandle = Rc<RefCell<State>>;
 pub type Handler =
     for<'a> fn(&'a InstanceHandle, RequestKind) -> Pin<Box<dyn Future<Output = ResponseKind> + 'a>>;
 
+/// The function that executes a statement which runs further statements, such as `CALL`. It is a
+/// function pointer because those statements go through the engine again.
+pub type RoutineHandler = for<'a> fn(
+    &'a InstanceHandle,
+    &'a Call<'a>,
+    &'a mut dyn RowSink,
+) -> Pin<Box<dyn Future<Output = Outcome> + 'a>>;
+
 /// All mutable state of one instance.
 pub struct State {
     pub config: Config,
     pub handler: Handler,
+    pub routine_handler: RoutineHandler,
     pub rng: Rng,
     /// The time of the current turn.
     pub now: Now,
@@ -82,6 +94,7 @@ pub struct State {
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
+    pub plugins: PluginState,
     pub transactions: Transactions,
     /// The state of the term in which this instance leads its replica set.
     pub leader: TermScoped<LeaderState>,
@@ -104,7 +117,13 @@ struct RaftBatch {
 const RAFT_BATCH_BYTES: usize = 256 << 10;
 
 impl State {
-    pub fn new(config: Config, rng: Rng, spawner: Spawner, handler: Handler) -> State {
+    pub fn new(
+        config: Config,
+        rng: Rng,
+        spawner: Spawner,
+        handler: Handler,
+        routine_handler: RoutineHandler,
+    ) -> State {
         let memory = config.limits.statements_memory;
         let statement_rng = match rng.fork("statements") {
             _ if basalt_runtime::canary!(SameRandomNumbers) => Rng::from_u64(0),
@@ -121,6 +140,7 @@ impl State {
             memory_sample: MemorySample::default(),
             config,
             handler,
+            routine_handler,
             rng,
             now: Now::default(),
             effects: Vec::new(),
@@ -142,6 +162,7 @@ impl State {
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),
+            plugins: PluginState::default(),
             transactions,
             leader: TermScoped::default(),
             timers: Timers::default(),

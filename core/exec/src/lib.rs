@@ -65,6 +65,7 @@ mod foreign_key;
 mod foreign_key_values;
 pub mod global_index;
 mod hash_table;
+mod host;
 mod join;
 pub mod key_encoding;
 mod lazy_cte;
@@ -97,6 +98,7 @@ mod write_set;
 
 pub use constraint_locks::ConstraintLocks;
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
+pub use host::Host;
 pub use memory::{Memory, Pool};
 pub use own_writes::OwnWrites;
 pub use prefetch::announce_inserted_nextval;

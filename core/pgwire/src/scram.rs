@@ -68,6 +68,14 @@ impl Verifier {
         }
     }
 
+    /// Returns whether this is the verifier of `password`, for a protocol that sends it in the clear.
+    pub fn accepts(&self, password: &str) -> bool {
+        let salted = salted_password(password, &self.salt, self.iterations);
+        let key = hmac(&salted, &[b"Server Key"]);
+        // The comparison takes constant time.
+        key.iter().zip(&self.server_key).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+    }
+
     /// Parses a verifier in its stored format. Returns `None` if `text` is not a valid verifier.
     pub fn parse(text: &str) -> Option<Verifier> {
         let rest = text.strip_prefix("SCRAM-SHA-256$")?;

@@ -47,6 +47,16 @@ pub enum Inspect {
     Health,
 }
 
+/// One HTTP request of a plugin and its response. The numbers of each direction are unique within
+/// a process.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum HttpExchange {
+    /// A request from a client to a plugin's route, numbered by the host.
+    Inbound(u64),
+    /// A request from a plugin to another server, numbered by the instance.
+    Outbound(u64),
+}
+
 /// The memory usage of the process, in bytes. If several instances share a process, each receives
 /// its share.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
@@ -112,6 +122,9 @@ pub enum Event<M> {
     /// A monitoring request with a unique `request` ID. The instance responds with
     /// `Effect::Inspected`, in this turn or a later one.
     Inspect { request: u64, subject: Inspect },
+    /// The request of an inbound exchange, or the response or failure of an outbound one, which
+    /// may never arrive. `message` is encoded as `basalt-plugin-abi` defines.
+    Http { exchange: HttpExchange, message: Bytes },
     /// A memory usage sample, taken several times per second while the instance is active. Hosts
     /// that cannot measure memory never send it.
     Memory(AllocatorMemory),

@@ -128,6 +128,12 @@ canaries! {
     CommitEachStatement => "acks",
     /// A transaction-local setting stays in effect after the transaction ends.
     KeepLocalSetting => "sql",
+    /// A routed `CALL` commits without a receipt, so it runs again if its response is lost.
+    CallWithoutReceipt => "invariants",
+    /// A routine commits its transaction although one of its statements had a conflict.
+    CommitAfterConflict => "invariants",
+    /// A plugin's background jobs keep running after their service has stopped.
+    JobOutlivesService => "invariants resources",
     /// A unique index is built without checking for duplicates.
     BuildUniqueBlindly => "sql",
     /// Every instance draws the same random numbers after each restart.

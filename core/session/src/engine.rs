@@ -19,7 +19,7 @@ use basalt_base::{
 };
 use basalt_catalog::access::Required;
 use basalt_cluster::draft::Draft;
-use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck};
+use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck, RowSink};
 use basalt_expr::SessionValues;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
@@ -35,7 +35,6 @@ use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
 use crate::message_loop::DATABASE;
 use crate::output_queue::CommitBarrier;
-use crate::result_rows::RowWriter;
 
 /// The database operations that a session needs.
 pub trait Engine: 'static {
@@ -123,7 +122,7 @@ pub trait Engine: 'static {
 
     /// Runs a statement if it can complete without waiting. Its rows are written before the call
     /// returns.
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult;
+    fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult;
 
     /// Runs a statement for which `try_execute` returned `MustWait`. The future checks
     /// `call.interrupt` on every poll and stops early if that is still safe. It is always polled to
@@ -131,7 +130,7 @@ pub trait Engine: 'static {
     fn execute<'a>(
         &'a self,
         call: &'a Call<'a>,
-        rows: &'a mut RowWriter<'_>,
+        rows: &'a mut dyn RowSink,
     ) -> impl Future<Output = Outcome> + 'a;
 
     /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
@@ -348,6 +347,18 @@ pub struct Transaction {
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
     pub followers: RefCell<TransactionFollowers>,
+    pub routines: Cell<RoutineState>,
+}
+
+/// The state that the procedures running in a transaction share.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoutineState {
+    /// The number of procedure calls in progress.
+    pub depth: u32,
+    /// Whether the transaction is read-only, even for code that runs with other settings.
+    pub is_read_only: bool,
+    /// Whether a statement may have had an effect that a rollback does not undo.
+    pub has_side_effects: bool,
 }
 
 /// The consistency of a transaction's reads across replica sets.
@@ -408,6 +419,7 @@ impl Transaction {
             last_executor: Cell::default(),
             draft: RefCell::default(),
             followers: RefCell::default(),
+            routines: Cell::default(),
         }
     }
 
@@ -561,6 +573,12 @@ impl Transaction {
         let mut involved = &*self.contacted.borrow() | &answered;
         involved.retain(|group| !self.followers.borrow().bypasses_leader(*group));
         involved
+    }
+
+    /// Returns whether no replica set other than `group` may hold state for the transaction.
+    pub fn involves_only(&self, group: GroupId) -> bool {
+        let (contacted, parts) = (self.contacted.borrow(), self.participants.borrow());
+        contacted.iter().chain(parts.keys()).all(|other| *other == group)
     }
 
     /// Lets the transaction use followers whenever the running statement of `context` may.

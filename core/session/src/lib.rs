@@ -87,8 +87,8 @@ mod utility;
 
 pub use engine::{
     Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
-    LockReleaseScope, LockWait, Notice, Outcome, Role, SessionContext, Tag, Transaction,
-    depends_on_schema, session_values,
+    LockReleaseScope, LockWait, Notice, Outcome, Role, RoutineState, SessionContext, Tag,
+    Transaction, depends_on_schema, session_values,
 };
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};
@@ -96,9 +96,10 @@ pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
 pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
+pub use planning::check_populated;
 pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
-pub use utility::write_command;
+pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};

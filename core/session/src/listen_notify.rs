@@ -105,7 +105,7 @@ impl ChannelActionSet {
     }
 
     /// Removes and returns all actions, in the order in which they were first added.
-    fn take(&mut self) -> Vec<ChannelAction> {
+    pub fn take(&mut self) -> Vec<ChannelAction> {
         let mut all: Vec<(ChannelAction, usize)> =
             std::mem::take(self).positions.into_iter().collect();
         all.sort_unstable_by_key(|(_, position)| *position);

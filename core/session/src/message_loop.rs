@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult};
 use basalt_cluster::activity::BackendState;
 use basalt_pgwire::{CancelKey, ConnectionEvent, Frame, Message, backend};
 use basalt_plan::Prepared;
@@ -331,10 +331,7 @@ impl<E: Engine> Session<E> {
     /// block. Fails with SQLSTATE 42809 if it modifies a materialized view, or with any error of
     /// [`Session::check_writable`], such as a write in a read-only transaction.
     pub(super) fn check_may_run(&mut self, prepared: &Prepared) -> SqlResult<()> {
-        if let Some(view) = &prepared.access.changes_view {
-            let message = format!("cannot change materialized view \"{view}\"");
-            return Err(SqlError::new(SqlState::WrongObjectType, message));
-        }
+        utility::check_changes_view(prepared)?;
         self.check_writable(prepared)
     }
 
@@ -349,25 +346,9 @@ impl<E: Engine> Session<E> {
             let cursors = self.portals.rows().into_iter().chain(self.cursors.rows()).collect();
             self.context.objects = Rc::new(SessionObjects { statements, cursors });
         }
-        let writing = utility::write_command(&prepared.plan)
-            .or_else(|| utility::modifying_cte_command(prepared));
         let is_temporary = prepared.access.changes_only_temporary_tables;
-        match writing.or_else(|| utility::locking_command(prepared)) {
-            Some(words) if self.settings.borrow().forbids_write(is_temporary) => {
-                let message = format!("cannot execute {words} in a read-only transaction");
-                Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
-            }
-            Some(words) if self.has_read_from_follower() => {
-                let message = format!("cannot execute {words} after reading from a follower");
-                Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message)
-                    .with_hint("Start the transaction in read-write mode."))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn has_read_from_follower(&self) -> bool {
-        self.context.transaction.as_ref().is_some_and(|own| own.followers.borrow().has_read)
+        utility::check_read_only(prepared, self.settings.borrow().forbids_write(is_temporary))?;
+        utility::check_follower_snapshot(prepared, self.context.transaction.as_deref())
     }
 
     /// Awaits a future as part of the current statement, subject to the statement timeout and

@@ -43,6 +43,7 @@ use std::rc::Rc;
 use basalt_base::{ConnId, SqlError, SqlState};
 use basalt_exec::{Memory, Pool};
 use basalt_pgwire::{Severity, backend};
+use basalt_runtime::{Resolver, Spawner};
 use bytes::{Bytes, BytesMut};
 
 /// The commit status of the log position that a reply depends on.
@@ -70,6 +71,8 @@ struct BarrierInner {
     state: Cell<BarrierState>,
     /// The connections to flush when the barrier is resolved.
     waiting: RefCell<Vec<FlushTicket>>,
+    /// The tasks to wake when the barrier is resolved.
+    tasks: RefCell<Vec<Resolver<()>>>,
 }
 
 impl Default for CommitBarrier {
@@ -82,7 +85,23 @@ impl CommitBarrier {
     /// Creates a pending barrier.
     pub fn new() -> CommitBarrier {
         let state = Cell::new(BarrierState::Pending);
-        CommitBarrier { inner: Rc::new(BarrierInner { state, waiting: RefCell::default() }) }
+        let inner = BarrierInner { state, waiting: RefCell::default(), tasks: RefCell::default() };
+        CommitBarrier { inner: Rc::new(inner) }
+    }
+
+    /// Waits until the barrier is resolved, and returns its final state.
+    pub async fn resolved(&self, spawner: &Spawner) -> BarrierState {
+        if self.is_unresolved() {
+            let (completion, resolver) = spawner.completion();
+            self.inner.tasks.borrow_mut().push(resolver);
+            completion.await;
+        }
+        self.state()
+    }
+
+    /// Returns whether `other` is a clone of this barrier.
+    pub fn is_same(&self, other: &CommitBarrier) -> bool {
+        Rc::ptr_eq(&self.inner, &other.inner)
     }
 
     pub fn state(&self) -> BarrierState {
@@ -128,6 +147,7 @@ impl CommitBarrier {
             "barrier went from {before:?} to {state:?}"
         );
         self.inner.state.set(state);
+        self.inner.tasks.take().into_iter().for_each(|task| task.resolve(()));
         for ticket in self.inner.waiting.borrow_mut().drain(..) {
             ticket.request();
         }

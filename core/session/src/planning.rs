@@ -117,7 +117,7 @@ impl<E: Engine> Session<E> {
 
 /// Fails with SQLSTATE 55000 if the statement reads a materialized view that has not been
 /// populated.
-pub(super) fn check_populated(prepared: &Prepared) -> SqlResult<()> {
+pub fn check_populated(prepared: &Prepared) -> SqlResult<()> {
     let Some(view) = &prepared.access.unpopulated_view else { return Ok(()) };
     if matches!(prepared.plan, Plan::Ddl(..) | Plan::Explain(_)) {
         return Ok(());

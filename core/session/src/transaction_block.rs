@@ -573,6 +573,7 @@ fn standalone_command(plan: &Plan) -> Option<&'static str> {
             "CREATE INDEX" => "CREATE INDEX CONCURRENTLY",
             _ => "DROP INDEX CONCURRENTLY",
         }),
+        Plan::Plugin(stmt) => Some(stmt.tag()),
         Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum)) => Some("VACUUM"),
         Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),
         _ => None,

@@ -165,6 +165,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
             change.tag
         }
         Plan::Access(change) => change.tag(),
+        Plan::Plugin(stmt) => stmt.tag(),
         Plan::Copy(copy) => match **copy {
             Copy::In(_) => "COPY FROM",
             Copy::Out(_) => return None,
@@ -173,6 +174,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
         | Plan::Point(_)
         | Plan::Explain(_)
         | Plan::AlterSystem(_)
+        | Plan::Call(_)
         | Plan::Session(_) => return None,
     })
 }
@@ -185,6 +187,7 @@ pub(super) fn exhausted_portal_tag(plan: &Plan) -> Tag {
         Plan::Delete(_) => ("DELETE", Some(0)),
         Plan::Merge(_) => ("MERGE", Some(0)),
         Plan::Explain(_) => ("EXPLAIN", None),
+        Plan::Call(_) => ("CALL", None),
         Plan::Session(_) => ("SHOW", None),
         _ => ("SELECT", Some(0)),
     };
@@ -280,4 +283,44 @@ fn discard<E: Engine>(session: &mut Session<E>, kind: DiscardTarget) -> &'static
         }
         DiscardTarget::Temp => "DISCARD TEMP",
     }
+}
+
+/// Checks that a statement may run, given whether its transaction `is_read_only`.
+///
+/// # Errors
+/// `25006` if it writes or locks rows in a read-only transaction.
+pub fn check_read_only(prepared: &Prepared, is_read_only: bool) -> SqlResult<()> {
+    match writing_command(prepared) {
+        Some(words) if is_read_only => {
+            let message = format!("cannot execute {words} in a read-only transaction");
+            Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails with SQLSTATE 25006 if `prepared` writes or locks, and `transaction` has read from a
+/// follower.
+pub fn check_follower_snapshot(
+    prepared: &Prepared,
+    transaction: Option<&crate::engine::Transaction>,
+) -> SqlResult<()> {
+    let has_read = transaction.is_some_and(|own| own.followers.borrow().has_read);
+    let Some(words) = has_read.then(|| writing_command(prepared)).flatten() else { return Ok(()) };
+    let message = format!("cannot execute {words} after reading from a follower");
+    Err(SqlError::new(SqlState::ReadOnlySqlTransaction, message)
+        .with_hint("Start the transaction in read-write mode."))
+}
+
+/// Returns the name of the command for an error, if `prepared` writes or locks.
+fn writing_command(prepared: &Prepared) -> Option<impl std::fmt::Display> {
+    let writing = write_command(&prepared.plan).or_else(|| modifying_cte_command(prepared));
+    writing.or_else(|| locking_command(prepared))
+}
+
+/// Fails with SQLSTATE 42809 if a statement modifies a materialized view.
+pub fn check_changes_view(prepared: &Prepared) -> SqlResult<()> {
+    let Some(view) = &prepared.access.changes_view else { return Ok(()) };
+    let message = format!("cannot change materialized view \"{view}\"");
+    Err(SqlError::new(SqlState::WrongObjectType, message))
 }

@@ -19,7 +19,7 @@ use basalt_plan::{Plan, Prepared};
 use basalt_session::follower_reads::{
     FollowerPolicy, FollowerSnapshot, ReadPreference, SnapshotKind, Staleness,
 };
-use basalt_session::{Call, RowWriter, SessionContext, Transaction};
+use basalt_session::{Call, SessionContext, Transaction};
 use basalt_shard::transactions::{read_conflict, transaction_lost};
 
 use super::message::QuerySnapshot;
@@ -256,7 +256,7 @@ impl<'a> FollowerRouter<'a> {
 
     /// Runs the statement on a follower of the replica set in `route`, and sends its result to
     /// `rows`. Does nothing for a distributed statement.
-    pub async fn execute(&mut self, route: Route, rows: &mut RowWriter<'_>) -> FollowerOutcome {
+    pub async fn execute(&mut self, route: Route, rows: &mut dyn RowSink) -> FollowerOutcome {
         let context = self.call.context;
         if let Some(target) = exclusive_target(context) {
             let result = self.continue_exclusive(target, rows).await;
@@ -313,7 +313,7 @@ impl<'a> FollowerRouter<'a> {
     async fn continue_exclusive(
         &self,
         target: Target,
-        rows: &mut RowWriter<'_>,
+        rows: &mut dyn RowSink,
     ) -> SqlResult<CommandTag> {
         if !is_snapshot_query(self.call.prepared) {
             let feature = "using sequences, advisory locks or signals in a query on a follower";
@@ -341,7 +341,7 @@ impl<'a> FollowerRouter<'a> {
     async fn run_on(
         &self,
         target: Target,
-        rows: &mut RowWriter<'_>,
+        rows: &mut dyn RowSink,
     ) -> Option<SqlResult<CommandTag>> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         target.begin_attempt(call.context.transaction.as_deref());
@@ -359,7 +359,7 @@ impl<'a> FollowerRouter<'a> {
     async fn forward(
         &self,
         target: Target,
-        rows: &mut RowWriter<'_>,
+        rows: &mut dyn RowSink,
     ) -> SqlResult<Option<CommandTag>> {
         let FollowerRouter { instance, call, statement, .. } = *self;
         let Target { group, follower, snapshot } = target;

@@ -99,7 +99,7 @@ impl State {
             Inspect::Cluster => self.render_description(DescribeFormat::Cluster),
             Inspect::Health => {
                 let live = self.phase != Phase::Stopped;
-                match self.not_ready_reason() {
+                match self.not_ready_reason().or_else(|| self.awaited_plugin()) {
                     None => serde_json::json!({ "live": live, "ready": true }),
                     Some(reason) => {
                         serde_json::json!({ "live": live, "ready": false, "waits_for": reason })

@@ -19,8 +19,8 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
     Call, Channels, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt,
-    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, RowWriter, SessionContext,
-    Tag, Transaction,
+    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, SessionContext, Tag,
+    Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
@@ -135,7 +135,7 @@ impl Engine for InstanceEngine {
         refresh_catalog(&self.instance, doubt, interrupt)
     }
 
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
+    fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         let state = &mut *self.instance.borrow_mut();
         let effects = SideEffects::default();
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
@@ -156,7 +156,7 @@ impl Engine for InstanceEngine {
     fn execute<'a>(
         &'a self,
         call: &'a Call<'a>,
-        rows: &'a mut RowWriter<'_>,
+        rows: &'a mut dyn RowSink,
     ) -> impl Future<Output = Outcome> + 'a {
         // The future is large, and would otherwise enlarge every future of the session.
         Box::pin(async move {
@@ -343,7 +343,7 @@ fn try_execute_on_leader(
     state: &mut State,
     call: &Call<'_>,
     effects: &SideEffects,
-    rows: &mut RowWriter<'_>,
+    rows: &mut dyn RowSink,
 ) -> FastPathResult {
     if let Plan::Explain(plan) = &call.prepared.plan
         && state.bucket_map.sole_owner().is_none()
@@ -387,7 +387,7 @@ fn try_execute_on_leader(
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
-async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
+async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
     let began = instance.borrow().now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
     let mut outcome = match &call.prepared.plan {
@@ -395,6 +395,10 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut RowWrite
             result: Box::pin(ddl::statement::execute(instance, call)).await,
             barrier: None,
         },
+        Plan::Call(_) | Plan::Plugin(_) => {
+            let handler = instance.borrow().routine_handler;
+            return handler(instance, call, rows).await;
+        }
         Plan::AlterSystem(_) => Outcome {
             result: Box::pin(ddl::statement::alter_system(instance, call)).await,
             barrier: None,
@@ -485,7 +489,7 @@ async fn run_and_finish(
     call: &Call<'_>,
     effects: &SideEffects,
     remote_route: &Cell<Option<Route>>,
-    rows: &mut RowWriter<'_>,
+    rows: &mut dyn RowSink,
 ) -> ExecutionResult {
     if let Err(error) = exported_snapshot::prepare_export(instance, call).await {
         return ExecutionResult::Remote(failed(error));
@@ -539,7 +543,7 @@ async fn execute_on_leader(
     call: &Call<'_>,
     effects: &SideEffects,
     remote_route: &Cell<Option<Route>>,
-    rows: &mut RowWriter<'_>,
+    rows: &mut dyn RowSink,
 ) -> ExecutionResult {
     let failed = |error| ExecutionResult::Remote(failed(error));
     if let Some(transaction) = call.context.transaction.as_deref().filter(|own| own.has_draft()) {

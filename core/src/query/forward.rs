@@ -223,7 +223,7 @@ async fn run_request(
 /// Plans a forwarded statement, first catching up with the ring if the sender's catalog is newer.
 /// Fails with SQLSTATE `40001` if the plan uses other definitions than the sender's, because the
 /// client relies on the sender's column descriptions.
-async fn plan_forwarded(
+pub async fn plan_forwarded(
     instance: &InstanceHandle,
     forwarded: &ForwardedStatement,
     context: &SessionContext,

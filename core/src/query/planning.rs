@@ -97,6 +97,7 @@ impl State {
     pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
+            Plan::Call(_) | Plan::Plugin(_) => false,
             _ if self.ring.is_none() => false,
             _ if reads_ring_only(prepared) => true,
             _ => self.is_shard_leader(),

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 
 use basalt_base::{Timestamp, UserId};
 use basalt_exec::{CommandTag, RowSink};
-use basalt_plan::{Plan, PointPlan};
+use basalt_plan::{Plan, PointPlan, Prepared};
 use basalt_session::{Call, Transaction};
 use basalt_shard::reader::{StoreReader, TxnOverlay};
 use basalt_types::Datum;
@@ -17,6 +17,7 @@ use basalt_types::Datum;
 use super::attempt::StatementResult;
 use crate::errors::starting;
 use crate::state::State;
+use crate::txn::table_admission;
 
 impl State {
     /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
@@ -38,6 +39,22 @@ impl State {
             Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
             Some(transaction) => Some(self.point_in_transaction(transaction, plan, call, sink)),
         }
+    }
+
+    /// Executes `prepared` outside any transaction, if it is a primary key lookup whose result this
+    /// instance has, and is committed. Otherwise returns `false`, and the caller must discard any row
+    /// that `sink` has received.
+    pub fn try_committed_point(
+        &mut self,
+        prepared: &Prepared,
+        params: &[Datum],
+        sink: &mut dyn RowSink,
+    ) -> bool {
+        let Plan::Point(plan) = &prepared.plan else { return false };
+        self.is_shard_leader()
+            && self.shard.as_ref().is_some_and(|shard| !shard.ledger.has_prepared())
+            && self.blocked_table(None, table_admission::uses_of(&prepared.access)).is_none()
+            && matches!(self.point(plan, params, Timestamp::MAX, sink), (Ok(_), None))
     }
 
     /// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to

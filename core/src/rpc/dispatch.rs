@@ -9,6 +9,7 @@ use basalt_cluster::RingEntry;
 use basalt_consensus::raft::{MemberChange, ProposeError};
 use basalt_runtime::{Lane, PeerAddr};
 use basalt_session::Interrupt;
+use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
 use super::message::{Body, RequestKind, Response, ResponseKind, ShardRequest};
@@ -82,6 +83,18 @@ pub async fn dispatch(
             }
             Box::pin(forward::run_forwarded(instance, &statement, write_id, interrupt)).await
         }
+        RequestKind::Call { group, statement, arguments } => match write_id {
+            Some(id) if instance.borrow().serves_group(group) => {
+                Box::pin(crate::routine::routed::serve(
+                    instance, &statement, arguments, id, interrupt,
+                ))
+                .await
+            }
+            _ => not_leader(instance, group),
+        },
+        RequestKind::Plugin(request) => {
+            Box::pin(crate::plugin::peer::handle(instance, *request)).await
+        }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
         RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {
             not_leader(instance, GroupId::RING)
@@ -118,15 +131,9 @@ pub async fn dispatch(
             not_leader(instance, group)
         }
         RequestKind::EndTransaction { group, transaction, commit } => {
-            commit::handle_end_transaction(
-                instance,
-                group,
-                transaction,
-                commit,
-                write_id,
-                interrupt,
-            )
-            .await
+            let receipt = write_id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
+            commit::handle_end_transaction(instance, group, transaction, commit, receipt, interrupt)
+                .await
         }
         RequestKind::IsOpen { transaction } => commit::is_open(instance, transaction),
         RequestKind::RecoveryFacts => {

@@ -118,6 +118,15 @@ pub enum RequestKind {
     Notify(Vec<Notification>),
     /// Terminates the recipient's listening sessions, because they may have missed a notification.
     NotificationsLost,
+    /// Runs a routed `CALL`, whose evaluated input parameters are encoded in `arguments`. Valid only
+    /// inside a `Write`.
+    Call {
+        group: GroupId,
+        statement: ForwardedStatement,
+        arguments: Bytes,
+    },
+    /// A request about a plugin, or to one of its services.
+    Plugin(Box<crate::plugin::message::PluginRequest>),
     /// Executes `request`, a `Statement` or `EndTransaction` that commits writes, and logs `id`
     /// with those writes.
     Write {
@@ -230,6 +239,16 @@ impl RequestKind {
                 request.write(w);
             }
             RequestKind::NotificationsLost => w.u8(30),
+            RequestKind::Call { group, statement, arguments } => {
+                w.u8(50);
+                group.write(w);
+                statement.write(w);
+                arguments.write(w);
+            }
+            RequestKind::Plugin(request) => {
+                w.u8(51);
+                request.write(w);
+            }
             RequestKind::Write { group, id, request } => {
                 w.u8(31);
                 group.write(w);
@@ -280,11 +299,19 @@ impl RequestKind {
             61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
             62 => RequestKind::Stream(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
+            50 => RequestKind::Call {
+                group: Wire::read(r)?,
+                statement: Wire::read(r)?,
+                arguments: r.bytes()?,
+            },
+            51 => RequestKind::Plugin(Wire::read(r)?),
             31 => {
                 let (group, id) = Wire::read(r)?;
                 // Check the inner tag first, so that a malformed message cannot nest without bound.
                 match r.clone().u8()? {
-                    1 | 9 => RequestKind::Write { group, id, request: Box::new(Self::read(r)?) },
+                    1 | 9 | 50 => {
+                        RequestKind::Write { group, id, request: Box::new(Self::read(r)?) }
+                    }
                     tag => return r.unknown_tag(tag),
                 }
             }
@@ -425,6 +452,8 @@ pub enum ResponseKind {
     RecoveryFacts(InstanceId, Box<InstanceFacts>),
     /// The outcome of a [`RequestKind::Signal`].
     SignalOutcome(SignalOutcome),
+    /// The encoded result of a routed `CALL` or of a plugin's RPC handler.
+    Payload(Bytes),
     /// One result per lookup, in request order.
     LookupResults(Vec<LookupResult>),
     /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
@@ -524,6 +553,10 @@ impl ResponseKind {
                 w.u8(8);
                 activity.write(w);
             }
+            ResponseKind::Payload(bytes) => {
+                w.u8(50);
+                w.bytes(bytes);
+            }
             ResponseKind::SignalOutcome(inner) => {
                 w.u8(9);
                 inner.write(w);
@@ -599,6 +632,7 @@ impl ResponseKind {
             7 => ResponseKind::Text(r.string()?),
             8 => ResponseKind::Activity(Wire::read(r)?),
             90 => ResponseKind::RecoveryFacts(Wire::read(r)?, Wire::read(r)?),
+            50 => ResponseKind::Payload(r.bytes()?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?),
             11 => ResponseKind::Prepared { has_read: r.bool()? },

@@ -606,3 +606,8 @@ fn roles_script() {
 fn view_dml_script() {
     check("view_dml.txt", include_str!("scripts/view_dml.txt"));
 }
+
+#[test]
+fn procedures_script() {
+    check_on_one_and_three_sets("procedures.txt", include_str!("scripts/procedures.txt"));
+}

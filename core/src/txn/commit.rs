@@ -19,7 +19,7 @@ use basalt_session::{
     CommandCompletion, FastPathResult, Interrupt, InterruptReason, Outcome, Tag, Transaction,
 };
 use basalt_shard::transactions::{IDLE_PROBE_INTERVAL, transaction_lost};
-use basalt_shard::txn::receipts::{Receipt, WriteId};
+use basalt_shard::txn::receipts::Receipt;
 
 use super::large_commit::{LargeCommitOutcome, commit_large_transaction};
 use super::lock_wait::lock_deferred_parents;
@@ -325,14 +325,14 @@ pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> Respons
 
 /// Commits the transaction that `progress` identifies, or rolls it back if `commit` is `false`, as
 /// the leader of `group`. Returns the response for the instance that hosts the transaction's
-/// session. `id` identifies the request in the log, and `interrupt` can cancel a commit while it is
+/// session. `receipt` is logged with the commit, and `interrupt` can cancel a commit while it is
 /// delayed.
 pub async fn handle_end_transaction(
     instance: &InstanceHandle,
     group: GroupId,
     progress: TransactionProgress,
     commit: bool,
-    id: Option<WriteId>,
+    receipt: Option<Receipt>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
     if !commit {
@@ -364,7 +364,6 @@ pub async fn handle_end_transaction(
         }
         state.transactions.is_large(progress.id)
     };
-    let receipt = id.map(|id| Receipt { id, response: ResponseKind::Done.encode() });
     let (result, index) = match is_large {
         true => finish_large(instance, progress, receipt.as_ref(), interrupt).await,
         false => instance.borrow_mut().commit_transaction(progress, receipt.as_ref()),

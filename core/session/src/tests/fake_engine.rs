@@ -8,7 +8,7 @@ use std::sync::Arc;
 use basalt_base::{
     CatalogVersion, InstanceId, SqlError, SqlResult, SqlState, TransactionId, UserId,
 };
-use basalt_exec::{Memory, Pool};
+use basalt_exec::{Memory, Pool, RowSink};
 use basalt_expr::EvalContext;
 use basalt_expr::regex::RegexCache;
 use basalt_expr::step_budget::StepBudget;
@@ -25,7 +25,7 @@ use basalt_types::SqlType;
 use crate::functions::SessionFunctions;
 use crate::{
     Call, CommandCompletion, CommitBarrier, Credentials, Engine, FastPathResult, Interrupt,
-    Outcome, RowWriter, SessionContext, Tag, Transaction,
+    Outcome, SessionContext, Tag, Transaction,
 };
 
 pub struct FakeEngine {
@@ -78,7 +78,7 @@ impl FakeEngine {
         prepared.access.reads.iter().any(|id| db.table(*id).is_some_and(|t| t.name == "slow"))
     }
 
-    fn run(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> Outcome {
+    fn run(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
         if let Plan::Ddl(change, _) = &call.prepared.plan {
             self.db.borrow_mut().change_schema(change);
             let tag = Tag { command: change.tag, rows: None };
@@ -163,14 +163,14 @@ impl Engine for FakeEngine {
         Ok(Arc::new(prepared))
     }
 
-    fn try_execute(&self, call: &Call<'_>, rows: &mut RowWriter<'_>) -> FastPathResult {
+    fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
         if self.is_slow(call.prepared) {
             return FastPathResult::MustWait;
         }
         FastPathResult::Done(self.run(call, rows))
     }
 
-    async fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut RowWriter<'_>) -> Outcome {
+    async fn execute<'a>(&'a self, call: &'a Call<'a>, rows: &'a mut dyn RowSink) -> Outcome {
         let (released, resolver) = self.spawner.completion::<()>();
         self.waiting.borrow_mut().push(resolver);
         let mut released = std::pin::pin!(released);

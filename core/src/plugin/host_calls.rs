@@ -1,0 +1,150 @@
+//! The requests of plugin code that do not run SQL: waits, outbound HTTP, logging and information
+//! about the instance.
+
+use std::time::Duration;
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_plugin_abi::protocol::{HttpFetch, Info, Reply, encode};
+use basalt_runtime::{Effect, HttpExchange};
+use basalt_session::Engine;
+use basalt_types::privilege::RoleAttribute;
+
+use super::state::{Module, Service};
+use super::values::EPOCH_OFFSET_US;
+use crate::routine::host::SqlHost;
+use crate::state::State;
+use crate::wait::{self, with_timeout};
+
+/// The longest wait. A longer timeout would overflow the clock.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
+
+/// Converts a timeout from a plugin.
+pub fn timeout(microseconds: u64) -> Duration {
+    Duration::from_micros(microseconds).min(TIMEOUT_MAX)
+}
+
+/// Describes the instance to the code of `service`.
+pub fn info(state: &State, service: Option<&Service>) -> Reply {
+    let mut info = Info {
+        service: service.map(|service| service.id),
+        server_version: env!("CARGO_PKG_VERSION").to_owned(),
+        tier: state.config.tier.clone(),
+        instance_id: state.instance_id().0,
+        address: state.config.address.clone(),
+        is_replicaset_leader: state.leads_own_group(),
+        ring_leader: state.leader_of(GroupId::RING).map_or(0, |leader| leader.0),
+        is_simulated: state.plugins.loader.as_ref().is_some_and(|loader| loader.is_simulated()),
+        ..Info::default()
+    };
+    if let Some(ring) = &state.ring {
+        (info.ring_term, info.ring_applied) = (ring.group.term().0, ring.applied.0);
+        if let Some(cluster) = &ring.state.cluster {
+            (info.cluster_name, info.cluster_uuid) =
+                (cluster.name.clone(), cluster.uuid.to_string());
+        }
+        if let Some(own) = ring.state.instances.get(&state.instance_id()) {
+            (info.instance_name, info.instance_uuid) = (own.name.clone(), own.uuid.to_string());
+        }
+        if let Some(set) = ring.state.replicasets.get(&state.own_group()) {
+            (info.replicaset_name, info.replicaset_uuid) = (set.name.clone(), set.uuid.to_string());
+        }
+    }
+    Reply::Info(Box::new(info))
+}
+
+/// Returns the clocks of the current turn and transaction.
+pub fn now(host: &SqlHost<'_>) -> Reply {
+    let now = host.instance.borrow().now;
+    let wall = now.wall.since_2000();
+    let began = host.context.transaction.as_ref().map_or(wall, |own| own.began());
+    Reply::Time {
+        monotonic_ns: now.mono.0,
+        wall_us: wall + EPOCH_OFFSET_US,
+        transaction_us: began + EPOCH_OFFSET_US,
+    }
+}
+
+/// Writes a plugin's `message` to the log, with the target `plugin`.
+pub fn log(module: &Module, level: u8, message: &str) {
+    let (plugin, version) = (&module.plugin, &module.version);
+    match level {
+        ..=1 => tracing::error!(target: "plugin", plugin, version, "{message}"),
+        2 => tracing::warn!(target: "plugin", plugin, version, "{message}"),
+        3 => tracing::info!(target: "plugin", plugin, version, "{message}"),
+        4 => tracing::debug!(target: "plugin", plugin, version, "{message}"),
+        _ => tracing::trace!(target: "plugin", plugin, version, "{message}"),
+    }
+}
+
+/// Waits until `key` is woken, and returns `false` if `timeout_us` expires first.
+pub fn wait(
+    host: &SqlHost<'_>,
+    module: &Module,
+    key: u64,
+    timeout_us: Option<u64>,
+) -> SqlResult<Reply> {
+    if timeout_us == Some(0) {
+        return host.wait(wait::next_turn(host.instance)).map(|()| Reply::Flag(false));
+    }
+    let (woken, timer) = {
+        let state = &mut *host.instance.borrow_mut();
+        let (woken, resolver) = state.spawner.completion();
+        module.waiters.borrow_mut().entry(key).or_default().push(resolver);
+        let now = state.now.mono;
+        (woken, timeout_us.map(|us| state.sleep_until(now + timeout(us))))
+    };
+    let result = match timer {
+        Some(timer) => host.wait(with_timeout(woken, timer)),
+        None => host.wait(woken),
+    };
+    let waiters = &mut *module.waiters.borrow_mut();
+    if let Some(others) = waiters.get_mut(&key) {
+        others.retain(|waiter| !waiter.is_abandoned());
+        if others.is_empty() {
+            waiters.remove(&key);
+        }
+    }
+    Ok(Reply::Flag(result?.is_some()))
+}
+
+/// Ends the current waits for `key`.
+pub fn wake(module: &Module, key: u64) {
+    let waiters = module.waiters.borrow_mut().remove(&key);
+    waiters.into_iter().flatten().for_each(|waiter| waiter.resolve(()));
+}
+
+/// Sends an HTTP request through the instance's host.
+///
+/// # Errors
+/// `08006` if there is no complete response in time. The server may have received the request.
+pub fn fetch(host: &SqlHost<'_>, request: &HttpFetch) -> SqlResult<Reply> {
+    let (number, response, timer) = {
+        let state = &mut *host.instance.borrow_mut();
+        state.plugins.last_fetch += 1;
+        let number = state.plugins.last_fetch;
+        let (response, resolver) = state.spawner.completion();
+        state.plugins.fetches.insert(number, resolver);
+        let exchange = HttpExchange::Outbound(number);
+        state.effects.push(Effect::Http { exchange, message: encode(request).into() });
+        let deadline = state.now.mono + timeout(request.timeout_us);
+        (number, response, state.deadline(deadline))
+    };
+    let response = host.wait(with_timeout(response, timer));
+    host.instance.borrow_mut().plugins.fetches.remove(&number);
+    let response = response?.unwrap_or_else(|| Err("timed out".to_owned()));
+    response.map(Reply::Http).map_err(|reason| {
+        SqlError::new(SqlState::ConnectionFailure, format!("HTTP request failed: {reason}"))
+    })
+}
+
+/// Returns whether `user` may log in with `password`.
+pub fn authenticate(host: &SqlHost<'_>, user: &str, password: &str) -> SqlResult<Reply> {
+    // Hashing takes milliseconds, so each check gets a turn of its own.
+    host.wait(wait::next_turn(host.instance))?;
+    let Some(credentials) = host.engine().login(user) else { return Ok(Reply::Flag(false)) };
+    let state = host.instance.borrow();
+    let may_log_in =
+        state.ring_for(&host.context)?.catalog.users.has(credentials.id, RoleAttribute::Login);
+    let is_valid = credentials.verifier.is_some_and(|verifier| verifier.accepts(password));
+    Ok(Reply::Flag(may_log_in && is_valid))
+}

@@ -1,0 +1,143 @@
+//! The HTTP routes of plugins, and the responses to their outbound requests.
+
+use basalt_base::{SqlError, SqlState};
+use basalt_plugin_abi::protocol::{
+    HttpRequest, HttpResponse, Input, Output, Route, decode, encode,
+};
+use basalt_runtime::{Effect, HttpExchange};
+
+use super::admission::{self, Lookup};
+use crate::state::{InstanceHandle, State};
+
+/// The values of a route's path parameters, by name.
+type Parameters = Vec<(String, String)>;
+
+/// Returns whether any plugin is enabled.
+pub fn has_enabled_plugin(state: &State) -> bool {
+    state.plugin_defs().values().any(|def| def.enabled.is_some())
+}
+
+/// Handles an inbound request, or the result of an outbound one.
+pub fn on_message(
+    instance: &InstanceHandle,
+    state: &mut State,
+    exchange: HttpExchange,
+    message: &[u8],
+) {
+    match exchange {
+        HttpExchange::Outbound(number) => {
+            let result = decode(message).unwrap_or_else(|| Err("malformed response".to_owned()));
+            state
+                .plugins
+                .fetches
+                .remove(&number)
+                .into_iter()
+                .for_each(|waiter| waiter.resolve(result.clone()));
+        }
+        HttpExchange::Inbound(_) => {
+            let (instance, request) = (instance.clone(), decode(message));
+            state.spawner.spawn(async move {
+                let response = match request {
+                    Some(request) => serve(&instance, request).await,
+                    None => HttpResponse::text(400, "malformed HTTP request\n"),
+                };
+                let message = encode(&response).into();
+                instance.borrow_mut().effects.push(Effect::Http { exchange, message });
+            });
+        }
+    }
+}
+
+async fn serve(instance: &InstanceHandle, request: HttpRequest) -> HttpResponse {
+    let path = request.target.split(['?', '#']).next().unwrap_or_default();
+    let (call, parameters) =
+        match admission::admit(instance, |state| find(state, &request.method, path)).await {
+            Ok(Some(found)) => found,
+            Ok(None) => return HttpResponse::text(404, "not found\n"),
+            Err(error) => return HttpResponse::text(503, format!("{}\n", error.message)),
+        };
+    match call.run(instance, Input::Http { request, parameters }).await {
+        Ok(Output::Http(response)) => response,
+        Ok(_) => HttpResponse::text(500, "the handler returned no response\n"),
+        Err(error) => error_response(&error),
+    }
+}
+
+/// Returns the response for an error of a handler. The client is anonymous, so it learns the
+/// message only if the request was at fault or the plugin has chosen the text.
+fn error_response(error: &SqlError) -> HttpResponse {
+    let code = error.state.code();
+    let status = match (error.state, &code[..2]) {
+        (SqlState::NoDataFound, _) => 404,
+        (SqlState::InvalidPassword, _) => 401,
+        (SqlState::InsufficientPrivilege, _) => 403,
+        (SqlState::RaiseException, _) | (_, "22") => 400,
+        (_, "23") => 409,
+        (_, "08" | "40" | "53" | "57") => 503,
+        _ => 500,
+    };
+    if status == 500 {
+        tracing::warn!(%error, "a plugin's HTTP handler failed");
+    }
+    let message = if status == 500 { "internal error" } else { &error.message };
+    let body = serde_json::json!({ "error": message, "sqlstate": code }).to_string();
+    let mut headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+    if status == 401 {
+        headers.push(("www-authenticate".to_owned(), "Basic realm=\"basalt\"".to_owned()));
+    }
+    HttpResponse { status, headers, body: body.into_bytes() }
+}
+
+/// Looks for the handler of a request in all plugins. A service's earlier routes take precedence.
+fn find(state: &State, method: &str, path: &str) -> Lookup<Parameters> {
+    let matches = |route: &Route| match route {
+        Route::Http { method: allowed, path: pattern } if allowed == method || allowed == "ANY" => {
+            match_path(pattern, path)
+        }
+        _ => None,
+    };
+    let mut result = Lookup::Missing;
+    for plugin in state.plugin_defs().keys() {
+        match state.find_handler(plugin, |service| service.find_route(matches)) {
+            found @ Lookup::Found(..) => return found,
+            Lookup::Missing => {}
+            _ if matches!(result, Lookup::Pending) => {}
+            other => result = other,
+        }
+    }
+    result
+}
+
+/// Returns the parameters of `pattern` in `path`, still percent-encoded, if it matches.
+fn match_path(pattern: &str, path: &str) -> Option<Parameters> {
+    let (mut segments, mut parameters) = (path.split('/'), Vec::new());
+    for expected in pattern.split('/') {
+        if let Some(name) = expected.strip_prefix('*') {
+            parameters.push((name.to_owned(), segments.collect::<Vec<_>>().join("/")));
+            return Some(parameters);
+        }
+        match (expected.strip_prefix(':'), segments.next()?) {
+            (Some(name), value) if !value.is_empty() => {
+                parameters.push((name.to_owned(), value.to_owned()))
+            }
+            (None, value) if value == expected => {}
+            _ => return None,
+        }
+    }
+    segments.next().is_none().then_some(parameters)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_match_by_segment() {
+        let found = |pattern, path| match_path(pattern, path).map(|found| format!("{found:?}"));
+        assert_eq!(found("/a/:id", "/a/7").as_deref(), Some(r#"[("id", "7")]"#));
+        assert_eq!(found("/a/*rest", "/a/b/c").as_deref(), Some(r#"[("rest", "b/c")]"#));
+        for path in ["/a", "/a/", "/a/7/8", "/b/7", "a/7"] {
+            assert_eq!(found("/a/:id", path), None, "{path}");
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! The execution of plugin code on a fiber, as the plugin's role.
+//!
+//! A procedure runs on the fiber of its `CALL`. Everything else has a task and a fiber of its own.
+//! Plugin code is never preempted. To cancel it, the host answers its next request with
+//! [`Reply::Cancelled`], and the plugin unwinds.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::PUBLIC_SCHEMA;
+use basalt_catalog::plugins::role_name;
+use basalt_exec::Host;
+use basalt_plugin_abi::protocol::{Callback, HostCall, Input, Output, Reply, Route};
+use basalt_runtime::Mono;
+use basalt_session::settings::{LoginInfo, Settings};
+use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values};
+
+use super::message::RpcRequest;
+use super::state::{Counters, Module, Service, ServicePhase};
+use super::values::{to_error, to_failure};
+use super::{host_calls, queries, rpc, tables};
+use crate::errors::starting;
+use crate::routine::host::{Retries, SqlHost};
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The time for which a service keeps serving after a panic in a job or callback, before it is
+/// recreated. The delay keeps a service that panics at once from being unavailable all the time.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// The maximum number of jobs of one service.
+const JOBS_MAX: usize = 1_000;
+/// The maximum number of idle session contexts that a module keeps.
+const IDLE_CONTEXTS_MAX: usize = 64;
+/// The paths that the server itself answers.
+const RESERVED_PATHS: [&str; 5] =
+    ["/", "/metrics", "/health/live", "/health/ready", "/api/v1/cluster"];
+
+/// Returns a new session context for the role of `plugin`.
+///
+/// # Errors
+/// `42704` if the role has been dropped or renamed.
+pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResult<SessionContext> {
+    let users = &state.ring.as_ref().ok_or_else(starting)?.state.catalog.users;
+    let role = users.require(&role_name(plugin))?;
+    let (name, superuser): (Arc<str>, _) = (role.name.as_str().into(), role.is_superuser());
+    let settings = Settings::new(&LoginInfo { user: &name, superuser }).restricted();
+    // New objects are created in the first schema.
+    let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
+    Ok(SessionContext {
+        user: role.id,
+        superuser,
+        values: session_values(&name, 0, settings.text_style()),
+        search_path: schemas.map(str::to_owned).into(),
+        settings: Rc::new(RefCell::new(settings)),
+        objects: Rc::default(),
+        channels: Rc::default(),
+        sequences: Rc::default(),
+        reads: Rc::default(),
+        is_remote: false,
+        transaction: None,
+    })
+}
+
+fn take_context(state: &State, module: &Module) -> SqlResult<SessionContext> {
+    let idle = module.contexts.borrow_mut().pop();
+    idle.map_or_else(|| new_context(state, &module.plugin, module.is_postgresql), Ok)
+}
+
+/// Keeps `context` for another invocation, unless its settings are no longer at `version`.
+fn return_context(module: &Module, context: SessionContext, version: u64) {
+    let contexts = &mut *module.contexts.borrow_mut();
+    if context.settings.borrow().version() == version && contexts.len() < IDLE_CONTEXTS_MAX {
+        context.sequences.take();
+        contexts.push(context);
+    }
+}
+
+/// Runs `callback` of `service` on the fiber of `host`, in its transaction.
+pub fn run_inline(
+    host: &mut SqlHost<'_>,
+    service: &Rc<Service>,
+    callback: &Callback,
+) -> SqlResult<Output> {
+    let mut context = take_context(&host.instance.borrow(), &service.module)?;
+    let version = context.settings.borrow().version();
+    let result = host.run_as(&mut context, |host| run(host, &service.module, service, callback));
+    return_context(&service.module, context, version);
+    result
+}
+
+/// Runs `callback` of `service` on a new fiber, outside any session. It is canceled at `deadline`,
+/// or when the service is. The future must be polled to completion.
+pub async fn run_detached(
+    instance: &InstanceHandle,
+    service: &Rc<Service>,
+    callback: Callback,
+    deadline: Option<Mono>,
+) -> SqlResult<Output> {
+    let (context, mut stop, mut timer) = {
+        let state = &mut *instance.borrow_mut();
+        let context = take_context(state, &service.module)?;
+        (context, service.stop_signal(&state.spawner), deadline.map(|at| state.deadline(at)))
+    };
+    let interrupt = Interrupt::default();
+    let version = context.settings.borrow().version();
+    let mut fiber = pin!(SqlHost::run(instance, &interrupt, context, |host| {
+        let result = run(host, &service.module, service, &callback);
+        return_context(&service.module, host.context.clone(), version);
+        result
+    }));
+    poll_fn(|task| {
+        if Pin::new(&mut stop).poll(task).is_ready() {
+            interrupt.raise(InterruptReason::Shutdown);
+        }
+        if timer.as_mut().is_some_and(|timer| Pin::new(timer).poll(task).is_ready()) {
+            interrupt.raise(InterruptReason::TimedOut);
+        }
+        fiber.as_mut().poll(task)
+    })
+    .await
+}
+
+/// Runs a `callback` that belongs to no service and may not use the database, such as a validator.
+pub fn run_pure(
+    instance: &InstanceHandle,
+    module: &Module,
+    callback: Callback,
+) -> SqlResult<Output> {
+    let refusal = "the database cannot be used from a registrar or validator";
+    let mut host = |request: HostCall| match request {
+        HostCall::Info => host_calls::info(&instance.borrow(), None),
+        HostCall::Log { level, message } => {
+            host_calls::log(module, level, &message);
+            Reply::Done
+        }
+        _ => Reply::Failed(to_failure(SqlError::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            refusal,
+        ))),
+    };
+    module.library.invoke(&callback, &mut host).map_err(|failure| to_error(&module.plugin, failure))
+}
+
+/// Starts the jobs that `service` has registered, if it is active.
+pub fn start_jobs(instance: &InstanceHandle, service: &Rc<Service>) {
+    if service.phase.get() != ServicePhase::Active {
+        return;
+    }
+    let routes = &mut *service.routes.borrow_mut();
+    for (handler, _) in routes.extract_if(.., |(_, route)| *route == Route::Job) {
+        service.jobs.update(|jobs| jobs + 1);
+        instance.borrow().spawner.spawn(run_job(instance.clone(), service.clone(), handler));
+    }
+}
+
+async fn run_job(instance: InstanceHandle, service: Rc<Service>, handler: u32) {
+    let callback = Callback::Run { service: service.id, handler, input: Input::None };
+    let result = run_detached(&instance, &service, callback, None).await;
+    service.jobs.update(|jobs| jobs - 1);
+    if let Err(error) = result
+        && service.is_serving()
+    {
+        let (plugin, name) = (&service.module.plugin, &service.name);
+        tracing::error!(plugin, service = name, %error, "background job failed; restarting the service");
+        schedule_restart(&instance.borrow(), &service);
+    }
+}
+
+/// Has `service` recreated soon, because a panic may have left its state inconsistent.
+pub fn schedule_restart(state: &State, service: &Service) {
+    service.restart_at.update(|at| at.min(state.now.mono + RESTART_DELAY));
+}
+
+/// Runs `callback` with the context that `host` already has.
+fn run(
+    host: &mut SqlHost<'_>,
+    module: &Module,
+    service: &Rc<Service>,
+    callback: &Callback,
+) -> SqlResult<Output> {
+    let mut invocation = Invocation { host, module, service, own_transaction: None };
+    let result = module.library.invoke(callback, &mut |request| invocation.answer(request));
+    let is_panic = result.as_ref().is_err_and(|failure| failure.is_panic);
+    module.counters.update(|Counters { calls, errors, panics }| Counters {
+        calls: calls + 1,
+        errors: errors + u64::from(result.is_err()),
+        panics: panics + u64::from(is_panic),
+    });
+    let mut result = result.map_err(|failure| to_error(&module.plugin, failure));
+    if let (true, Err(error)) = (is_panic, &result) {
+        let (plugin, location) = (&module.plugin, &error.fields.detail);
+        tracing::error!(plugin, service = service.name, location, "{}", error.message);
+    } else if let (Err(cause), Err(_)) = (invocation.check_cancelled(), &result) {
+        result = Err(cause);
+    }
+    if invocation.own_transaction.is_some() {
+        let abandoned = SqlError::internal("the plugin has left a transaction open");
+        invocation.host.abort(abandoned.clone());
+        return result.and(Err(abandoned));
+    }
+    result
+}
+
+/// The state of one callback in progress.
+struct Invocation<'a, 'h> {
+    host: &'a mut SqlHost<'h>,
+    module: &'a Module,
+    service: &'a Rc<Service>,
+    /// The attempts of the transaction that the plugin itself has begun, if there is one.
+    own_transaction: Option<Retries>,
+}
+
+impl Invocation<'_, '_> {
+    fn answer(&mut self, request: HostCall) -> Reply {
+        let may_wait = request.may_wait();
+        if may_wait && self.host.charge().and_then(|()| self.check_cancelled()).is_err() {
+            return Reply::Cancelled;
+        }
+        match self.execute(request) {
+            Ok(reply) => reply,
+            Err(_) if may_wait && self.check_cancelled().is_err() => Reply::Cancelled,
+            Err(error) => Reply::Failed(to_failure(error)),
+        }
+    }
+
+    fn check_cancelled(&self) -> SqlResult<()> {
+        if self.service.phase.get() == ServicePhase::Cancelled {
+            let message = format!("service \"{}\" has stopped", self.service.name);
+            return Err(SqlError::new(SqlState::QueryCanceled, message));
+        }
+        self.host.interrupt.check()
+    }
+
+    fn execute(&mut self, request: HostCall) -> SqlResult<Reply> {
+        let (host, module) = (&mut *self.host, self.module);
+        match request {
+            HostCall::Access { table, operation, values } => {
+                return tables::access(host, module, table, operation, values);
+            }
+            HostCall::Query { sql, params } => return queries::query(host, module, &sql, params),
+            HostCall::OpenTable { name, key, columns } => {
+                return tables::open(host, module, &name, &key, &columns);
+            }
+            HostCall::Locate { table, key } => return tables::locate(host, module, table, key),
+            HostCall::Begin => return Ok(Reply::Flag(self.begin())),
+            HostCall::End { commit } => return self.end(commit).map(Reply::Flag),
+            HostCall::Info => {
+                return Ok(host_calls::info(&host.instance.borrow(), Some(self.service)));
+            }
+            HostCall::Now => return Ok(host_calls::now(host)),
+            HostCall::Wait { key, timeout_us } => {
+                return host_calls::wait(host, module, key, timeout_us);
+            }
+            HostCall::Authenticate { user, password } => {
+                return host_calls::authenticate(host, &user, &password);
+            }
+            HostCall::Fetch(request) => {
+                check_no_transaction(host, "an HTTP request")?;
+                return host_calls::fetch(host, &request);
+            }
+            HostCall::Rpc { target, to, path, body, timeout_us } => {
+                check_no_transaction(host, "an RPC request")?;
+                let (id, body) = (host.instance.borrow_mut().random_uuid(), body.into());
+                let request = RpcRequest {
+                    plugin: to.plugin,
+                    version: to.version,
+                    service: to.service,
+                    path,
+                    id,
+                    body,
+                };
+                let sent =
+                    rpc::call(host.instance, &target, request, host_calls::timeout(timeout_us));
+                return Ok(Reply::Bytes(host.wait(sent)??.into()));
+            }
+            HostCall::Register { handler, route } => self.register(handler, route)?,
+            HostCall::Unregister { handler } => {
+                self.service.routes.borrow_mut().retain(|(known, _)| *known != handler);
+            }
+            HostCall::Log { level, message } => host_calls::log(module, level, &message),
+            HostCall::Wake { key } => host_calls::wake(module, key),
+            HostCall::Yield => host.wait(wait::next_turn(host.instance))?,
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Begins a transaction unless one is in progress, and returns whether it did.
+    fn begin(&mut self) -> bool {
+        let is_new = self.host.context.transaction.is_none();
+        if is_new {
+            self.host.begin(false);
+            self.own_transaction = Some(Retries::default());
+        }
+        is_new
+    }
+
+    fn end(&mut self, commit: bool) -> SqlResult<bool> {
+        let Some(mut retries) = self.own_transaction.take() else {
+            return Err(SqlError::new(
+                SqlState::NoActiveSqlTransaction,
+                "the plugin has begun no transaction",
+            ));
+        };
+        let is_repeated = queries::end_transaction(self.host, commit, &mut retries)?;
+        self.own_transaction = is_repeated.then_some(retries);
+        Ok(is_repeated)
+    }
+
+    fn register(&self, handler: u32, route: Route) -> SqlResult<()> {
+        let service = self.service;
+        if route == Route::Job {
+            check_no_transaction(self.host, "a background job")?;
+            if service.jobs.get() + service.routes.borrow().len() >= JOBS_MAX {
+                let message = format!("a service may have at most {JOBS_MAX} jobs and handlers");
+                return Err(SqlError::new(SqlState::InsufficientResources, message));
+            }
+        }
+        check_route(&self.host.instance.borrow(), service, &route)?;
+        service.routes.borrow_mut().retain(|(_, known)| !route.replaces(known));
+        service.routes.borrow_mut().push((handler, route));
+        start_jobs(self.host.instance, service);
+        Ok(())
+    }
+}
+
+/// Fails with SQLSTATE 25001 in a transaction, which may be repeated or rolled back after `effect`.
+fn check_no_transaction(host: &SqlHost<'_>, effect: &str) -> SqlResult<()> {
+    let message = || format!("{effect} cannot be started inside a transaction");
+    match host.context.transaction {
+        Some(_) => Err(SqlError::new(SqlState::ActiveSqlTransaction, message())),
+        None => Ok(()),
+    }
+}
+
+/// Checks that requests for `route` would reach `service`.
+fn check_route(state: &State, service: &Service, route: &Route) -> SqlResult<()> {
+    let (Route::Http { path, .. } | Route::Rpc { path }) = route else { return Ok(()) };
+    if !path.starts_with('/') {
+        let message = format!("path \"{path}\" must start with a slash");
+        return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+    }
+    let has_route = |other: &Rc<Service>| {
+        other.module.plugin != service.module.plugin
+            && other.find_route(|known| (known == route).then_some(())).is_some()
+    };
+    let is_taken =
+        RESERVED_PATHS.contains(&path.as_str()) || state.plugins.services().any(has_route);
+    if is_taken && matches!(route, Route::Http { .. }) {
+        let message = format!("HTTP path \"{path}\" is used by the server or another plugin");
+        return Err(SqlError::new(SqlState::DuplicateObject, message));
+    }
+    Ok(())
+}

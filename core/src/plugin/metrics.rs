@@ -1,0 +1,81 @@
+//! The part of the metrics page that describes plugins or comes from them.
+
+use std::fmt::Write;
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_plugin_abi::protocol::{Callback, Input, Output, Route};
+use basalt_runtime::Effect;
+
+use super::invoke;
+use super::state::{Module, Service, ServicePhase};
+use crate::state::{InstanceHandle, State};
+
+/// The time that all metrics callbacks together may take.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A counter of each loaded version.
+struct Counter {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&Module) -> u64,
+}
+
+const COUNTERS: [Counter; 4] = [
+    Counter {
+        name: "calls",
+        help: "Callbacks, handlers and jobs that have ended.",
+        value: |m| m.counters.get().calls,
+    },
+    Counter {
+        name: "errors",
+        help: "Calls that ended with an error or a panic.",
+        value: |m| m.counters.get().errors,
+    },
+    Counter {
+        name: "panics",
+        help: "Calls that ended with a panic.",
+        value: |m| m.counters.get().panics,
+    },
+    Counter {
+        name: "stalls",
+        help: "Times that plugin code ran for 20 ms without calling the server.",
+        value: |m| m.library.stalls(),
+    },
+];
+
+/// Responds to the metrics `request` with `page`, followed by the metrics of plugins.
+pub async fn respond(instance: InstanceHandle, request: u64, mut page: String) {
+    let (services, deadline) = {
+        let state = instance.borrow();
+        render_counters(&state, &mut page);
+        let active =
+            state.plugins.services().filter(|service| service.phase.get() == ServicePhase::Active);
+        (active.cloned().collect::<Vec<Rc<Service>>>(), state.now.mono + TIMEOUT)
+    };
+    for service in services {
+        let is_metrics = |route: &Route| (*route == Route::Metrics).then_some(());
+        let Some((handler, ())) = service.find_route(is_metrics).filter(|_| service.is_serving())
+        else {
+            continue;
+        };
+        let callback = Callback::Run { service: service.id, handler, input: Input::None };
+        if let Ok(Output::Text(text)) =
+            invoke::run_detached(&instance, &service, callback, Some(deadline)).await
+        {
+            let _ = writeln!(page, "{}", text.trim_end());
+        }
+    }
+    instance.borrow_mut().effects.push(Effect::Inspected { request, body: page });
+}
+
+fn render_counters(state: &State, page: &mut String) {
+    for Counter { name, help, value } in COUNTERS {
+        let name = format!("basalt_plugin_{name}_total");
+        let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} counter");
+        for module in state.plugins.slots.values().flat_map(|slot| slot.modules.values()) {
+            let labels = format!("plugin=\"{}\",version=\"{}\"", module.plugin, module.version);
+            let _ = writeln!(page, "{name}{{{labels}}} {}", value(module));
+        }
+    }
+}

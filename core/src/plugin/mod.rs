@@ -1,0 +1,54 @@
+//! Plugins: libraries whose services run inside every instance of a tier.
+//!
+//! The catalog says which version of each plugin is enabled, where its services run and how they
+//! are configured. A lifecycle statement changes that in one transaction, together with the plugin's
+//! migrations, so a crash leaves it done everywhere or nowhere. Each instance makes its own services
+//! match the catalog.
+//!
+//! ```text
+//!   client's instance                     every online instance
+//!   begin; migrations; change the draft
+//!   Prepare ────────────────────────────► load the library, start new services (staged), or hold
+//!   commit (one ring entry)               calls if the configuration changes
+//!   Settle ─────────────────────────────► serve the new version; drain and stop the old one
+//! ```
+//!
+//! Staged services and held calls last exactly as long as the ring lists the transaction's draft as
+//! open, so they need no timeout of their own.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `statement`, `definition`, `migrations` | the lifecycle statements |
+//! | `message`, `peer` | the requests between instances |
+//! | `supervisor`, `modules` | starting, configuring and stopping this instance's services |
+//! | `state`, `admission` | the running services, and the choice of one for a call |
+//! | `invoke`, `host_calls` | running plugin code on a fiber, and its requests |
+//! | `queries`, `tables`, `dialect`, `values` | SQL and typed access for plugin code |
+//! | `procedure`, `http`, `rpc`, `metrics` | the ways in which services are called |
+//!
+//! Libraries and files come from a [`Loader`], which the host provides. They are inputs of the state
+//! machine like its configuration, and a plugin must be deterministic for the instance to be.
+
+mod admission;
+mod definition;
+mod dialect;
+mod host_calls;
+pub(crate) mod http;
+mod invoke;
+mod loader;
+pub mod message;
+pub(crate) mod metrics;
+mod migrations;
+mod modules;
+pub(crate) mod peer;
+pub(crate) mod procedure;
+mod queries;
+mod rpc;
+pub(crate) mod state;
+pub(crate) mod statement;
+pub(crate) mod supervisor;
+mod tables;
+mod values;
+
+pub use basalt_plugin_abi as abi;
+pub use loader::{Library, LoadError, Loader, Loading};

@@ -1,0 +1,151 @@
+//! Procedures in `LANGUAGE plugin`.
+//!
+//! A procedure belongs to the plugin whose role owns it, and runs as that role. Only a superuser or
+//! the plugin itself can therefore expose one of its handlers to SQL.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::plugins::{PluginDef, plugin_of_role};
+use basalt_plugin_abi::protocol::{Callback, Input, Output, Route, ValueKind};
+use basalt_session::Engine;
+use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::{Datum, SqlType};
+
+use super::admission::{self, Admitted, Lookup};
+use super::invoke;
+use super::state::Service;
+use super::values::{is_compatible, to_datums, to_value};
+use crate::routine::host::SqlHost;
+use crate::state::State;
+
+fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {
+    plugin_of_role(state.plugin_defs(), def.owner)
+}
+
+/// Returns whether this instance can run the procedure `def`, possibly after a wait for its service.
+pub fn is_hosted(state: &State, def: &FunctionDef) -> bool {
+    def.body != FunctionBody::Plugin
+        || matches!(find(state, def), Lookup::Found(..) | Lookup::Pending)
+}
+
+/// Looks for the handler of the procedure `def`.
+fn find(state: &State, def: &FunctionDef) -> Lookup<()> {
+    let is_named = |route: &Route| {
+        matches!(route, Route::Procedure { name, .. } if *name == def.query).then_some(())
+    };
+    match plugin_of(state, def) {
+        Some(plugin) => state.find_handler(plugin, |service| service.find_route(is_named)),
+        None => Lookup::Missing,
+    }
+}
+
+/// Admits a call of the procedure `def`, waiting for its service if necessary.
+fn admit(host: &SqlHost<'_>, def: &FunctionDef) -> SqlResult<Admitted> {
+    let lookup = |state: &State| find(state, def);
+    let mut found = host.wait(admission::admit(host.instance, lookup))??;
+    if found.is_none() {
+        // The plugin may have just been enabled through another instance.
+        let doubt = unavailable(&host.instance.borrow(), def);
+        host.block_on(host.engine().refresh_catalog(&doubt, host.interrupt))?;
+        found = host.wait(admission::admit(host.instance, lookup))??;
+    }
+    found.map(|(call, ())| call).ok_or_else(|| unavailable(&host.instance.borrow(), def))
+}
+
+/// Runs the procedure `def` in the transaction of `host`, and returns its output parameters.
+///
+/// # Errors
+/// The plugin's error, `38000` if it panics, `55000` if no service on this instance has the
+/// procedure, or `0A000` at READ COMMITTED.
+pub fn call(
+    host: &mut SqlHost<'_>,
+    def: &FunctionDef,
+    arguments: &[Datum],
+) -> SqlResult<Vec<Datum>> {
+    // A plugin reads a row and then writes it back, which would lose updates at this level.
+    if host.transaction()?.is_read_committed() {
+        let message = format!("procedure {} cannot run at READ COMMITTED", def.signature());
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+            .with_hint("Call it outside a transaction block, or in a serializable one."));
+    }
+    let call = admit(host, def)?;
+    let values =
+        def.inputs().zip(arguments).map(|(parameter, datum)| to_value(parameter.ty, datum));
+    let input = Input::Arguments(values.collect());
+    let callback = Callback::Run { service: call.service.id, handler: call.handler, input };
+    let Output::Values(outputs) = invoke::run_inline(host, &call.service, &callback)? else {
+        return Err(SqlError::internal("the plugin's procedure has returned no values"));
+    };
+    to_datums(&output_types(def), outputs)
+}
+
+fn output_types(def: &FunctionDef) -> Vec<SqlType> {
+    def.returns.columns.iter().map(|(_, ty)| *ty).collect()
+}
+
+fn unavailable(state: &State, def: &FunctionDef) -> SqlError {
+    let detail = match plugin_of(state, def) {
+        None => "Its owner is not the role of an installed plugin.".to_owned(),
+        Some(plugin) => {
+            match state.plugin_defs().get(plugin).and_then(|def| def.enabled.as_ref()) {
+                None => format!("Plugin \"{plugin}\" is not enabled."),
+                Some(version) => format!(
+                    "No service of plugin \"{plugin}\" {version} in tier \"{}\" registers it.",
+                    state.config.tier
+                ),
+            }
+        }
+    };
+    let message = format!("procedure {} is not available", def.signature());
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_detail(detail)
+}
+
+/// Compares the procedures that `services` have registered with those that `catalog` declares for
+/// the plugin whose definition is about to be `def`.
+///
+/// # Errors
+/// `42883` for a procedure that only one side has, or `42804` if their types differ.
+pub fn check_declarations(
+    catalog: &Catalog,
+    def: &PluginDef,
+    services: &[&Service],
+) -> SqlResult<()> {
+    let is_own = |declared: &&FunctionDef| {
+        declared.body == FunctionBody::Plugin && declared.owner == def.role
+    };
+    let mut declared: Vec<&FunctionDef> =
+        catalog.functions.iter().map(|def| &**def).filter(is_own).collect();
+    let undefined = |message| Err(SqlError::new(SqlState::UndefinedFunction, message));
+    let mut registered = Vec::new();
+    for (_, route) in services.iter().flat_map(|service| service.routes.borrow().clone()) {
+        let Route::Procedure { name, inputs, outputs } = route else { continue };
+        let fits = |kinds: &[ValueKind], types: Vec<SqlType>| {
+            kinds.len() == types.len()
+                && kinds.iter().zip(types).all(|(kind, ty)| is_compatible(*kind, ty))
+        };
+        let mut named = declared.iter().filter(|def| def.query == name).peekable();
+        let Some(first) = named.peek().map(|def| def.signature()) else {
+            return undefined(format!(
+                "no migration declares the procedure \"{name}\" with LANGUAGE plugin"
+            ));
+        };
+        if !named.any(|def| fits(&inputs, def.types()) && fits(&outputs, output_types(def))) {
+            let message = format!("procedure {first} is registered with other types");
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message).with_detail(format!(
+                "The plugin has the inputs {inputs:?} and the outputs {outputs:?}."
+            )));
+        }
+        registered.push(name);
+    }
+    declared.retain(|def| !registered.contains(&def.query));
+    // Another tier may run the procedure's service, or a later version may have declared it.
+    let is_complete = def.enabled_version().is_some_and(|(_, version)| {
+        version.services.len() == services.len() && version.migrations.len() == def.applied.len()
+    });
+    match declared.first().filter(|_| is_complete) {
+        Some(missing) => {
+            undefined(format!("the plugin does not register procedure {}", missing.signature()))
+        }
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,130 @@
+//! The sending side of requests between services.
+
+use std::time::Duration;
+
+use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
+use basalt_catalog::plugins::ServiceDef;
+use basalt_plugin_abi::protocol::RpcTarget;
+use bytes::Bytes;
+
+use super::message::{PluginRequest, RpcRequest};
+use crate::errors::starting;
+use crate::rpc::client;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, with_timeout};
+
+/// The maximum size of a request or response body, in bytes.
+pub const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// Sends `request` to the instance `to`, which may be this one.
+pub async fn send(instance: &InstanceHandle, to: InstanceId, request: PluginRequest) -> RpcOutcome {
+    let request = RequestKind::Plugin(Box::new(request));
+    let (own, handler, deadline) = {
+        let state = instance.borrow();
+        (state.instance_id(), state.handler, state.leader_wait_deadline())
+    };
+    match to == own {
+        true => RpcOutcome::Response(handler(instance, request).await),
+        false => client::call_instance(instance, to, GroupId::RING, request, deadline).await,
+    }
+}
+
+/// Runs an RPC handler on an instance that `target` selects, at most once, and returns its response.
+///
+/// # Errors
+/// The handler's error, `42704` for an unknown target or service, `57P03` if the request could not
+/// be delivered, or `08007` if the handler may have run.
+pub async fn call(
+    instance: &InstanceHandle,
+    target: &RpcTarget,
+    request: RpcRequest,
+    timeout: Duration,
+) -> SqlResult<Bytes> {
+    check_size(&request.body)?;
+    let deadline = instance.borrow().now.mono + timeout;
+    while instance.borrow().now.mono < deadline {
+        let chosen = choose(&mut instance.borrow_mut(), target, &request)?;
+        if let Some(to) = chosen {
+            let timer = instance.borrow_mut().deadline(deadline);
+            let sent =
+                async { Some(send(instance, to, PluginRequest::Rpc(request.clone())).await) };
+            match with_timeout(sent, timer).await {
+                Some(RpcOutcome::Response(ResponseKind::Payload(body))) => return Ok(body),
+                Some(RpcOutcome::Response(ResponseKind::Failed(error))) => return Err(error),
+                Some(RpcOutcome::NotExecuted) => {}
+                _ => {
+                    let message = format!("no response to the RPC request \"{}\"", request.path);
+                    return Err(SqlError::new(SqlState::TransactionResolutionUnknown, message));
+                }
+            }
+        }
+        wait::pause(instance).await;
+    }
+    let message = format!("no instance can be reached for the RPC request \"{}\"", request.path);
+    Err(SqlError::new(SqlState::CannotConnectNow, message))
+}
+
+/// Fails with SQLSTATE 54000 if `body` is too large for a message.
+pub fn check_size(body: &[u8]) -> SqlResult<()> {
+    if body.len() <= BODY_BYTES_MAX {
+        return Ok(());
+    }
+    let message =
+        format!("a message of {} bytes exceeds the maximum of {BODY_BYTES_MAX}", body.len());
+    Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
+}
+
+/// Returns an instance that matches `target` and runs the service, or `None` if there is none at
+/// the moment. Prefers this instance.
+fn choose(
+    state: &mut State,
+    target: &RpcTarget,
+    request: &RpcRequest,
+) -> SqlResult<Option<InstanceId>> {
+    let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
+    let undefined =
+        |what: String| SqlError::new(SqlState::UndefinedObject, format!("{what} does not exist"));
+    let RpcRequest { plugin, version, service, .. } = request;
+    let def = ring.catalog.plugins.get(plugin);
+    let installed =
+        def.and_then(|def| def.versions.get(version).or(def.enabled_version().map(|(_, v)| v)));
+    let Some(ServiceDef { tiers, .. }) = installed.and_then(|v| v.services.get(service)) else {
+        return Err(undefined(format!("service \"{service}\" of plugin \"{plugin}\"")));
+    };
+    let replicaset = match target {
+        RpcTarget::Any => None,
+        RpcTarget::Instance(name) => {
+            let found = ring.instance_by_name(name).map(|instance| Some(instance.id));
+            return found.ok_or_else(|| undefined(format!("instance \"{name}\"")));
+        }
+        RpcTarget::Replicaset { name, to_leader } => {
+            let set = ring.replicaset_by_name(name);
+            Some((set.ok_or_else(|| undefined(format!("replica set \"{name}\"")))?.id, *to_leader))
+        }
+        RpcTarget::Bucket { tier, bucket, to_leader } => {
+            let tier = tier.as_ref().unwrap_or(&state.config.tier);
+            let owner = match u16::try_from(*bucket) {
+                Ok(number) if number == BucketId::GLOBAL.0 => {
+                    Some(state.bucket_map.owner(BucketId::GLOBAL))
+                }
+                number => number.ok().and_then(|number| ring.bucket_owner(tier, number)),
+            };
+            Some((
+                owner.ok_or_else(|| undefined(format!("bucket {bucket} of tier \"{tier}\"")))?,
+                *to_leader,
+            ))
+        }
+    };
+    if let Some((group, true)) = replicaset {
+        return Ok(state.leader_of(group));
+    }
+    let hosts = ring.online_in(tiers).filter(|host| {
+        replicaset.is_none_or(|(group, _)| host.replicaset == group)
+            && !ring.is_service_failing(host.id, plugin, service)
+    });
+    let hosts: Vec<InstanceId> = hosts.map(|host| host.id).collect();
+    let own = Some(state.instance_id()).filter(|own| hosts.contains(own));
+    Ok(own.or_else(|| state.rng.choose(&hosts).copied()))
+}

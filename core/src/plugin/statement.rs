@@ -1,0 +1,478 @@
+//! `CREATE PLUGIN`, `ALTER PLUGIN` and `DROP PLUGIN`.
+//!
+//! Each is one transaction on the client's instance. It runs ordinary SQL for the plugin's role,
+//! schema and migrations, replaces the plugin's definition in its draft, and commits once every
+//! online instance has prepared for the change.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::access::Access;
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::DdlRequest;
+use basalt_catalog::plugins::{PluginChange, PluginDef, PluginVersion, role_name};
+use basalt_exec::{Host, NullSink};
+use basalt_parser::{DdlOptions, PluginAction, PluginSetting, PluginStmt};
+use basalt_plan::{Ddl, Plan, Prepared};
+use basalt_plugin_abi::protocol::Callback;
+use basalt_runtime::Mono;
+use basalt_session::{Call, CommandCompletion, Notice, Tag};
+use basalt_types::quote_identifier;
+
+use super::definition::{self, MIGRATION_CONTEXT, describe, installed};
+use super::message::{PluginRequest, Proposal};
+use super::migrations::{self, Migration, MigrationStatement};
+use super::state::{Module, config_json};
+use super::{invoke, modules, rpc};
+use crate::errors::{no_leader, starting};
+use crate::membership::readiness;
+use crate::routine::host::{Retries, SqlHost};
+use crate::rpc::broadcast;
+use crate::rpc::message::ResponseKind;
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The time after which a request is repeated, if its recipient is still online.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Executes the lifecycle statement of `call`.
+///
+/// # Errors
+/// After any error other than `08007`, nothing has changed.
+pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<CommandCompletion> {
+    let Plan::Plugin(stmt) = &call.prepared.plan else {
+        return Err(SqlError::internal("the statement does not change a plugin"));
+    };
+    instance
+        .borrow()
+        .ring_for(call.context)?
+        .catalog
+        .check(call.context.user, Access::Administer)?;
+    definition::check_name(&stmt.name)?;
+    let notices = SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
+        let mut retries = Retries::default();
+        while let Err(error) = Change::new(host, call.prepared, stmt).and_then(Change::commit) {
+            let error = host.abort(error);
+            host.notices.clear();
+            host.retry(error, &mut retries)?;
+        }
+        host.send_notifications();
+        announce(host, stmt);
+        Ok(std::mem::take(&mut host.notices))
+    });
+    Ok(CommandCompletion { tag: Tag { command: stmt.tag(), rows: None }, notices: notices.await? })
+}
+
+/// One attempt to change a plugin.
+struct Change<'a, 'h> {
+    host: &'a mut SqlHost<'h>,
+    prepared: &'a Prepared,
+    stmt: &'a PluginStmt,
+    /// The committed catalog when the attempt began.
+    catalog: Arc<Catalog>,
+    /// The new definition. It keeps the revision of the old one.
+    def: PluginDef,
+    deadline: Mono,
+}
+
+/// The work that other instances must do before a change may commit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preparation {
+    None,
+    /// Load the version, and start any new services.
+    Start,
+    /// Hold calls until the outcome is known.
+    HoldCalls,
+}
+
+impl<'a, 'h> Change<'a, 'h> {
+    fn new(
+        host: &'a mut SqlHost<'h>,
+        prepared: &'a Prepared,
+        stmt: &'a PluginStmt,
+    ) -> SqlResult<Self> {
+        let (instance, deadline) = (host.instance, deadline(host.instance, stmt));
+        host.wait(readiness::sync_with_ring(instance, deadline))?
+            .ok_or_else(|| no_leader(GroupId::RING))?;
+        let catalog = instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.clone();
+        let def =
+            catalog.plugins.get(&stmt.name).map(|def| PluginDef::clone(def)).unwrap_or_default();
+        Ok(Change { host, prepared, stmt, catalog, def, deadline })
+    }
+
+    fn commit(mut self) -> SqlResult<()> {
+        let before = self.def.clone();
+        self.host.begin(false);
+        let preparation = self.apply()?;
+        if self.def != before {
+            let def = Arc::new(std::mem::take(&mut self.def));
+            self.store(&def)?;
+            if self.is_purged(&def) {
+                let role = quote_identifier(&role_name(&self.stmt.name));
+                self.host.execute_text(&format!("DROP OWNED BY {role}"))?;
+                self.host.execute_text(&format!("DROP ROLE {role}"))?;
+            }
+            if preparation != Preparation::None {
+                self.prepare(def, preparation == Preparation::HoldCalls)?;
+            }
+        }
+        self.host.commit_durably()
+    }
+
+    /// Changes `self.def`, and runs the statement's SQL.
+    fn apply(&mut self) -> SqlResult<Preparation> {
+        let stmt = self.stmt;
+        let is_enabled = self.def.enabled.as_ref() == Some(&stmt.version);
+        let if_enabled = |preparation| if is_enabled { preparation } else { Preparation::None };
+        match &stmt.action {
+            PluginAction::Create { if_not_exists } => {
+                return self.create(*if_not_exists).map(|()| Preparation::Start);
+            }
+            PluginAction::Enable => return self.enable().map(|()| Preparation::Start),
+            PluginAction::Set(settings) => {
+                let changes_service =
+                    settings.iter().any(|setting| setting.entity != MIGRATION_CONTEXT);
+                let preparation =
+                    if changes_service { Preparation::HoldCalls } else { Preparation::None };
+                return self.set(settings).map(|()| if_enabled(preparation));
+            }
+            PluginAction::AddService { service, tier } => {
+                self.check_tier(tier)?;
+                definition::service(&mut self.def, stmt, service)?.tiers.insert(tier.clone());
+                return Ok(if_enabled(Preparation::Start));
+            }
+            PluginAction::RemoveService { service, tier } => {
+                self.check_tier(tier)?;
+                definition::service(&mut self.def, stmt, service)?.tiers.remove(tier);
+            }
+            PluginAction::Disable => {
+                installed(&mut self.def, stmt)?;
+                self.def.enabled.take_if(|version| *version == stmt.version);
+                if !is_enabled {
+                    self.notice(format!("{} is not enabled, skipping", describe(stmt)));
+                }
+            }
+            PluginAction::Migrate => self.migrate()?,
+            PluginAction::Drop { if_exists: true, .. }
+                if !self.def.versions.contains_key(&stmt.version) =>
+            {
+                self.notice(format!("{} does not exist, skipping", describe(stmt)));
+            }
+            PluginAction::Drop { .. } if is_enabled => {
+                return Err(SqlError::new(
+                    SqlState::ObjectInUse,
+                    format!("{} is enabled", describe(stmt)),
+                )
+                .with_hint("Disable it, or enable another version."));
+            }
+            PluginAction::Drop { with_data, .. } => self.drop_version(*with_data)?,
+        }
+        Ok(Preparation::None)
+    }
+
+    fn notice(&mut self, message: String) {
+        let message = SqlError::new(SqlState::SuccessfulCompletion, message);
+        self.host.notices.push(Notice { severity: "NOTICE", message });
+    }
+
+    fn check_tier(&self, tier: &str) -> SqlResult<()> {
+        if self.host.instance.borrow().ring_for(&self.host.context)?.tiers.contains_key(tier) {
+            return Ok(());
+        }
+        Err(SqlError::new(SqlState::UndefinedObject, format!("tier \"{tier}\" does not exist")))
+    }
+
+    fn create(&mut self, if_not_exists: bool) -> SqlResult<()> {
+        let PluginStmt { name, version, .. } = self.stmt;
+        if self.def.versions.contains_key(version) {
+            let message = format!("{} already exists", describe(self.stmt));
+            if !if_not_exists {
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
+            self.notice(message + ", skipping");
+            return Ok(());
+        }
+        let manifest = modules::loader(self.host.instance)?.manifest(name, version)?;
+        let is_postgresql = manifest.is_postgresql;
+        let id = u64::from_le_bytes(self.host.instance.borrow_mut().random());
+        definition::install(&mut self.def, self.stmt, manifest, id)?;
+        let (role, schema) = (quote_identifier(&role_name(name)), quote_identifier(name));
+        // Only a role that was created for the plugin is used again. Anyone might control another
+        // role of that name, so creating this one then fails.
+        if self.role_id()? != Some(self.def.role) {
+            self.host.execute_text(&format!("CREATE ROLE {role} NOLOGIN")).map_err(|error| {
+                error.with_context(format!("creating the role of {}", describe(self.stmt)))
+            })?;
+            self.host.execute_text(&format!(
+                "ALTER DEFAULT PRIVILEGES FOR ROLE {role} REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"
+            ))?;
+            self.def.role = self.role_id()?.ok_or_else(|| SqlError::internal("no new role"))?;
+            // The objects of any earlier installation were dropped before its role.
+            self.def.applied.clear();
+        }
+        // Creating the schema fails if another role owns it, and could place objects in it.
+        if self.catalog.namespaces.get(name).is_none_or(|schema| schema.owner != self.def.role) {
+            self.host.execute_text(&format!("CREATE SCHEMA {schema} AUTHORIZATION {role}"))?;
+            self.host.execute_text(&format!("GRANT USAGE ON SCHEMA {schema} TO PUBLIC"))?;
+        }
+        if !is_postgresql {
+            self.host.execute_text(&format!("GRANT CREATE ON SCHEMA public TO {role}"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the role that has the name of the plugin's role in this transaction, if any.
+    fn role_id(&self) -> SqlResult<Option<UserId>> {
+        let state = self.host.instance.borrow();
+        let ring = state.ring_for(&self.host.context)?;
+        Ok(ring.catalog.users.by_name(&role_name(&self.stmt.name)).map(|role| role.id))
+    }
+
+    fn enable(&mut self) -> SqlResult<()> {
+        definition::enable(&mut self.def, self.stmt)?;
+        let version = installed(&mut self.def, self.stmt)?.clone();
+        self.read_migrations(&version)?;
+        for (name, _) in version.services.iter().filter(|(_, service)| service.tiers.is_empty()) {
+            let warning = SqlError::new(
+                SqlState::Warning,
+                format!("service \"{name}\" is in no tier, so it does not run"),
+            );
+            let hint = "Use ALTER PLUGIN ... ADD SERVICE ... TO TIER.";
+            self.host.notices.push(Notice::warning(warning.with_hint(hint)));
+        }
+        Ok(())
+    }
+
+    fn load(&mut self) -> SqlResult<(Rc<Module>, PluginVersion)> {
+        let version = installed(&mut self.def, self.stmt)?.clone();
+        let loading =
+            modules::load(self.host.instance, &self.stmt.name, &self.stmt.version, &version);
+        Ok((self.host.wait(loading)??, version))
+    }
+
+    /// Runs a validator of `module`, and reports its refusal of `subject` as `22023`.
+    fn validate(&self, module: &Module, subject: &str, callback: Callback) -> SqlResult<()> {
+        invoke::run_pure(self.host.instance, module, callback).map(drop).map_err(|error| {
+            let message = format!("invalid {subject}: {}", error.message);
+            SqlError { state: SqlState::InvalidParameterValue, message, ..error }
+        })
+    }
+
+    fn set(&mut self, settings: &[PluginSetting]) -> SqlResult<()> {
+        settings
+            .iter()
+            .try_for_each(|setting| definition::set(&mut self.def, self.stmt, setting))?;
+        let (module, version) = self.load()?;
+        for (name, service) in &version.services {
+            if settings.iter().any(|setting| setting.entity == *name) {
+                let (identity, config) = (module.identity(name), config_json(&service.config));
+                let subject = format!("configuration of service \"{name}\"");
+                self.validate(&module, &subject, Callback::ValidateConfig { identity, config })?;
+            }
+        }
+        let changed = settings.iter().filter(|setting| setting.entity == MIGRATION_CONTEXT);
+        let changed = changed.map(|setting| (setting.key.clone(), setting.value.clone())).collect();
+        self.validate(
+            &module,
+            "migration parameter",
+            Callback::ValidateMigrationContext { changed, all: None },
+        )
+    }
+
+    /// Reads the migration files of `version`, and checks those that have been applied.
+    fn read_migrations(&self, version: &PluginVersion) -> SqlResult<Vec<Migration>> {
+        let loader = modules::loader(self.host.instance)?;
+        let read = |file: &String| {
+            Migration::parse(file, &loader.read(&self.stmt.name, &self.stmt.version, file)?)
+        };
+        let migrations: Vec<Migration> =
+            version.migrations.iter().map(read).collect::<SqlResult<_>>()?;
+        migrations
+            .iter()
+            .zip(&self.def.applied)
+            .try_for_each(|(file, applied)| file.check_unchanged(applied))?;
+        Ok(migrations)
+    }
+
+    fn migrate(&mut self) -> SqlResult<()> {
+        let (module, version) = self.load()?;
+        let migrations = self.read_migrations(&version)?;
+        let all = Some(version.migration_context.clone().into_iter().collect());
+        let callback = Callback::ValidateMigrationContext { changed: Vec::new(), all };
+        self.validate(&module, "migration parameters", callback)?;
+        for migration in migrations.iter().skip(self.def.applied.len()) {
+            self.run_section(&version, &migration.file, &migration.up)?;
+            self.def.applied.push(migration.entry());
+        }
+        Ok(())
+    }
+
+    /// Removes a version. `with_data` also reverts the migrations that no other version has.
+    fn drop_version(&mut self, with_data: bool) -> SqlResult<()> {
+        let version = installed(&mut self.def, self.stmt)?.clone();
+        self.def.versions.remove(&self.stmt.version);
+        if !with_data {
+            return Ok(());
+        }
+        let other = self.def.versions.values().next().map(|other| other.migrations.clone());
+        let migrations = self.read_migrations(&version)?;
+        while let Some(last) = migrations.get(self.def.applied.len().wrapping_sub(1))
+            && !other.iter().flatten().any(|file| *file == last.file)
+        {
+            self.run_section(&version, &last.file, &last.down)?;
+            self.def.applied.pop();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the statement, whose result is `def`, removes the plugin with its role and
+    /// all that it owns. Otherwise the definition outlives the last version, so that a new one
+    /// finds the role and does not migrate the data again.
+    fn is_purged(&self, def: &PluginDef) -> bool {
+        def.versions.is_empty()
+            && matches!(self.stmt.action, PluginAction::Drop { with_data: true, .. })
+    }
+
+    /// Runs the `statements` of a migration `file` as the plugin's role.
+    fn run_section(
+        &mut self,
+        version: &PluginVersion,
+        file: &str,
+        statements: &[MigrationStatement],
+    ) -> SqlResult<()> {
+        let mut context = invoke::new_context(
+            &self.host.instance.borrow(),
+            &self.stmt.name,
+            version.is_postgresql,
+        )?;
+        // A migration may take as long as it needs, unless the statement says otherwise.
+        let deadline = self.stmt.timeout.map_or(Mono::NEVER, |_| self.deadline);
+        self.host.run_as(&mut context, |host| {
+            statements.iter().try_for_each(|statement| {
+                let sql = statement.to_sql(&version.migration_context, version.is_postgresql);
+                let mut done = sql.and_then(|sql| run_migration_statement(host, &sql));
+                if done.is_ok() && host.instance.borrow().now.mono >= deadline {
+                    done = Err(SqlError::new(
+                        SqlState::QueryCanceled,
+                        "canceling migration due to timeout",
+                    ));
+                }
+                done.map_err(|mut error| {
+                    error.fields.position = None;
+                    error.with_context(format!("migration \"{file}\", line {}", statement.line))
+                })
+            })
+        })
+    }
+
+    /// Replaces the plugin's definition in the transaction's draft.
+    fn store(&mut self, def: &Arc<PluginDef>) -> SqlResult<()> {
+        let change = PluginChange {
+            name: self.stmt.name.clone(),
+            base: def.revision,
+            def: (!self.is_purged(def)).then(|| def.clone()),
+        };
+        let plan =
+            Plan::Ddl(Ddl::new(self.stmt.tag(), DdlRequest::Plugin(change)), DdlOptions::default());
+        self.host
+            .execute(&Arc::new(Prepared { plan, ..self.prepared.clone() }), &[], &mut NullSink)
+            .map(drop)
+    }
+
+    fn prepare(&self, def: Arc<PluginDef>, holds_calls: bool) -> SqlResult<()> {
+        let request = PluginRequest::Prepare(Proposal {
+            plugin: self.stmt.name.clone(),
+            version: self.stmt.version.clone(),
+            def,
+            transaction: self.host.transaction()?.id(),
+            index: ring_applied(self.host.instance),
+            holds_calls,
+        });
+        self.host.wait(send_to_all(self.host.instance, &request, self.deadline))?
+    }
+}
+
+fn run_migration_statement(host: &mut SqlHost<'_>, sql: &str) -> SqlResult<()> {
+    host.charge()?;
+    let catalog = host.instance.borrow().ring_for(&host.context)?.catalog.clone();
+    migrations::check_not_adopted(sql, &catalog, &host.context)?;
+    host.execute_text(sql)
+}
+
+fn deadline(instance: &InstanceHandle, stmt: &PluginStmt) -> Mono {
+    let state = instance.borrow();
+    stmt.timeout.map_or(state.leader_wait_deadline(), |timeout| state.now.mono + timeout)
+}
+
+fn ring_applied(instance: &InstanceHandle) -> LogIndex {
+    instance.borrow().ring.as_ref().map_or(LogIndex(0), |ring| ring.applied)
+}
+
+/// Waits until the services of every online instance match the committed change, or warns.
+fn announce(host: &mut SqlHost<'_>, stmt: &PluginStmt) {
+    let request =
+        PluginRequest::Settle { plugin: stmt.name.clone(), index: ring_applied(host.instance) };
+    let settled = host.wait(send_to_all(host.instance, &request, deadline(host.instance, stmt)));
+    if let Err(cause) = settled.and_then(|settled| settled) {
+        let message = "the change is committed, but not every instance has applied it yet";
+        let warning = SqlError::new(SqlState::Warning, message)
+            .with_detail(format!("Cause: {}.", cause.message));
+        host.notices.push(Notice::warning(warning));
+    }
+}
+
+/// Repeats `request` until every online instance, including this one, has fulfilled it.
+///
+/// # Errors
+/// The first error of an instance, or `57P03` at `deadline`.
+async fn send_to_all(
+    instance: &InstanceHandle,
+    request: &PluginRequest,
+    deadline: Mono,
+) -> SqlResult<()> {
+    let names = |ids: &BTreeSet<InstanceId>| broadcast::instance_names(instance, ids).join(", ");
+    let mut done = BTreeSet::new();
+    loop {
+        let mut pending = broadcast::online_peers(instance);
+        pending.insert(instance.borrow().instance_id());
+        pending.retain(|id| !done.contains(id));
+        if pending.is_empty() {
+            return Ok(());
+        }
+        if instance.borrow().now.mono >= deadline {
+            let message = format!("timed out waiting for instances: {}", names(&pending));
+            return Err(SqlError::new(SqlState::CannotConnectNow, message)
+                .with_hint("If a service starts slowly, add OPTION (TIMEOUT = seconds)."));
+        }
+        let send = async |to: InstanceId| {
+            let timer = {
+                let state = &mut *instance.borrow_mut();
+                let round_end = deadline.min(state.now.mono + ROUND_TIMEOUT);
+                state.deadline(round_end)
+            };
+            wait::with_timeout(
+                async { Some(rpc::send(instance, to, request.clone()).await) },
+                timer,
+            )
+            .await
+        };
+        let outcomes = wait::join(pending.iter().map(|to| send(*to))).await;
+        let mut must_pause = false;
+        for (id, outcome) in pending.into_iter().zip(outcomes) {
+            match outcome {
+                Some(RpcOutcome::Response(ResponseKind::Done)) => done.extend([id]),
+                Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
+                    return Err(error.with_context(format!("instance {}", names(&[id].into()))));
+                }
+                _ => must_pause = true,
+            }
+        }
+        if must_pause {
+            wait::pause(instance).await;
+        }
+    }
+}

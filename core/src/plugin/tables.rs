@@ -1,0 +1,216 @@
+//! Typed access to rows by primary key.
+//!
+//! Opening a table checks the plugin's types once. Each operation is then an ordinary statement
+//! whose plan stays with the handle, so constraints and privileges apply as usual, and a read of a
+//! local row takes the [point query](crate::query::point_query) path. Plans are made again after a
+//! change of the catalog.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::Host;
+use basalt_exec::point_query::{self, KeyBuffer};
+use basalt_plan::{Plan, Prepared};
+use basalt_plugin_abi::protocol::{Operation, Reply, Value, ValueKind};
+use basalt_types::quote_identifier;
+use basalt_types::schema::TableRef;
+use basalt_types::typmod::format_type;
+use itertools::Itertools;
+
+use super::queries;
+use super::state::{Module, OpenTable};
+use super::values::{is_compatible, to_datum, to_datums};
+use crate::routine::host::SqlHost;
+
+/// The maximum number of distinct handles per module.
+const TABLES_MAX: usize = 10_000;
+
+/// Checks the table `name` against the kinds of the plugin's `key` and `columns`, and returns the
+/// number of its handle.
+///
+/// # Errors
+/// `42P01` or `42703` for a missing table or column, `42804` for other types, `42P10` if there is no
+/// primary key, or `42501` if the plugin's role may not read the columns.
+pub fn open(
+    host: &mut SqlHost<'_>,
+    module: &Module,
+    name: &str,
+    key: &[ValueKind],
+    columns: &[(String, ValueKind)],
+) -> SqlResult<Reply> {
+    if key.is_empty() || columns.is_empty() {
+        let message = "a table handle needs a key and at least one column";
+        return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+    }
+    let names: Vec<String> = columns.iter().map(|(name, _)| quote_identifier(name)).collect();
+    let table = find_table(host, name, &names)?;
+    let key_columns = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)]);
+    if table.primary_key.len() != key.len() || key_columns.clone().any(|column| column.hidden) {
+        let message =
+            format!("table \"{}\" has no primary key of {} columns", table.name, key.len());
+        return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+    }
+    let named = columns
+        .iter()
+        .filter_map(|(name, kind)| Some((&table.columns[usize::from(table.column(name)?)], kind)));
+    for (column, kind) in key_columns.clone().zip(key).chain(named) {
+        if !is_compatible(*kind, column.ty) {
+            let (name, ty) = (&column.name, format_type(column.ty, -1));
+            let message = format!("column \"{name}\" of table \"{}\" is of type {ty}", table.name);
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message)
+                .with_detail(format!("The plugin's type is of the kind {kind:?}.")));
+        }
+    }
+    let opened = OpenTable {
+        name: format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name)),
+        key: key_columns.map(|column| quote_identifier(&column.name)).collect(),
+        columns: names,
+        plans: RefCell::default(),
+    };
+    let tables = &mut *module.tables.borrow_mut();
+    let is_same = |known: &Rc<OpenTable>| {
+        (&known.name, &known.key, &known.columns) == (&opened.name, &opened.key, &opened.columns)
+    };
+    let number = tables.iter().position(is_same).unwrap_or(tables.len());
+    if number >= TABLES_MAX {
+        return Err(SqlError::new(SqlState::ProgramLimitExceeded, "too many open tables"));
+    }
+    if number == tables.len() {
+        tables.push(Rc::new(opened));
+    }
+    Ok(Reply::Table(number as u32))
+}
+
+/// Resolves a table name as a query of `columns` would, with the same errors.
+fn find_table(host: &mut SqlHost<'_>, name: &str, columns: &[String]) -> SqlResult<TableRef> {
+    let name = basalt_parser::parse_name(name)?;
+    let quoted =
+        name.schema.iter().chain([&name.name]).map(|part| quote_identifier(part)).join(".");
+    let query = host.prepare(&format!("SELECT {} FROM {quoted}", columns.join(", ")), &[])?;
+    let state = host.instance.borrow();
+    let ring = state.ring_for(&host.context)?;
+    let read = query.access.direct_reads.iter().filter_map(|id| ring.catalog.by_id(*id));
+    let mut named = read.filter(|table| table.name == name.name && table.has_rows());
+    named.next().cloned().ok_or_else(|| {
+        SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is not a table", name.name))
+    })
+}
+
+/// Performs `operation` on the open table `number`.
+pub fn access(
+    host: &mut SqlHost<'_>,
+    module: &Module,
+    number: u32,
+    operation: Operation,
+    values: Vec<Value>,
+) -> SqlResult<Reply> {
+    let table = handle(module, number)?;
+    if operation == Operation::Get
+        && host.context.transaction.is_none()
+        && let Some(values) = try_get(host, &table, &values)
+    {
+        return Ok(Reply::Rows {
+            count: u64::from(!values.is_empty()),
+            columns: Vec::new(),
+            values,
+        });
+    }
+    let (_, count, values) =
+        queries::run(host, values, |host, values| plan(host, &table, operation, values.len()))?;
+    Ok(Reply::Rows { count, columns: Vec::new(), values })
+}
+
+/// Reads the row with the primary key `key` without the steps of a statement, which would take
+/// longer than the lookup. Returns `None` if the read needs them, or fails.
+fn try_get(host: &SqlHost<'_>, table: &OpenTable, key: &[Value]) -> Option<Vec<Value>> {
+    let plans = table.plans.borrow();
+    let prepared = plans.get(&(Operation::Get, key.len())).filter(|plan| host.is_current(plan))?;
+    match (&prepared.params[..], key) {
+        ([ty], [value]) => queries::try_read(host, prepared, &[to_datum(*ty, value.clone()).ok()?]),
+        (types, _) => queries::try_read(host, prepared, &to_datums(types, key.to_vec()).ok()?),
+    }
+}
+
+/// Returns the bucket of the row with the primary key `key`, and whether this instance leads the
+/// replica set that owns it.
+pub fn locate(
+    host: &mut SqlHost<'_>,
+    module: &Module,
+    number: u32,
+    key: Vec<Value>,
+) -> SqlResult<Reply> {
+    let prepared = plan(host, &*handle(module, number)?, Operation::Get, key.len())?;
+    let params = to_datums(&prepared.params, key)?;
+    let Plan::Point(point) = &prepared.plan else {
+        return Err(SqlError::unsupported("locating a row by a key of this type"));
+    };
+    let state = host.instance.borrow();
+    let count = state.ring_for(&host.context)?.bucket_count(&point.table);
+    let bucket = point_query::locate(point, &params, || count, &mut KeyBuffer::default())?;
+    let bucket =
+        bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
+    let is_local = state.is_shard_leader() && state.bucket_map.owner(bucket) == state.own_group();
+    Ok(Reply::Location { bucket: bucket.0, is_local })
+}
+
+fn handle(module: &Module, number: u32) -> SqlResult<Rc<OpenTable>> {
+    let table = module.tables.borrow().get(number as usize).cloned();
+    table.ok_or_else(|| SqlError::internal("invalid table handle"))
+}
+
+/// Returns the current plan for `operation` with `count` parameters.
+fn plan(
+    host: &mut SqlHost<'_>,
+    table: &OpenTable,
+    operation: Operation,
+    count: usize,
+) -> SqlResult<Arc<Prepared>> {
+    if let Some(known) = table.plans.borrow().get(&(operation, count))
+        && host.is_current(known)
+    {
+        return Ok(known.clone());
+    }
+    let prepared = host.prepare(&statement(table, operation, count)?, &[])?;
+    table.plans.borrow_mut().insert((operation, count), prepared.clone());
+    Ok(prepared)
+}
+
+/// Returns the text of the statement for `operation` with `count` parameters.
+fn statement(table: &OpenTable, operation: Operation, count: usize) -> SqlResult<String> {
+    let OpenTable { name, key, columns, .. } = table;
+    let has_key = |first: usize| {
+        key.iter().zip(first + 1..).map(|(name, n)| format!("{name} = ${n}")).join(" AND ")
+    };
+    Ok(match operation {
+        Operation::Get => {
+            let keys = (0..count).step_by(key.len()).map(has_key).join(" OR ");
+            format!("SELECT {} FROM {name} WHERE {keys}", columns.join(", "))
+        }
+        Operation::Delete => format!("DELETE FROM {name} WHERE {}", has_key(0)),
+        Operation::Insert => {
+            let values = (1..=columns.len()).map(|n| format!("${n}")).join(", ");
+            format!("INSERT INTO {name} ({}) VALUES ({values})", columns.join(", "))
+        }
+        Operation::Update => {
+            let terms = |in_key: bool| -> Vec<String> {
+                let numbered =
+                    columns.iter().zip(1..).filter(|(name, _)| key.contains(name) == in_key);
+                numbered.map(|(name, n)| format!("{name} = ${n}")).collect()
+            };
+            let (conditions, assignments) = (terms(true), terms(false));
+            if conditions.len() != key.len() || assignments.is_empty() {
+                let message = format!(
+                    "a row type that updates {name} needs the primary key and another column"
+                );
+                return Err(SqlError::new(SqlState::InvalidColumnReference, message));
+            }
+            format!(
+                "UPDATE {name} SET {} WHERE {}",
+                assignments.join(", "),
+                conditions.join(" AND ")
+            )
+        }
+    })
+}
