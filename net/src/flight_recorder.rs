@@ -144,6 +144,10 @@ where
         self.machine.counted_bytes()
     }
 
+    fn serves_http(&self) -> bool {
+        self.machine.serves_http()
+    }
+
     fn cluster(&self) -> Option<Uuid> {
         self.machine.cluster()
     }

@@ -95,6 +95,16 @@ pub enum ReactorInput<P: Platform, M> {
         subject: Inspect,
         reply: oneshot::Sender<String>,
     },
+    /// An encoded HTTP request for a plugin. `reply` is dropped if the machine serves none.
+    HttpRequest {
+        message: Bytes,
+        reply: oneshot::Sender<Bytes>,
+    },
+    /// The encoded result of the machine's own HTTP request `number`.
+    HttpResult {
+        number: u64,
+        message: Bytes,
+    },
 }
 
 /// The reactor's input queue, and the other state that its tasks share.

@@ -28,6 +28,10 @@ impl Machine for Instance {
         Instance::counted_bytes(self)
     }
 
+    fn serves_http(&self) -> bool {
+        Instance::serves_http(self)
+    }
+
     fn cluster(&self) -> Option<Uuid> {
         Instance::cluster(self)
     }

@@ -18,8 +18,9 @@ use std::time::Duration;
 
 use basalt_core::base::OpId;
 use basalt_core::runtime::{
-    ConnKind, DiskResult, Effect, Effects, Event, Mono, Now, PeerAddr, StopReason,
+    ConnKind, DiskResult, Effect, Effects, Event, HttpExchange, Mono, Now, PeerAddr, StopReason,
 };
+use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 
 use crate::clients::{self, Clients};
@@ -192,6 +193,9 @@ struct Reactor<P: Platform, M: Machine> {
     authenticator: Rc<PeerAuthenticator>,
     inspections: BTreeMap<u64, oneshot::Sender<String>>,
     next_inspection: u64,
+    /// The recipients of the responses to inbound HTTP requests, numbered like inspections.
+    http_replies: BTreeMap<u64, oneshot::Sender<Bytes>>,
+    http_client: http::Client,
     timer: Timer,
     spin: SpinPolicy,
     memory: Option<MemoryShare>,
@@ -225,6 +229,8 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             authenticator,
             inspections: BTreeMap::new(),
             next_inspection: 1,
+            http_replies: BTreeMap::new(),
+            http_client: http::Client::default(),
             timer: Timer { at: Mono::NEVER, armed: None },
             spin: SpinPolicy { limit: config.spin, last_turn_inputs: 0, misses: 0, skip: 0 },
             memory: config.memory.clone().map(MemoryShare::new),
@@ -397,6 +403,21 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 self.inspections.insert(request, reply);
                 Some(Event::Inspect { request, subject })
             }
+            ReactorInput::HttpRequest { .. } if !self.machine.serves_http() => None,
+            ReactorInput::HttpRequest { message, reply } => {
+                self.http_replies.retain(|_, reply| !reply.is_closed());
+                if self.http_replies.len() >= http::PLUGIN_REQUESTS_MAX {
+                    let _ = reply.send(http::too_many_requests());
+                    return None;
+                }
+                let number = self.next_inspection;
+                self.next_inspection += 1;
+                self.http_replies.insert(number, reply);
+                Some(Event::Http { exchange: HttpExchange::Inbound(number), message })
+            }
+            ReactorInput::HttpResult { number, message } => {
+                Some(Event::Http { exchange: HttpExchange::Outbound(number), message })
+            }
         }
     }
 
@@ -436,6 +457,17 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                         // The HTTP request may have been dropped in the meantime.
                         let _ = reply.send(body);
                     }
+                }
+                Effect::Http { exchange: HttpExchange::Inbound(number), message } => {
+                    if let Some(reply) = self.http_replies.remove(&number) {
+                        let _ = reply.send(message);
+                    }
+                }
+                Effect::Http { exchange: HttpExchange::Outbound(number), message } => {
+                    let (result, inbox) = (self.http_client.send(&message), self.inbox.clone());
+                    self.platform.spawn(async move {
+                        inbox.push(ReactorInput::HttpResult { number, message: result.await });
+                    });
                 }
                 Effect::Stop(reason) => stop = stop.or(Some(reason)),
             }

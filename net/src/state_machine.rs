@@ -28,6 +28,11 @@ pub trait Machine: 'static {
         0
     }
 
+    /// Returns whether the machine answers HTTP requests for paths that the host does not know.
+    fn serves_http(&self) -> bool {
+        false
+    }
+
     /// Returns the ID of the machine's cluster, or `None` if it has not joined one.
     fn cluster(&self) -> Option<Uuid> {
         None

@@ -1,10 +1,14 @@
-//! The HTTP server for metrics, health checks and the cluster page. It supports only `GET`, with
+//! The HTTP server for metrics, health checks, the cluster page and the routes of plugins. It serves
 //! one request per connection.
+
+mod client;
+mod message;
 
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
 use basalt_core::runtime::Inspect;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -12,11 +16,14 @@ use tokio::sync::oneshot;
 use crate::clients::accept_each;
 use crate::inbox::{Inbox, ReactorInput};
 use crate::platform::{Platform, TlsNegotiation, Writer, with_timeout, write_all};
+pub use client::Client;
+use message::{RequestHead, encode_response, parse_request};
 
 /// The maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
-/// The maximum size of a request line and its headers, in bytes.
-const HEAD_BYTES_MAX: usize = 8 << 10;
+/// The maximum number of connections that wait for plugins. The rest keep health checks working
+/// while handlers are slow.
+pub const PLUGIN_REQUESTS_MAX: usize = 56;
 /// The timeout for a whole connection, from accept to close.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -30,9 +37,9 @@ pub async fn accept<P: Platform, M: 'static>(
     listener: P::Listener,
 ) {
     let open = Rc::new(());
-    accept_each(&platform, &listener, |reader, writer, _| {
+    accept_each(&platform, &listener, |reader, writer, peer| {
         if Rc::strong_count(&open) <= CONNECTIONS_MAX {
-            let exchange = exchange::<P, M>(platform.clone(), inbox.clone(), reader, writer);
+            let exchange = exchange::<P, M>(platform.clone(), inbox.clone(), reader, writer, peer);
             let (platform, open) = (platform.clone(), open.clone());
             platform.clone().spawn(async move {
                 let _open = open;
@@ -48,25 +55,19 @@ async fn exchange<P: Platform, M>(
     inbox: Rc<Inbox<P, M>>,
     reader: P::Reader,
     writer: P::Writer,
+    peer: String,
 ) {
     let admitted = platform.negotiate_tls(TlsNegotiation::Direct, reader, writer).await;
     let Ok((mut reader, mut writer)) = admitted else { return };
-    let mut head = Vec::new();
-    let response = loop {
-        match parse(&head) {
-            Request::Partial if head.len() < HEAD_BYTES_MAX => {}
-            Request::Get(path) => break route(&inbox, &path).await,
-            Request::OtherMethod => break HttpResponse::text(405, "only GET is supported\n"),
-            Request::Partial | Request::Bad => {
-                break HttpResponse::text(400, "malformed HTTP request\n");
-            }
+    let response = match read_request(&inbox, &mut reader, &mut writer).await {
+        None => return,
+        Some(Err(refusal)) => encode_response(&refusal, true),
+        Some(Ok(request)) => {
+            let has_body = request.method != "HEAD";
+            encode_response(&route(&inbox, HttpRequest { peer, ..request }).await, has_body)
         }
-        let read = poll_fn(|context| {
-            inbox.poll_read(&mut reader, context, |bytes| head.extend_from_slice(bytes))
-        });
-        let Ok(Some(())) = read.await else { return };
     };
-    if write_all(&mut writer, response.encode()).await.is_ok() {
+    if write_all(&mut writer, response).await.is_ok() {
         let _ = poll_fn(|context| writer.poll_shutdown(context)).await;
     }
     // Wait for the client to close, because a reset could discard part of the response.
@@ -75,49 +76,62 @@ async fn exchange<P: Platform, M>(
     }
 }
 
-#[derive(PartialEq, Eq, Debug)]
-enum Request {
-    Partial,
-    Get(String),
-    OtherMethod,
-    Bad,
-}
-
-fn parse(head: &[u8]) -> Request {
-    let mut headers = [httparse::EMPTY_HEADER; 64];
-    let mut request = httparse::Request::new(&mut headers);
-    match request.parse(head) {
-        Err(_) => Request::Bad,
-        Ok(httparse::Status::Partial) => Request::Partial,
-        Ok(httparse::Status::Complete(_)) if request.method != Some("GET") => Request::OtherMethod,
-        Ok(httparse::Status::Complete(_)) => {
-            let target = request.path.unwrap_or("/");
-            Request::Get(target.split(['?', '#']).next().unwrap_or("/").to_owned())
+/// Reads a request, or returns the response that refuses it. Returns `None` if the connection ends.
+async fn read_request<P: Platform, M>(
+    inbox: &Inbox<P, M>,
+    reader: &mut P::Reader,
+    writer: &mut P::Writer,
+) -> Option<Result<HttpRequest, HttpResponse>> {
+    let mut read_more = async |buffer: &mut Vec<u8>| {
+        let read = poll_fn(|context| {
+            inbox.poll_read(reader, context, |bytes| buffer.extend_from_slice(bytes))
+        });
+        read.await.ok().flatten()
+    };
+    let mut received = Vec::new();
+    let RequestHead { mut request, body_len, expects_continue } = loop {
+        match parse_request(&received) {
+            Ok(None) => read_more(&mut received).await?,
+            Ok(Some(head)) => break head,
+            Err(refusal) => return Some(Err(refusal)),
         }
+    };
+    if expects_continue && request.body.len() < body_len {
+        write_all(writer, Bytes::from_static(b"HTTP/1.1 100 Continue\r\n\r\n")).await.ok()?;
     }
+    while request.body.len() < body_len {
+        read_more(&mut request.body).await?;
+    }
+    request.body.truncate(body_len);
+    Some(Ok(request))
 }
 
-async fn route<P: Platform, M>(inbox: &Inbox<P, M>, path: &str) -> HttpResponse {
-    match path {
-        "/" => HttpResponse {
-            status: 200,
-            content_type: "text/html; charset=utf-8",
-            body: PAGE.to_owned(),
-        },
-        "/metrics" => match inspect(inbox, Inspect::Metrics).await {
-            Some(mut body) => {
-                inbox.counters.render(&mut body);
-                HttpResponse { status: 200, content_type: "text/plain; version=0.0.4", body }
-            }
-            None => HttpResponse::stopping(),
-        },
+async fn route<P: Platform, M>(inbox: &Inbox<P, M>, request: HttpRequest) -> HttpResponse {
+    let is_get = request.method == "GET";
+    let only_get = || HttpResponse::text(405, "only GET is supported\n");
+    match request.target.split(['?', '#']).next().unwrap_or("/") {
+        "/" | "/metrics" | "/health/live" | "/health/ready" | "/api/v1/cluster" if !is_get => {
+            only_get()
+        }
+        "/" => page(200, "text/html; charset=utf-8", PAGE.to_owned()),
+        "/metrics" => inspect(inbox, Inspect::Metrics).await.map_or_else(stopping, |mut body| {
+            inbox.counters.render(&mut body);
+            page(200, "text/plain; version=0.0.4", body)
+        }),
         "/health/live" => health(inspect(inbox, Inspect::Health).await, "live"),
         "/health/ready" => health(inspect(inbox, Inspect::Health).await, "ready"),
-        "/api/v1/cluster" => match inspect(inbox, Inspect::Cluster).await {
-            Some(body) => HttpResponse { status: 200, content_type: "application/json", body },
-            None => HttpResponse::stopping(),
-        },
-        _ => HttpResponse::text(404, "not found\n"),
+        "/api/v1/cluster" => inspect(inbox, Inspect::Cluster)
+            .await
+            .map_or_else(stopping, |body| page(200, "application/json", body)),
+        _ => {
+            let (reply, response) = oneshot::channel();
+            inbox.push(ReactorInput::HttpRequest { message: encode(&request).into(), reply });
+            match response.await.ok().and_then(|message| decode(&message)) {
+                Some(response) => response,
+                None if is_get => HttpResponse::text(404, "not found\n"),
+                None => only_get(),
+            }
+        }
     }
 }
 
@@ -128,63 +142,28 @@ async fn inspect<P: Platform, M>(inbox: &Inbox<P, M>, subject: Inspect) -> Optio
 }
 
 fn health(body: Option<String>, field: &str) -> HttpResponse {
-    let Some(body) = body else { return HttpResponse::stopping() };
+    let Some(body) = body else { return stopping() };
     let report: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
-    let status = if report[field] == true { 200 } else { 503 };
-    HttpResponse { status, content_type: "application/json", body }
+    page(if report[field] == true { 200 } else { 503 }, "application/json", body)
 }
 
-struct HttpResponse {
-    status: u16,
-    content_type: &'static str,
-    body: String,
+fn page(status: u16, content_type: &str, body: String) -> HttpResponse {
+    let headers = vec![("content-type".to_owned(), content_type.to_owned())];
+    HttpResponse { status, headers, body: body.into_bytes() }
 }
 
-impl HttpResponse {
-    fn text(status: u16, body: &str) -> HttpResponse {
-        HttpResponse { status, content_type: "text/plain; charset=utf-8", body: body.to_owned() }
-    }
+/// Returns the encoded response to a request beyond [`PLUGIN_REQUESTS_MAX`].
+pub fn too_many_requests() -> Bytes {
+    encode(&HttpResponse::text(503, "too many requests are in progress\n")).into()
+}
 
-    fn stopping() -> HttpResponse {
-        HttpResponse::text(503, "the instance is shutting down\n")
-    }
-
-    fn encode(&self) -> Bytes {
-        let reason = match self.status {
-            200 => "OK",
-            400 => "Bad Request",
-            404 => "Not Found",
-            405 => "Method Not Allowed",
-            _ => "Service Unavailable",
-        };
-        Bytes::from(format!(
-            "HTTP/1.1 {} {reason}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
-             Cache-Control: no-store\r\nConnection: close\r\n\r\n{}",
-            self.status,
-            self.content_type,
-            self.body.len(),
-            self.body
-        ))
-    }
+fn stopping() -> HttpResponse {
+    HttpResponse::text(503, "the instance is shutting down\n")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn requests_are_classified() {
-        let cases = [
-            ("GET /metrics?x=1 HTTP/1.1\r\nHost: a\r\n\r\n", Request::Get("/metrics".to_owned())),
-            ("GET / HTTP/1.0\r\n\r\n", Request::Get("/".to_owned())),
-            ("GET / HTTP/1.1\r\nHost:", Request::Partial),
-            ("POST / HTTP/1.1\r\n\r\n", Request::OtherMethod),
-            ("\0\0\0\u{8}garbage\r\n\r\n", Request::Bad),
-        ];
-        for (head, expected) in cases {
-            assert_eq!(parse(head.as_bytes()), expected, "{head:?}");
-        }
-    }
 
     #[test]
     fn health_is_a_status_code() {
