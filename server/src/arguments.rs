@@ -45,6 +45,9 @@ pub enum Command {
     /// Run a benchmark against a Basalt cluster or PostgreSQL
     #[command(subcommand)]
     Bench(basalt_bench::Arguments),
+    /// Create, build, package and run plugins
+    #[command(subcommand)]
+    Plugin(PluginCommand),
     /// Print the default configuration
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -56,6 +59,76 @@ pub enum Command {
 pub enum ConfigCommand {
     /// Print a YAML configuration file that lists every setting with its default value
     Default,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum PluginCommand {
+    /// Create a plugin project in a new directory
+    New {
+        /// Directory to create. Its last component is the name of the plugin
+        path: PathBuf,
+        /// The sdk directory of a Basalt checkout. Defaults to the one that this binary was built in
+        #[arg(long, value_name = "DIR", env = "BASALT_SDK")]
+        sdk: Option<PathBuf>,
+    },
+    /// Build a plugin and install its files in target/share
+    Build(BuildArguments),
+    /// Build a plugin with optimizations, and write an archive to unpack in a --share-dir
+    Pack {
+        /// Directory of the project
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        plugin_path: PathBuf,
+        /// Build without optimizations
+        #[arg(long)]
+        debug: bool,
+    },
+    /// Build a plugin, and run it in the local cluster that topology.toml describes
+    Run(PluginRunArguments),
+    /// Apply a YAML file of service settings to a version of a plugin
+    Configure {
+        /// Name of the plugin
+        name: String,
+        /// Installed version to configure
+        version: String,
+        /// File with a mapping of keys to values for each service
+        file: PathBuf,
+        /// Path of an admin socket, or a postgres:// URL of a superuser
+        #[arg(long, value_name = "SOCKET|URL")]
+        connect: String,
+    },
+}
+
+/// The arguments of `basalt plugin build`.
+#[derive(Args, Debug)]
+pub struct BuildArguments {
+    /// Directory of the project
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    pub plugin_path: PathBuf,
+    /// Build with optimizations
+    #[arg(long)]
+    pub release: bool,
+}
+
+/// The arguments of `basalt plugin run`.
+#[derive(Args, Debug)]
+pub struct PluginRunArguments {
+    #[command(flatten)]
+    pub build: BuildArguments,
+    /// File that describes the cluster and its plugins, relative to the project
+    #[arg(long, value_name = "FILE", default_value = "topology.toml")]
+    pub topology: PathBuf,
+    /// Directory in which to keep the cluster's data between runs. Defaults to a temporary
+    /// directory that is deleted on exit
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Log level: off, error, warn, info, debug or trace
+    #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
+    pub log_level: String,
+    /// Serve until interrupted instead of opening a shell; implied if stdin is not a terminal
+    #[arg(long, conflicts_with = "ShellArguments")]
+    pub no_shell: bool,
+    #[command(flatten)]
+    pub shell: ShellArguments,
 }
 
 /// The arguments of `basalt sql`.
@@ -168,6 +241,9 @@ pub struct DemoArguments {
     /// Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt_core=debug
     #[arg(long, value_name = "LEVEL", default_value = "warn", env = "BASALT_LOG_LEVEL")]
     pub log_level: String,
+    /// Directory that holds the files of plugins
+    #[arg(long, value_name = "DIR", default_value = "/usr/share/basalt", env = "BASALT_SHARE_DIR")]
+    pub share_dir: PathBuf,
     /// Do not load the sample data into a new cluster
     #[arg(long)]
     pub empty: bool,

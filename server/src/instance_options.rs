@@ -20,6 +20,8 @@ const INSTANCE_DIRS_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct InstanceOptions {
     pub data_dir: PathBuf,
+    /// The directory that holds the files of plugins.
+    pub share_dir: PathBuf,
     /// The address advertised to other instances.
     pub address: HostPort,
     pub core: Option<usize>,
@@ -132,6 +134,7 @@ fn instance_options(
         data_dir,
         address,
         core: options.cores.get(k).copied(),
+        share_dir: options.share_dir.clone(),
         record: options.record.clone(),
         reactor,
         instance,

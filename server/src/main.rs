@@ -17,6 +17,7 @@ mod instance_options;
 mod logging;
 mod membership;
 mod peer_failover;
+mod plugin;
 mod process;
 mod reload;
 mod run;
@@ -65,7 +66,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
-        Command::Demo(arguments) => demo::run(&arguments),
+        Command::Demo(arguments) => demo::run(&arguments, Vec::new()),
+        Command::Plugin(command) => plugin::run(command),
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Version => {
             print_stdout(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));

@@ -1,6 +1,7 @@
 //! Starts, monitors and stops the instance threads of a server process.
 
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use basalt_net::{
     BoundAddresses, FlightRecorder, InstanceThread, Neighbors, ProcessMemory, RecordingFile,
     StartError, ThreadConfig, Tls,
 };
+use basalt_plugin_host::ServerLoader;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc as channel, watch};
@@ -58,7 +60,8 @@ impl Process {
             let config = ThreadConfig { name, core, data_dir, reactor, tls };
             let make = move |bound: &BoundAddresses, seed| {
                 let _ = send_bound.send(bound.clone());
-                new_instance(with_bound_ports(options.instance, bound), seed, recording)
+                let plugins = ServerLoader::new(options.share_dir, &options.data_dir);
+                new_instance(with_bound_ports(options.instance, bound), seed, recording, plugins)
             };
             let sender = sender.clone();
             let on_exit = move |outcome| {
@@ -162,16 +165,18 @@ fn new_instance(
     config: Config,
     seed: [u8; 32],
     recording: Option<RecordingFile>,
+    plugins: ServerLoader,
 ) -> FlightRecorder<Instance> {
-    let Some(file) = recording else { return FlightRecorder::off(Instance::new(config, seed)) };
+    let start = |config| Instance::new(config, seed).with_plugins(Rc::new(plugins));
+    let Some(file) = recording else { return FlightRecorder::off(start(config)) };
     match config.begin_recording(seed) {
         Ok(writer) => {
             tracing::info!(file = %file.path().display(), "started flight recording");
-            FlightRecorder::on(Instance::new(config, seed), file, writer)
+            FlightRecorder::on(start(config), file, writer)
         }
         Err(error) => {
             tracing::error!(%error, "cannot start flight recording; continuing without it");
-            FlightRecorder::off(Instance::new(config, seed))
+            FlightRecorder::off(start(config))
         }
     }
 }

@@ -54,11 +54,12 @@ impl Directory {
 
 /// Returns the configurations of `count` instances that form one local cluster with the given
 /// replication factor. Their data directories, cluster secret and list of ports are kept in
-/// `directory`.
+/// `directory`, and their plugins in `share_dir`.
 pub fn instances(
     count: u8,
     replication_factor: u8,
     directory: &Path,
+    share_dir: &Path,
 ) -> Result<Vec<InstanceOptions>> {
     let secrets = watch::channel(SecretFile::in_directory(directory)?.read()?).1;
     let ports = ports(usize::from(count) * 3, &directory.join(PORTS_FILE))?;
@@ -96,7 +97,15 @@ pub fn instances(
             limits,
             times: basalt_core::Times::production(),
         };
-        InstanceOptions { data_dir, address: listen, core: None, record: None, reactor, instance }
+        InstanceOptions {
+            data_dir,
+            share_dir: share_dir.to_owned(),
+            address: listen,
+            core: None,
+            record: None,
+            reactor,
+            instance,
+        }
     });
     Ok(instances.collect())
 }
@@ -160,11 +169,11 @@ mod tests {
     fn a_restarted_cluster_keeps_its_ports_and_its_size() {
         let directory = tempfile::tempdir().unwrap();
         let addresses = || {
-            let instances = instances(3, 3, directory.path()).unwrap();
+            let instances = instances(3, 3, directory.path(), Path::new("")).unwrap();
             instances.into_iter().map(|options| options.instance.pg_address).collect::<Vec<_>>()
         };
         assert_eq!(addresses(), addresses());
-        let error = instances(2, 2, directory.path()).unwrap_err().to_string();
+        let error = instances(2, 2, directory.path(), Path::new("")).unwrap_err().to_string();
         assert!(error.contains("has 3 nodes"), "{error}");
     }
 }

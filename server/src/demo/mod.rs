@@ -66,8 +66,8 @@ impl Mode {
 }
 
 /// Runs `basalt demo`: starts a local cluster, runs the shell or waits for a signal, and stops the
-/// cluster. Returns the process's exit status.
-pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
+/// cluster. Returns the process's exit status. `statements` run once the cluster is ready.
+pub fn run(arguments: &DemoArguments, statements: Vec<String>) -> Result<ExitCode> {
     let nodes = arguments.nodes;
     let factor = arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
     if factor > nodes {
@@ -83,7 +83,10 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
     }
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
-    let mut process = Process::start(cluster::instances(nodes, factor, &directory.path)?, None)?;
+    let mut process = Process::start(
+        cluster::instances(nodes, factor, &directory.path, &arguments.share_dir)?,
+        None,
+    )?;
     if mode == Mode::Interactive {
         print_stdout("Starting the cluster...\n");
     }
@@ -92,7 +95,7 @@ pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
         tokio::select! {
             biased;
             outcome = process.wait_for_exit() => outcome.map_or(Ok(()), check_outcome).map(|()| ExitCode::SUCCESS),
-            status = session(arguments, mode, bound, &directory, signals) => status,
+            status = session(arguments, mode, bound, &directory, signals, statements) => status,
         }
     });
     if mode != Mode::Commands {
@@ -113,13 +116,14 @@ async fn session(
     bound: Vec<BoundAddresses>,
     directory: &Directory,
     mut signals: Signals,
+    statements: Vec<String>,
 ) -> Result<ExitCode> {
     // A signal is the normal way to stop a server, but it leaves `--command` unfinished.
     let interrupted = if mode == Mode::Commands { ExitCode::FAILURE } else { ExitCode::SUCCESS };
     let socket = PathBuf::from(bound[0].admin.clone().unwrap_or_default());
     let http: Vec<_> = bound.iter().filter_map(|bound| bound.http.clone()).collect();
     let load_sample = directory.is_new && !arguments.empty;
-    let setup = spawn_blocking(move || set_up(&http, &socket, load_sample));
+    let setup = spawn_blocking(move || set_up(&http, &socket, load_sample, &statements));
     let setup = tokio::select! {
         biased;
         () = signals.next() => return Ok(interrupted),
@@ -188,7 +192,12 @@ struct Setup {
     has_sample: bool,
 }
 
-fn set_up(http: &[String], socket: &Path, load_sample: bool) -> Result<Setup> {
+fn set_up(
+    http: &[String],
+    socket: &Path,
+    load_sample: bool,
+    statements: &[String],
+) -> Result<Setup> {
     cluster::wait_until_ready(http)?;
     let mut connection = Connection::open(Target::admin(socket))?;
     // The superuser can only connect over TCP once it has a password. The prefix satisfies the
@@ -199,6 +208,11 @@ fn set_up(http: &[String], socket: &Path, load_sample: bool) -> Result<Setup> {
         .context("cannot set the superuser's password")?;
     if load_sample {
         connection.execute(SAMPLE_DATA).context("cannot load the sample data")?;
+    }
+    for statement in statements {
+        // The rest of a statement may contain secrets.
+        let start = || statement.split('=').next().unwrap_or_default().trim_end().to_owned();
+        connection.execute(statement).with_context(start)?;
     }
     let has_sample = connection.execute(SAMPLE_EXISTS)?.single_value() == Some("t");
     Ok(Setup { connection, password, has_sample })

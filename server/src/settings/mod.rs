@@ -63,6 +63,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("cores", "LIST", "CPU cores to use, for example 0-3,6; one instance is pinned to each. With several cores, instance k (from 0) adds k to each port and uses subdirectory k of --data-dir. Defaults to one unpinned instance"),
     Setting { default: Some("1G"), ..setting("memory", "SIZE", "Memory limit per instance, in bytes or with a suffix K, M, G or T (powers of 1024); at least 64M. One statement may use up to a quarter of it") },
     setting("admin-sock", "PATH", "Path of the Unix socket for `basalt admin`, which gives superuser access without a password. With several --cores, instance k uses PATH.k. Defaults to admin.sock in the instance's data directory"),
+    Setting { default: Some("/usr/share/basalt"), ..setting("share-dir", "DIR", "Directory that holds the files of plugins, in a subdirectory NAME/VERSION for each version. Every instance needs the same files") },
     setting("record", "DIR", "Directory in which to record all input of each instance for `basalt-sim replay`, in a new file per start. Recordings contain rows, statements and passwords, and grow without limit. Disabled by default"),
     Setting { default: Some("info"), ..setting("log-level", "LEVEL", "Log level: off, error, warn, info, debug, trace, or a filter such as info,basalt=debug") },
     Setting { default: Some("plain"), ..setting("log-format", "FORMAT", "Format of the log on stderr: plain or json") },

@@ -34,6 +34,7 @@ pub struct ServerOptions {
     pub cores: Vec<usize>,
     pub memory_bytes: u64,
     pub admin_sock: Option<PathBuf>,
+    pub share_dir: PathBuf,
     /// The directory for flight recordings, or `None` if recording is disabled.
     pub record: Option<PathBuf>,
     pub log_level: String,
@@ -87,6 +88,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
         admin_sock: path("admin-sock")?,
+        share_dir: path("share-dir")?.ok_or_else(|| missing("share-dir"))?,
         record: path("record")?,
         log_level: text("log-level")?.ok_or_else(|| missing("log-level"))?,
         log_format: read(values, "log-format", log_format)?.unwrap_or(LogFormat::Plain),

@@ -1,0 +1,103 @@
+//! `basalt plugin`: the commands for the author of a plugin.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `project` | creating, building and packaging a project |
+//! | `topology` | the statements that install the plugins of a `topology.toml` |
+
+mod project;
+mod topology;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+
+use crate::arguments::{DemoArguments, PluginCommand, PluginRunArguments};
+use crate::shell::{Connection, Target};
+use crate::{demo, print_stdout};
+use topology::{Config, Topology};
+
+/// Runs a subcommand of `basalt plugin`, and returns the process's exit status.
+pub fn run(command: PluginCommand) -> Result<ExitCode> {
+    let report = match command {
+        PluginCommand::New { path, sdk } => {
+            project::create(&path, sdk)?;
+            format!("Created {}", path.display())
+        }
+        PluginCommand::Build(arguments) => {
+            let built = project::build(&arguments.plugin_path, arguments.release)?;
+            format!("Installed {} {} in {}", built.name, built.version, built.share_dir.display())
+        }
+        PluginCommand::Pack { plugin_path, debug } => {
+            format!("Wrote {}", project::build(&plugin_path, !debug)?.pack()?.display())
+        }
+        PluginCommand::Run(arguments) => return run_cluster(arguments),
+        PluginCommand::Configure { name, version, file, connect } => {
+            configure(&name, &version, &file, &connect)?
+        }
+    };
+    print_stdout(&(report + "\n"));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read(path: &Path) -> Result<String> {
+    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+}
+
+fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
+    let PluginRunArguments { build, topology, data_dir, log_level, no_shell, shell } = arguments;
+    let path = build.plugin_path.join(topology);
+    let topology =
+        Topology::parse(&read(&path)?).with_context(|| format!("cannot use {}", path.display()))?;
+    let (nodes, replication_factor) = topology.cluster_size()?;
+    let own = project::build(&build.plugin_path, build.release)?;
+    let mut statements = Vec::new();
+    for (name, plugin) in &topology.plugin {
+        let version = match &plugin.path {
+            Some(path) => {
+                project::import(&build.plugin_path.join(path), name, &own.share_dir, build.release)?
+            }
+            None if *name == own.name => own.version.clone(),
+            None => anyhow::bail!(
+                "plugin {name} is not this project, so it needs a path in {}",
+                path.display()
+            ),
+        };
+        statements.extend(plugin.statements(name, &version));
+    }
+    let (replication_factor, share_dir) = (Some(replication_factor), own.share_dir);
+    let cluster = DemoArguments {
+        nodes,
+        replication_factor,
+        data_dir,
+        log_level,
+        share_dir,
+        empty: true,
+        no_shell,
+        shell,
+    };
+    demo::run(&cluster, statements)
+}
+
+/// Sets the values in `file` with one statement, so that they take effect together.
+fn configure(name: &str, version: &str, file: &Path, connect: &str) -> Result<String> {
+    let is_part = |c: char| c.is_ascii_alphanumeric() || ".-+".contains(c);
+    anyhow::ensure!(version.chars().all(is_part), "invalid version \"{version}\"");
+    let services: BTreeMap<String, Config> = serde_yaml_ng::from_str(&read(file)?)
+        .with_context(|| format!("cannot use {}", file.display()))?;
+    let target = match connect.contains("://") {
+        true => Target::from_url(connect, |name| std::env::var(name).ok())?,
+        false => Target::admin(Path::new(connect)),
+    };
+    let mut connection = Connection::open(target)?;
+    let statement = topology::set_statement(
+        name,
+        version,
+        services.iter().map(|(name, config)| (&**name, config)),
+    );
+    connection
+        .execute(&statement.with_context(|| format!("{} has no settings", file.display()))?)?;
+    Ok(format!("Configured {name} {version}"))
+}
