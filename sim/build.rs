@@ -9,6 +9,12 @@ fn main() {
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("set by cargo"));
     let core = root.join("../core");
     println!("cargo::rerun-if-changed={}", core.display());
+    if std::env::var("CARGO_CFG_TARGET_OS").is_ok_and(|os| os == "linux") {
+        // The libraries of plugins must find these functions in the simulator.
+        for symbol in ["clock_gettime", "getrandom"] {
+            println!("cargo::rustc-link-arg-bins=-Wl,--export-dynamic-symbol={symbol}");
+        }
+    }
     let mut marks = Vec::new();
     collect(&core, &mut marks);
     marks.sort();

@@ -1,6 +1,7 @@
 //! The adapter that runs a Basalt instance as the system under test.
 
 use std::marker::PhantomData;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_core::base::codec::CodecResult;
@@ -23,6 +24,7 @@ use crate::node::{
     SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, PAGE_ROWS, SLICE_ROWS};
+use crate::plugin::SimLoader;
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
 
 /// A Basalt instance in the simulator. `W` is the protocol that its clients use.
@@ -81,8 +83,12 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
         let wal_segment = config.limits.wal_segment;
+        let mut instance = Instance::new(config, seed);
+        if let Some(spec) = &identity.plugin {
+            instance = instance.with_plugins(Rc::new(SimLoader::new(spec, seed)));
+        }
         Basalt {
-            instance: Instance::new(config, seed),
+            instance,
             replication_factor: usize::from(identity.replication_factor),
             wal_segment,
             wire: PhantomData,
@@ -180,6 +186,9 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     use ShardRequest::*;
     let request = match kind {
         RequestKind::Statement { .. } => return Some(ProtocolStep::Statement),
+        RequestKind::Write { request, .. } if matches!(**request, RequestKind::Call { .. }) => {
+            return Some(ProtocolStep::Statement);
+        }
         RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
         RequestKind::CommitDraft(_) => return Some(ProtocolStep::Schema),

@@ -13,7 +13,8 @@
 //!
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
 //!
-//! A running simulation never reads a real clock, a file or unseeded randomness.
+//! A running simulation never reads a real clock, a file or unseeded randomness, except that it
+//! loads the files of a [`plugin`] under test.
 
 pub mod basalt;
 pub mod check;
@@ -27,6 +28,7 @@ pub mod network;
 pub mod node;
 pub mod oracle;
 pub mod plan;
+pub mod plugin;
 pub mod queue;
 pub mod replay;
 pub mod run;

@@ -1,11 +1,15 @@
 //! The `basalt-sim` command: runs, sweeps, replays and shrinks simulations, and runs mutation
 //! tests.
 
+#[cfg(target_os = "linux")]
+mod interpose;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_sim::check::Check;
 use basalt_sim::determinism::{ECHO_PREFIX, EventWindow, compare, run_digest};
 use basalt_sim::failure_report::{self, Bundle};
@@ -15,7 +19,7 @@ use basalt_sim::mutants::{MutantResult, Search, mutants, test_mutants};
 use basalt_sim::plan::Plan;
 use basalt_sim::replay::{ReplayReport, recordings};
 use basalt_sim::run::{SUBJECTS, Verdict, run, run_recorded, subject};
-use basalt_sim::scenario::{SCENARIOS, Scenario, plan_without};
+use basalt_sim::scenario::{SCENARIOS, Scenario, plan_without, plugin_plan};
 use basalt_sim::shrink::{ShrinkLimits, ShrinkResult};
 use basalt_sim::sql_scenario;
 use basalt_sim::sweep::{SweepSummary, sweep};
@@ -96,6 +100,17 @@ enum CliCommand {
         jobs: Option<usize>,
         #[command(flatten)]
         subject: SubjectOption,
+    },
+    /// Tests a plugin. The basalt-plugin-test crate runs this command.
+    Plugin {
+        /// JSON file that describes the plugin, its clients and its invariants.
+        spec: PathBuf,
+        /// Range of seeds, as A..B with B excluded.
+        #[arg(long, value_parser = seed_range)]
+        seeds: (u64, u64),
+        /// Run each seed twice, and fail if the runs differ.
+        #[arg(long)]
+        twice: bool,
     },
     /// Prints the plan of a seed as JSON.
     Plan {
@@ -223,6 +238,9 @@ fn main() -> ExitCode {
             print_line!("{}", plan.to_json());
             0
         }),
+        CliCommand::Plugin { spec, seeds: (from, to), twice } => {
+            test_plugin(&spec, from..to, twice)
+        }
         CliCommand::Replay { dir } => replay(&dir),
         CliCommand::List => {
             list();
@@ -309,6 +327,30 @@ fn run_one(
         write(path, &failure_report::space_time(&plan))?;
     }
     Ok(finish_one(&plan, &verdict, bundle_options))
+}
+
+/// Runs the plugin test in the file `path` until a seed fails, and returns the exit status.
+fn test_plugin(path: &Path, seeds: std::ops::Range<u64>, twice: bool) -> Result<u8, String> {
+    let text = std::fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()))?;
+    let spec: SimulationSpec =
+        serde_json::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
+    for seed in seeds {
+        print_line!("running seed {seed}");
+        let plan = plugin_plan(spec.clone(), seed, SUBJECTS[0]);
+        let verdict = run(&plan);
+        if let Some(failure) = &verdict.failure {
+            print_line!("check {} failed: {}", failure.check.name(), failure.message);
+            let log = &verdict.event_log;
+            print_line!("{}", log[log.len().saturating_sub(20)..].join("\n"));
+            return Ok(failure.check.exit_status());
+        }
+        if twice && run(&plan).trace_hash != verdict.trace_hash {
+            print_line!("check determinism failed: a second run differs from the first");
+            print_line!("The plugin may depend on threads, files, sockets or memory addresses.");
+            return Ok(Check::Determinism.exit_status());
+        }
+    }
+    Ok(0)
 }
 
 fn run_traced(plan: &Plan, path: &Path) -> Result<Verdict, String> {

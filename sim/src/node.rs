@@ -7,6 +7,7 @@ use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
+use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
 
@@ -34,6 +35,8 @@ pub struct NodeConfig {
     pub may_bootstrap: bool,
     pub limits: BTreeMap<String, u64>,
     pub canaries: Vec<String>,
+    /// The plugin whose files the instance has.
+    pub plugin: Option<SimulationSpec>,
 }
 
 /// The name of the resource that counts a host's open files.

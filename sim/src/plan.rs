@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_core::Times;
+use basalt_core::plugin::abi::simulation::SimulationSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
@@ -136,6 +137,9 @@ pub struct Plan {
     /// The generated SQL programs, if the scenario has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sql: Option<SqlPlan>,
+    /// The plugin to install, with its clients and invariants, if the scenario has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<SimulationSpec>,
 }
 
 /// The instances of a cluster, their data centers and the latencies between them.

@@ -17,6 +17,7 @@
 //! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
 //! | `sql` | network, clients, kills, crashes at commit steps | generated SQL, compared with a single instance |
 //! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
+//! | `plugin` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -33,6 +34,7 @@
 
 mod follower_reads;
 mod hot;
+mod plugin;
 mod server_limits;
 
 use std::collections::BTreeMap;
@@ -48,6 +50,7 @@ use crate::plan::{
     ClientPlan, FORMAT, Fault, GLOBAL_TABLES, IMPATIENT_MOVES, KEYLESS, MOVES_BUCKETS, Plan,
     SLICE_ROWS, SPREADS_ITEMS, TIGHT_LIMITS, TIMEOUT_MS, TIMES_SLOWER, Topology,
 };
+use crate::plugin::bank;
 use crate::sql_scenario;
 use crate::workload::{
     Op, SETUP_ROWS, WorkloadMix, add_bulk_transactions, add_followers, add_long_updates,
@@ -55,6 +58,7 @@ use crate::workload::{
     generate_fill, generate_hot, generate_race_clients, generate_sequence_fk_clients,
     generate_transactions,
 };
+pub use plugin::plugin_plan;
 
 /// A named family of plans, defined by its allowed faults and the shape of its cluster and
 /// workload.
@@ -81,6 +85,7 @@ enum Shape {
     Membership,
     Sql,
     Hot(hot::Stress),
+    Plugin,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -262,6 +267,13 @@ pub const SCENARIOS: &[Scenario] = &[
         hot::Stress::Outage,
         "contention on one invariant while a replica set or a minority is down",
     ),
+    Scenario {
+        name: "plugin",
+        description: "a plugin's procedures, routes and jobs during its upgrade, with the hot scenarios' faults",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::Plugin,
+    },
     Scenario::hot(
         "hot-recovery",
         hot::Stress::Recovery,
@@ -349,8 +361,9 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
     let is_sql = capabilities.mix == WorkloadMix::Sql;
     match scenario.shape {
         Shape::Hot(stress) if is_sql => hot::plan(scenario, stress, seed, capabilities),
+        Shape::Plugin if is_sql => plugin_plan(bank::spec(seed), seed, capabilities),
         // Registers are the only contended workload without SQL.
-        Shape::Hot(_) => {
+        Shape::Hot(_) | Shape::Plugin => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }
         _ => mixed_plan(scenario, seed, capabilities),
@@ -427,6 +440,7 @@ fn mixed_plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Pla
         canaries: Vec::new(),
         beyond_budget: scenario.shape == Shape::BeyondBudget,
         sql: None,
+        plugin: None,
     };
     if capabilities.mix == WorkloadMix::Sql && !loads_million_rows {
         server_limits::add_small_sizes(&mut plan, &mut root.fork("sizes"));

@@ -60,6 +60,10 @@ const fn ordinary(scenario: &'static str, accepts: fn(&Plan) -> bool) -> Aim {
 
 /// Each aim, with the names of the bugs that it exposes.
 pub(super) const AIMS: &[(Aim, &[&str])] = &[
+    // A plugin.
+    (ordinary("plugin", |plan| plan.faults.is_empty()), &["JobOutlivesService"]),
+    (ordinary("plugin", |plan| plan.topology.has_several_sets()), &["CommitAfterConflict"]),
+    (ordinary("plugin", loses_routed_responses), &["CallWithoutReceipt"]),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),
@@ -474,6 +478,17 @@ fn skews_by(plan: &Plan, step: Step) -> bool {
 fn repeats(plan: &Plan, change: SchemaChange) -> bool {
     let ops = plan.clients.iter().flat_map(|client| &client.ops);
     ops.filter(|op| **op == Op::Schema { change }).count() > 15
+}
+
+/// Returns whether several faults are aimed at the responses to forwarded statements.
+fn loses_routed_responses(plan: &Plan) -> bool {
+    let is_response =
+        |trigger: StepTrigger| trigger.step == ProtocolStep::Statement && trigger.on_response;
+    [StepIsolate, StepPowerLoss, StepPartition]
+        .map(|kind| count_steps(plan, kind, is_response))
+        .iter()
+        .sum::<usize>()
+        > 2
 }
 
 impl StepTrigger {

@@ -58,6 +58,7 @@ impl Reference {
             // The default segment would take longer to allocate than the program takes to run.
             limits: BTreeMap::from([("wal_segment_bytes".to_owned(), 1 << 20)]),
             canaries: Vec::new(),
+            plugin: None,
         };
         let mut reference = Reference {
             instance: Basalt::boot(&config, [0; 32]),
@@ -180,7 +181,10 @@ impl Reference {
             Effect::Stop(reason) => {
                 return Err(format!("the reference instance stopped: {reason:?}"));
             }
-            Effect::Close { .. } | Effect::Throttle { .. } | Effect::Inspected { .. } => {}
+            Effect::Close { .. }
+            | Effect::Throttle { .. }
+            | Effect::Inspected { .. }
+            | Effect::Http { .. } => {}
         }
         Ok(())
     }

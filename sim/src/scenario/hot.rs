@@ -111,6 +111,7 @@ pub(super) fn plan(
         canaries: Vec::new(),
         beyond_budget: false,
         sql: None,
+        plugin: None,
     };
     let rng = &mut root.fork("faults");
     plan.faults = match stress {
@@ -209,6 +210,11 @@ fn delay_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     }
     faults.extend(steps::short_delays(&steps, plan.chaos_ms, rng));
     faults
+}
+
+/// Generates faults at the requests that forward a statement or a call, and at their responses.
+pub(super) fn forwarding_faults(plan: &Plan) -> Vec<Fault> {
+    step_faults(plan, &[ProtocolStep::Statement], &mut Rng::from_u64(plan.seed).fork("forwarding"))
 }
 
 fn step_faults(plan: &Plan, steps: &[ProtocolStep], rng: &mut Rng) -> Vec<Fault> {

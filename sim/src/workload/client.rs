@@ -56,6 +56,12 @@ pub enum ClientAction {
     Close,
     /// Call [`Client::on_timer`] at this time, in nanoseconds. Replaces any earlier timer.
     WakeAt(u64),
+    /// Sends an encoded HTTP request to an instance. `number` counts the client's requests.
+    Http {
+        node: u16,
+        number: u32,
+        message: Vec<u8>,
+    },
 }
 
 /// The simulator state that is visible to a client.

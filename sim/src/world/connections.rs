@@ -186,6 +186,9 @@ impl<N: Node> World<'_, N> {
                     self.queue.push(at_ns, SimEvent::NodeClosed { connection });
                 }
             }
+            ClientAction::Http { node, number, message } => {
+                self.client_sends_http(client, node, number, message)
+            }
             ClientAction::WakeAt(at_ns) => {
                 self.client_wake_ns[c] = at_ns;
                 self.queue.push(at_ns, SimEvent::ClientTimer { client, at_ns });

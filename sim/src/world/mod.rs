@@ -20,6 +20,7 @@ mod healing;
 mod host;
 mod inject;
 mod phases;
+mod plugin_clients;
 mod power_loss;
 mod processes;
 mod program_clients;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 use basalt_core::base::{GroupId, LogIndex, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
+use bytes::Bytes;
 
 use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
 use crate::clock::Clock;
@@ -94,6 +96,18 @@ pub enum SimEvent {
     ClientTimer {
         client: u16,
         at_ns: u64,
+    },
+    /// An HTTP response reaches the client that the upper half of `number` identifies.
+    HttpResponse {
+        number: u64,
+        message: Bytes,
+    },
+    /// The result of an instance's HTTP request reaches it.
+    HttpResult {
+        host: u16,
+        incarnation: u32,
+        number: u64,
+        message: Bytes,
     },
     FaultStart {
         fault: u32,
@@ -312,6 +326,7 @@ impl<'a, N: Node> World<'a, N> {
     }
 
     fn run_to_end(&mut self) {
+        crate::plugin::take_violation();
         self.begin();
         while self.failure.is_none() && self.phase != Phase::Over {
             let Some((at_ns, event)) = self.queue.pop() else {
@@ -343,6 +358,12 @@ impl<'a, N: Node> World<'a, N> {
             SimEvent::ClientClosed { connection } => self.client_sees_close(connection),
             SimEvent::NodeClosed { connection } => self.node_sees_close(connection),
             SimEvent::ClientTimer { client, at_ns } => self.client_timer(client, at_ns),
+            SimEvent::HttpResponse { number, message } => {
+                self.http_response_arrives(number, message)
+            }
+            SimEvent::HttpResult { host, incarnation, number, message } => {
+                self.http_result_arrives(host, incarnation, number, message);
+            }
             SimEvent::FaultStart { fault } => self.start_fault(fault),
             SimEvent::FaultEnd { fault } => self.end_fault(fault),
             SimEvent::PowerFailureTimeout { host, fault } => {
@@ -356,6 +377,7 @@ impl<'a, N: Node> World<'a, N> {
     }
 
     fn sample(&mut self) {
+        self.check_plugin();
         self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::Sample);
         for host in &self.hosts {
             if let Some(process) = &host.process {
@@ -415,7 +437,12 @@ impl<'a, N: Node> World<'a, N> {
             disturbances: self.disturbances,
             coverage,
             history: self.history,
-            programs: self.program_clients.values().map(ProgramClient::history).collect(),
+            programs: self
+                .program_clients
+                .values()
+                .filter(|_| self.plan.sql.is_some())
+                .map(ProgramClient::history)
+                .collect(),
             event_log: self.event_log,
         }
     }
@@ -437,6 +464,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             may_bootstrap: node == 0,
             limits: plan.limits.clone(),
             canaries: plan.canaries.clone(),
+            plugin: plan.plugin.clone(),
         })
         .collect()
 }

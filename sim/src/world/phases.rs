@@ -165,7 +165,9 @@ impl<N: Node> World<'_, N> {
         self.check_recovery();
         match self.phase {
             Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
-                self.begin_chaos()
+                if !self.start_plugin_installer() {
+                    self.begin_chaos();
+                }
             }
             Phase::Setup if self.now_ns >= SETUP_NS => {
                 self.fail_liveness("the cluster did not form")
@@ -357,6 +359,7 @@ impl<N: Node> World<'_, N> {
         }
         last.into_iter().for_each(|client| self.add_worker(client));
         self.start_program_clients();
+        self.start_plugin_clients();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;

@@ -18,12 +18,16 @@ impl<N: Node> World<'_, N> {
     pub(super) fn start_program_clients(&mut self) {
         let Some(sql) = &self.plan.sql else { return };
         for number in 0..sql.programs.len() {
-            let id = self.clients.len() as u16;
-            self.add_client(0, Role::Worker, Vec::new(), 0);
             let rng = self.root.fork(&format!("program/{number}"));
-            self.program_clients.insert(id, ProgramClient::new(sql, number, rng));
-            self.drive_program_client(id, || Input::Timer);
+            self.add_program_client(ProgramClient::new(sql, number, rng));
         }
+    }
+
+    pub(super) fn add_program_client(&mut self, client: ProgramClient) {
+        let id = self.clients.len() as u16;
+        self.add_client(0, Role::Worker, Vec::new(), 0);
+        self.program_clients.insert(id, client);
+        self.drive_program_client(id, || Input::Timer);
     }
 
     pub(super) fn are_programs_done(&self) -> bool {
@@ -41,6 +45,7 @@ impl<N: Node> World<'_, N> {
             Ok(actions) => actions.into_iter().for_each(|action| self.perform_action(id, action)),
             Err(Problem::Unavailable(message)) => self.fail(Check::Liveness, message),
             Err(Problem::Wrong(message)) => self.fail(Check::Sql, message),
+            Err(Problem::Violation(message)) => self.fail(Check::Invariants, message),
         }
         true
     }

@@ -204,6 +204,9 @@ impl<N: Node> World<'_, N> {
                 }
                 self.schedule_wake(host, at_ns);
             }
+            Effect::Http { exchange, message } => {
+                self.node_sends_http(host, at_ns, exchange, message)
+            }
             Effect::Inspected { .. } => {}
             Effect::Stop(reason) => self.stopped(host, reason),
         }

@@ -205,6 +205,7 @@ impl Driver {
             }
             ClientAction::Close => self.connection = Connection::None,
             ClientAction::WakeAt(at_ns) => self.wake_at_ns = at_ns,
+            ClientAction::Http { .. } => unreachable!("only the clients of plugins use HTTP"),
         }
     }
 }

@@ -34,18 +34,26 @@ pub struct ProgramClient {
 impl ProgramClient {
     /// Creates the client for the program at index `number` in `plan`. Any input starts it.
     pub fn new(plan: &SqlPlan, number: usize, rng: Rng) -> ProgramClient {
+        let (program, checks_outage) =
+            (plan.programs[number].clone(), plan.checks_outage && number == 0);
+        let (markers, hang_up_percent) = (plan.markers, plan.hang_up_percent);
+        ProgramClient::with_task(plan, number, rng, |session| {
+            Runner { session, markers, hang_up_percent, last_marker: 0 }.run(program, checks_outage)
+        })
+    }
+
+    /// Creates a client that runs `work` with a session that has the options of `plan`.
+    pub fn with_task<F: Future<Output = Result<(), Problem>> + 'static>(
+        plan: &SqlPlan,
+        number: usize,
+        rng: Rng,
+        work: impl FnOnce(Session) -> F,
+    ) -> ProgramClient {
         let namespace = Namespace::numbered(number as u64);
         let history = ProgramHistory { namespace, events: Vec::new() };
         let link = Link { view: ClusterView::default(), input: None, actions: Vec::new(), history };
         let link = Rc::new(RefCell::new(link));
-        let session = Session::new(link.clone(), plan, rng);
-        let runner = Runner {
-            session,
-            markers: plan.markers,
-            hang_up_percent: plan.hang_up_percent,
-            last_marker: 0,
-        };
-        let task = runner.run(plan.programs[number].clone(), plan.checks_outage && number == 0);
+        let task = work(Session::new(link.clone(), plan, rng));
         ProgramClient { link, task: Some(Box::pin(task)) }
     }
 

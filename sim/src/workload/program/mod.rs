@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use client::ProgramClient;
 pub use history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-pub use session::{ClusterView, Input, Problem};
+pub use session::{ClusterView, Input, Interruption, Problem, SECOND_NS, Session};
 
 /// The generated programs of a plan, and the way in which their clients run them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -39,6 +39,8 @@ pub enum Input {
     Timer,
     Opened,
     Bytes(Bytes),
+    /// The encoded response to the HTTP request with this number.
+    Http(u32, Bytes),
     Closed,
 }
 
@@ -62,6 +64,8 @@ pub enum Problem {
     Unavailable(String),
     /// The cluster sent something that is wrong whatever its state.
     Wrong(String),
+    /// A plugin broke an invariant of its test.
+    Violation(String),
 }
 
 /// The reason why a request has no reply that the oracle could judge.
@@ -92,6 +96,10 @@ pub struct Retries {
 pub struct Session {
     link: Rc<RefCell<Link>>,
     pub namespace: Namespace,
+    /// The statement that runs first on each connection.
+    pub setup: Request,
+    /// The number of the HTTP request whose response is awaited. Other responses are late.
+    awaited_http: u32,
     /// The only instance to connect to, or `None` for any.
     pub pinned_node: Option<u16>,
     connection: Option<PgClient>,
@@ -111,6 +119,8 @@ impl Session {
         let namespace = link.borrow().history.namespace.clone();
         Session {
             link,
+            setup: namespace.session_setup(),
+            awaited_http: 0,
             namespace,
             pinned_node: None,
             connection: None,
@@ -163,6 +173,7 @@ impl Session {
             let mut link = self.link.borrow_mut();
             match link.input.take() {
                 Some(Input::Timer) if link.view.now_ns >= deadline_ns => Poll::Ready(None),
+                Some(Input::Http(number, _)) if number != self.awaited_http => Poll::Pending,
                 Some(Input::Timer) | None => Poll::Pending,
                 input => Poll::Ready(input),
             }
@@ -193,6 +204,24 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Sends an encoded HTTP request to a random instance. Returns the response, unless it is late.
+    pub async fn http(&mut self, message: Vec<u8>) -> Result<Option<Bytes>, Problem> {
+        let node = self.nodes.choose(&self.view().reachable).copied().unwrap_or_default();
+        self.act(ClientAction::Http { node, number: self.awaited_http, message });
+        let (deadline_ns, mut response) = (self.set_timer(self.reply_timeout_ns), None);
+        while response.is_none()
+            && let Some(input) = self.input(deadline_ns).await
+        {
+            match input {
+                Input::Http(_, message) => response = Some(message),
+                Input::Bytes(bytes) => self.receive(bytes)?,
+                _ => self.connection = None,
+            }
+        }
+        self.awaited_http += 1;
+        Ok(response)
     }
 
     /// Waits for a random think time, unless the fault phase is over.
@@ -284,7 +313,7 @@ impl Session {
         let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));
         // An instance that cannot confirm that its catalog is current says so in a notice.
         let is_current = self.connection.as_ref().is_some_and(|c| c.startup_notices().is_empty());
-        let setup = self.namespace.session_setup();
+        let setup = self.setup.clone();
         Ok(is_ready && is_current && self.send(&setup).await?.is_ok_and(|r| r.error.is_none()))
     }
 

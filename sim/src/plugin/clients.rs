@@ -1,0 +1,294 @@
+//! The clients of a plugin's test.
+//!
+//! The installer runs before the faults. During them, workers send the test's requests and a checker
+//! evaluates its invariants, while an operator upgrades and reconfigures the plugin. Afterward, the
+//! operator checks the eventual conditions and disables the plugin, so that the instances must
+//! release all that it held.
+
+use std::rc::Rc;
+
+use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
+use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec};
+use basalt_core::runtime::Rng;
+use basalt_core::types::{quote_identifier, quote_literal};
+use basalt_sqlgen::program::{Reply, Request};
+
+use crate::workload::program::{
+    Interruption, Markers, Problem, ProgramClient, SECOND_NS, Session, SqlPlan,
+};
+
+const WORKERS: u64 = 4;
+/// The interval at which invariants are evaluated.
+const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
+/// The time within which an eventual condition must hold.
+const EVENTUALLY_NS: u64 = 60 * SECOND_NS;
+/// The classes of the errors that a plugin may return to any request.
+const OWN_ERROR_CLASSES: [&str; 3] = ["22", "23", "P0"];
+
+type Outcome = Result<(), Problem>;
+
+/// A session, and the test that it is part of. The operator waits until all other clients have
+/// dropped their references to the test.
+struct Tester {
+    session: Session,
+    spec: Rc<SimulationSpec>,
+}
+
+/// Returns the client that installs and enables the plugin, and runs the setup scripts.
+pub fn installer(spec: &SimulationSpec, rng: Rng) -> ProgramClient {
+    client(&Rc::new(spec.clone()), rng, Tester::install)
+}
+
+/// Returns the clients of the fault phase, which lasts `chaos_ms`.
+pub fn workload(spec: &SimulationSpec, chaos_ms: u64, rng: &Rng) -> Vec<ProgramClient> {
+    let spec = &Rc::new(spec.clone());
+    let worker = |number| {
+        client(spec, rng.fork(&format!("worker/{number}")), move |tester| tester.work(number))
+    };
+    let mut clients: Vec<_> = (1..=WORKERS).map(worker).collect();
+    clients.push(client(spec, rng.fork("checker"), Tester::check));
+    clients.push(client(spec, rng.fork("operator"), |tester| tester.operate(chaos_ms * 1_000_000)));
+    clients
+}
+
+fn client<F: Future<Output = Outcome> + 'static>(
+    spec: &Rc<SimulationSpec>,
+    mut rng: Rng,
+    work: impl FnOnce(Tester) -> F,
+) -> ProgramClient {
+    let options = SqlPlan {
+        without: Vec::new(),
+        markers: Markers::None,
+        checks_outage: false,
+        reads_from_followers: false,
+        uses_extended_protocol: rng.below(2) == 0,
+        think_us: 10_000,
+        reply_timeout_ms: if spec.has_faults { 2_500 } else { 60_000 },
+        hang_up_percent: 0,
+        programs: Vec::new(),
+    };
+    ProgramClient::with_task(&options, 0, rng, |mut session| {
+        session.setup.text = "reset search_path".to_owned();
+        work(Tester { session, spec: spec.clone() })
+    })
+}
+
+/// Replaces `$0`, `$1` and so on in `text` with `arguments`.
+fn fill(text: &str, arguments: &[i64]) -> String {
+    let replace = |text: String, (number, value): (usize, &i64)| {
+        text.replace(&format!("${number}"), &value.to_string())
+    };
+    arguments.iter().enumerate().rev().fold(text.to_owned(), replace)
+}
+
+impl Tester {
+    fn request(&self, text: &str) -> Request {
+        let purpose = basalt_sqlgen::program::Purpose::MultiStatement;
+        Request { text: text.to_owned(), purpose, ..self.session.setup.clone() }
+    }
+
+    /// Runs `sql` until it has a definite reply, which must not be an error.
+    async fn run(&mut self, sql: &str) -> Result<Reply, Problem> {
+        match self.session.insist(self.request(sql)).await?.reply {
+            Ok(reply) if reply.error.is_none() => Ok(reply),
+            reply => Err(Problem::Violation(format!(
+                "{sql} failed with: {}",
+                reply.map_or_else(|reason| reason, |reply| reply.to_string())
+            ))),
+        }
+    }
+
+    /// Runs `ALTER PLUGIN name {action}`. Under faults, it is repeated after any error, because a
+    /// callback may have failed for lack of a leader.
+    async fn alter(&mut self, action: &str) -> Outcome {
+        let sql = format!("ALTER PLUGIN {} {action}", quote_identifier(&self.spec.plugin));
+        match self.spec.has_faults {
+            true => self.session.require(&self.request(&sql)).await.map(drop),
+            false => self.run(&sql).await.map(drop),
+        }
+    }
+
+    async fn set(&mut self, version: &str, key: &str, value: &str) -> Outcome {
+        let key: Vec<String> = key.splitn(2, '.').map(quote_identifier).collect();
+        self.alter(&format!("{version} SET {} = {}", key.join("."), quote_literal(value))).await
+    }
+
+    /// Installs `version`, and places its services in all tiers.
+    async fn deploy(&mut self, version: &str, settings: &[(String, String)]) -> Outcome {
+        let (name, literal) =
+            (quote_identifier(&self.spec.plugin), quote_literal(&self.spec.plugin));
+        self.run(&format!("CREATE PLUGIN IF NOT EXISTS {name} {version}")).await?;
+        for (key, value) in settings {
+            self.set(version, key, value).await?;
+        }
+        self.alter(&format!("MIGRATE TO {version}")).await?;
+        let unplaced = format!(
+            "SELECT format('ADD SERVICE %I TO TIER %I', s.name, t.name) FROM _pico_service s, _pico_tier t \
+             WHERE s.plugin_name = {literal} AND s.version = '{version}' ORDER BY 1"
+        );
+        for action in self
+            .run(&unplaced)
+            .await?
+            .results
+            .into_iter()
+            .flat_map(|result| result.rows)
+            .flatten()
+            .flatten()
+        {
+            self.alter(&format!("{version} {action}")).await?;
+        }
+        self.alter(&format!("{version} ENABLE")).await
+    }
+
+    async fn install(mut self) -> Outcome {
+        // There are no faults yet.
+        let spec = std::mem::take(Rc::make_mut(&mut self.spec));
+        self.spec = Rc::new(SimulationSpec { has_faults: false, ..spec.clone() });
+        self.deploy(spec.upgrade_from.as_ref().unwrap_or(&spec.version), &spec.settings).await?;
+        for script in &spec.setup {
+            self.run(script).await?;
+        }
+        self.session.close();
+        Ok(())
+    }
+
+    async fn work(mut self, worker: u64) -> Outcome {
+        let spec = self.spec.clone();
+        let mut unique = worker as i64 * 1_000_000;
+        while !self.session.view().is_after_faults
+            && let Some(client) = self.session.rng.choose(&spec.clients)
+        {
+            unique += 1;
+            let mut arguments = vec![unique];
+            for range in &client.arguments {
+                let offset =
+                    self.session.rng.below(range.end().abs_diff(*range.start()).saturating_add(1));
+                arguments.push(range.start().wrapping_add_unsigned(offset));
+            }
+            if self.send(client, &fill(&client.text, &arguments)).await?
+                && let Some(check) = &client.check
+            {
+                self.assert(&fill(check, &arguments)).await?;
+            }
+            self.session.think().await?;
+        }
+        self.session.close();
+        Ok(())
+    }
+
+    /// Sends a request once, and returns whether it is known to have succeeded.
+    async fn send(&mut self, client: &ClientSpec, text: &str) -> Result<bool, Problem> {
+        let (is_allowed, reason) = match &client.method {
+            Some(method) => {
+                let request = HttpRequest {
+                    method: method.clone(),
+                    target: text.to_owned(),
+                    ..HttpRequest::default()
+                };
+                match self
+                    .session
+                    .http(encode(&request))
+                    .await?
+                    .and_then(|message| decode(&message))
+                {
+                    Some(HttpResponse { status: status @ ..500, .. }) => return Ok(status < 300),
+                    Some(HttpResponse { status, body, .. }) => (
+                        status > 500 && self.spec.has_faults,
+                        format!("{status} {}", String::from_utf8_lossy(&body)),
+                    ),
+                    None => (self.spec.has_faults, "no response".to_owned()),
+                }
+            }
+            None => {
+                self.session.connect().await?;
+                let request = Request { text: text.to_owned(), ..self.session.setup.clone() };
+                match self.session.send(&request).await? {
+                    Ok(reply) => {
+                        let Some(code) = reply.sqlstate() else { return Ok(true) };
+                        let is_expected =
+                            self.spec.expected_errors.iter().any(|known| known == code);
+                        (
+                            is_expected
+                                || OWN_ERROR_CLASSES.iter().any(|class| code.starts_with(class)),
+                            reply.to_string(),
+                        )
+                    }
+                    Err(Interruption { reason, .. }) => (self.spec.has_faults, reason),
+                }
+            }
+        };
+        if is_allowed {
+            Ok(false)
+        } else {
+            Err(Problem::Violation(format!("{text} failed with: {reason}")))
+        }
+    }
+
+    async fn holds(&mut self, query: &str) -> Result<bool, Problem> {
+        Ok(self.run(query).await?.value() == Some("t"))
+    }
+
+    async fn assert(&mut self, query: &str) -> Outcome {
+        if self.holds(query).await? {
+            Ok(())
+        } else {
+            Err(Problem::Violation(format!("not true: {query}")))
+        }
+    }
+
+    async fn assert_invariants(&mut self) -> Outcome {
+        for query in &self.spec.clone().always {
+            self.assert(query).await?;
+        }
+        Ok(())
+    }
+
+    async fn check(mut self) -> Outcome {
+        while !self.session.view().is_after_faults {
+            self.assert_invariants().await?;
+            self.session.sleep(CHECK_INTERVAL_NS).await?;
+        }
+        self.session.close();
+        Ok(())
+    }
+
+    async fn pause(&mut self, longest_ns: u64) -> Outcome {
+        let pause_ns = self.session.rng.below(longest_ns);
+        self.session.sleep(pause_ns).await
+    }
+
+    async fn operate(mut self, chaos_ns: u64) -> Outcome {
+        let spec = SimulationSpec::clone(&self.spec);
+        if spec.upgrade_from.is_some() {
+            self.pause(chaos_ns / 3).await?;
+            self.deploy(&spec.version, &[]).await?;
+        }
+        for (key, value) in &spec.reconfigurations {
+            self.pause(chaos_ns / 4 / spec.reconfigurations.len() as u64).await?;
+            self.set(&spec.version, key, value).await?;
+        }
+        if let Some(previous) =
+            spec.upgrade_from.as_ref().filter(|_| self.session.rng.below(2) == 0)
+        {
+            self.pause(chaos_ns / 4).await?;
+            self.alter(&format!("{previous} ENABLE")).await?;
+        }
+        let test = Rc::downgrade(&self.spec);
+        self.session
+            .wait_until(|view| view.healthy_since_ns.is_some() && test.strong_count() == 1)
+            .await?;
+        let deadline_ns = self.session.now_ns() + EVENTUALLY_NS;
+        for query in &spec.eventually {
+            while self.session.now_ns() < deadline_ns && !self.holds(query).await? {
+                self.session.sleep(2 * CHECK_INTERVAL_NS).await?;
+            }
+            self.assert(query).await?;
+        }
+        self.assert_invariants().await?;
+        for version in spec.upgrade_from.iter().chain([&spec.version]) {
+            self.alter(&format!("{version} DISABLE")).await?;
+        }
+        self.session.close();
+        Ok(())
+    }
+}
