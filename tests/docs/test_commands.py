@@ -72,3 +72,11 @@ def test_shell_examples_succeed(document, tmp_path):
     remaining = iter(lines(output))
     for line in lines("".join(expected for _, expected in shell)):
         assert line in remaining, f"{line!r} is missing or out of order in:\n{output}"
+
+
+@pytest.mark.optional  # It compiles a project and its dependencies from scratch.
+@pytest.mark.needs("psql", "curl", "cargo")
+def test_plugin_guide_succeeds(tmp_path, monkeypatch):
+    monkeypatch.setenv("BASALT_SDK", str(ROOT / "sdk"))
+    monkeypatch.setenv("BASALT_SEED", "0")
+    test_shell_examples_succeed("docs/plugins.md", tmp_path)

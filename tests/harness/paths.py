@@ -14,3 +14,8 @@ def server_binary(profile="release"):
 def simulator_binary():
     """Returns $BASALT_SIM if it is set, and otherwise the release build of the simulator."""
     return pathlib.Path(os.environ.get("BASALT_SIM", ROOT / "target/release/basalt-sim")).absolute()
+
+
+def plugin_library(name, profile="debug"):
+    """Returns the library of a plugin of the workspace, which `cargo test` builds in `deps`."""
+    return ROOT / "target" / profile / "deps" / f"lib{name}.so"

@@ -78,6 +78,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "process",
             "status",
             "demo",
+            "plugin",
             "run",
         ],
         exceptions: &[],
@@ -90,6 +91,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "plan",
             "faults",
             "workload",
+            "plugin",
             "node",
             "check",
             "disk",
@@ -107,6 +109,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "determinism",
             "replay",
             "sweep",
+            "interpose",
         ],
         // A plan is plain data that refers to the types of faults and operations.
         exceptions: &[
