@@ -165,7 +165,8 @@ impl<N: Node> World<'_, N> {
         self.check_recovery();
         match self.phase {
             Phase::Setup if all_done && self.is_formed() && self.is_balanced() => {
-                if !self.start_plugin_installer() {
+                let is_installing = self.start_plugin_installer();
+                if !is_installing {
                     self.begin_chaos();
                 }
             }

@@ -544,7 +544,7 @@ fn describe_procedure(def: &FunctionDef, row: &mut [Datum]) {
         }));
     }
     if let Some(route) = &def.route_by {
-        row[28] = array([text(format!("{ROUTE_BY}={route}"))].into_iter());
+        row[28] = array([text(format!("{ROUTE_BY}={route}"))]);
     }
 }
 
