@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use basalt_base::limits;
 use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
+use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::group::GroupTiming;
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_pgwire::scram;
@@ -27,12 +28,29 @@ pub struct Config {
     pub instance_name: Option<String>,
     pub replicaset_name: Option<String>,
     pub tier: String,
-    /// The replication factor of the default tier. Used only when bootstrapping a cluster.
+    /// The tiers that the cluster must have, which are added if it lacks them.
+    #[serde(default)]
+    pub tiers: TierDefinitions,
+    /// The replication factor of the default tier, unless `tiers` has one. Used only when
+    /// bootstrapping a cluster.
     pub replication_factor: u8,
     /// The instance's failure domain labels. Keys are uppercase.
     pub failure_domain: BTreeMap<String, String>,
     pub limits: Limits,
     pub times: Times,
+}
+
+impl Config {
+    /// Returns the definitions of the tiers of a cluster that this instance bootstraps.
+    pub fn bootstrap_tiers(&self) -> TierDefinitions {
+        let mut tiers = self.tiers.clone();
+        let own = tiers.entry(self.tier.clone()).or_default();
+        own.replication_factor.get_or_insert(self.replication_factor);
+        if own.arbiter != Some(true) {
+            own.bucket_count.get_or_insert(self.limits.buckets);
+        }
+        tiers
+    }
 }
 
 /// The resource limits of an instance.
@@ -89,7 +107,8 @@ pub struct Limits {
     /// The approximate number of rows that a leader examines for one page of a remote scan, at
     /// least 1.
     pub page_rows: usize,
-    /// The number of buckets in the default tier. Used only when bootstrapping a cluster.
+    /// The number of buckets in the default tier, unless [`Config::tiers`] has one. Used only when
+    /// bootstrapping a cluster.
     pub buckets: u16,
 }
 

@@ -26,10 +26,11 @@ use crate::config::Config;
 use crate::membership::phase::Phase;
 use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown};
 use crate::plugin;
-use crate::rebalance::{destination, handover};
+use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;
 use crate::replication::snapshot::{install, send};
 use crate::rpc::message::{Body, JoinReply, Msg, Response, ResponseKind};
+use crate::rpc::relay_state::Interest;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, deadlocks, in_doubt};
 
@@ -176,6 +177,7 @@ impl Instance {
             in_doubt::advance(&self.state);
             crate::ddl::decision::advance(&self.state);
             deadlocks::advance(&self.state);
+            founding::advance(&self.state);
             handover::advance(&self.state);
             destination::advance(&self.state);
             crate::governor::driver::advance(&self.state);
@@ -275,6 +277,7 @@ impl Instance {
             Body::Report(report) => {
                 if state.is_member(report.from, &from) {
                     state.learn_address(report.from, &from);
+                    state.rpc.reachability.watch(report.from, Interest::Active, state.now.mono);
                     state.record_report(report);
                 }
             }
@@ -334,10 +337,13 @@ impl State {
         message: basalt_consensus::raft::Message,
     ) {
         let idle = matches!(self.phase, Phase::Booting | Phase::Joining | Phase::Damaged);
-        if message.to() != self.instance_id() || idle {
+        if message.to().host() != self.instance_id() || idle {
             return;
         }
-        self.learn_address(message.from(), from);
+        self.learn_address(message.from().host(), from);
+        if message.to().is_witness() {
+            return self.on_witness_message(group, message);
+        }
         if let Some(offer) = message.snapshot() {
             install::on_snapshot_offer(shared, self, group, offer, message);
             return;
@@ -385,6 +391,7 @@ impl State {
                 .flatten()
         {
             group.report_unreachable(id);
+            group.report_unreachable(id.as_witness());
         }
     }
 

@@ -6,6 +6,7 @@ pub use crate::membership::phase::Phase;
 
 use crate::ddl::state::DecisionState;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::Rc;
 
@@ -39,7 +40,9 @@ use crate::query::state::QueryState;
 use crate::rebalance::bucket_map::BucketMap;
 use crate::replication::ring_replica::RingReplica;
 use crate::replication::state::ReplicationState;
+use crate::replication::witness::Witness;
 use crate::rpc::message::{Body, BootId, Envelope, Msg, RequestKind, ResponseKind};
+use crate::rpc::relay_state::Interest;
 use crate::rpc::state::RpcState;
 use crate::term_scoped::TermScoped;
 use crate::timers::Timers;
@@ -85,6 +88,8 @@ pub struct State {
     pub memory_sample: MemorySample,
     pub ring: Option<RingReplica>,
     pub shard: Option<ShardReplica>,
+    /// The replica sets in which this instance, as an arbiter, is a witness.
+    pub witnesses: BTreeMap<GroupId, Witness>,
     /// The bucket-to-replica-set map, as of the end of the last turn.
     pub bucket_map: Rc<BucketMap>,
     pub rpc: RpcState,
@@ -115,6 +120,8 @@ struct RaftBatch {
 
 /// The size of log entries, in bytes, at which a Raft batch is full.
 const RAFT_BATCH_BYTES: usize = 256 << 10;
+/// The number of recent batches that a message can join. A ring leader has thousands per turn.
+const RAFT_BATCHES_SEARCHED: usize = 16;
 
 impl State {
     pub fn new(
@@ -154,6 +161,7 @@ impl State {
             phase: Phase::Booting,
             ring: None,
             shard: None,
+            witnesses: BTreeMap::new(),
             bucket_map: Rc::default(),
             rpc: RpcState::new(boot),
             membership: MembershipState::default(),
@@ -261,12 +269,13 @@ impl State {
     /// Sends a message to the instance `to`. Returns `false` if its address is unknown.
     pub fn send_to(&mut self, to: InstanceId, lane: Lane, body: Body) -> bool {
         let Some(address) = self.address_of(to) else { return false };
+        self.rpc.reachability.watch(to, Interest::Active, self.now.mono);
         self.send(address, lane, body);
         true
     }
 
     pub fn address_of(&self, id: InstanceId) -> Option<PeerAddr> {
-        if let Some(address) = self.rpc.addresses.get(&id) {
+        if let Some(address) = self.rpc.addresses.get(id) {
             return Some(address.clone());
         }
         let known = self.ring.as_ref()?.state.instances.get(&id)?;
@@ -289,21 +298,16 @@ impl State {
     /// that case `id` lost its data and rejoined as the newer instance, so the information is
     /// stale.
     pub fn learn_address(&mut self, id: InstanceId, address: &PeerAddr) {
-        if self.rpc.addresses.get(&id) == Some(address) {
-            return;
+        match self.rpc.addresses.instance_at(address) {
+            Some(other) if other == id || other > id && self.rpc.reachability.hears(other) => {}
+            _ => self.rpc.addresses.insert(id, address.clone()),
         }
-        let is_newer = |other: &InstanceId| *other > id && self.rpc.reachability.hears(*other);
-        if self.rpc.addresses.iter().any(|(other, at)| at == address && is_newer(other)) {
-            return;
-        }
-        self.rpc.addresses.retain(|_, at| at != address);
-        self.rpc.addresses.insert(id, address.clone());
     }
 
     /// Returns the ID of the instance at `address`, if it is known.
     pub fn instance_at(&self, address: &PeerAddr) -> Option<InstanceId> {
-        if let Some((id, _)) = self.rpc.addresses.iter().find(|(_, a)| *a == address) {
-            return Some(*id);
+        if let Some(id) = self.rpc.addresses.instance_at(address) {
+            return Some(id);
         }
         let ring = &self.ring.as_ref()?.state;
         let mut members = ring.instances.values().filter(|i| i.is_member());
@@ -317,8 +321,9 @@ impl State {
             return;
         }
         for message in messages {
-            let (to, bytes) = (message.to(), message.entry_bytes());
-            match self.raft_batches.iter_mut().rev().find(|batch| batch.to == to) {
+            let (to, bytes) = (message.to().host(), message.entry_bytes());
+            let mut recent = self.raft_batches.iter_mut().rev().take(RAFT_BATCHES_SEARCHED);
+            match recent.find(|batch| batch.to == to) {
                 Some(batch) if batch.entry_bytes < RAFT_BATCH_BYTES => {
                     batch.entry_bytes += bytes;
                     batch.messages.push((group, message));

@@ -104,6 +104,7 @@ impl State {
         self.transactions.locks.continue_releasing();
         self.abort_orphaned_intents();
         self.sync_schema();
+        self.sync_degraded_writes();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {
@@ -121,7 +122,7 @@ impl State {
         }
     }
 
-    /// Runs one round of Raft for both groups. Returns whether another round may make progress.
+    /// Runs one round of Raft for all groups. Returns whether another round may make progress.
     pub fn drive_groups(&mut self) -> bool {
         if matches!(self.phase, Phase::Damaged | Phase::Stopped) {
             return false;
@@ -130,9 +131,14 @@ impl State {
         let ring = self.drive_ring();
         self.commit_read_indexes();
         let shard = self.drive_shard();
+        if let Some(shard) = &mut self.shard {
+            let (group, released) = (shard.group.id(), shard.group.take_witness_messages());
+            self.send_raft(group, released);
+        }
+        let witnesses = self.drive_witnesses();
         self.confirm_read_indexes();
         self.drop_staged();
-        ring || shard
+        ring || shard || witnesses
     }
 
     /// Notifies Raft of newly durable `Ready`s, and sends the messages that were waiting for them.
@@ -157,11 +163,14 @@ impl State {
         let now = self.now.mono;
         let soon = now + self.config.times.group.election_timeout();
         let later = now + self.config.times.leader_wait_timeout / PROPOSAL_GRACE_DIVISOR;
+        let before = self.bucket_map.ring_index();
         if let Some(ring) = &self.ring {
             BucketMap::refresh(&mut self.bucket_map, &ring.state);
         }
         let routes = self.bucket_map.clone();
-        for group in [GroupId::RING].iter().chain(routes.groups()).copied() {
+        // The leaders of other replica sets are known only from the ring.
+        let others = (routes.ring_index() != before).then(|| routes.groups()).into_iter().flatten();
+        for group in [GroupId::RING, self.own_group()].into_iter().chain(others.copied()) {
             let leader = self.leader_of(group);
             if let Some(leader) = leader
                 && self.rpc.leaders.insert(group, leader) != Some(leader)

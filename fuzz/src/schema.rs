@@ -60,7 +60,10 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         primary_key: vec![0],
         primary_key_name: format!("{name}_pkey"),
         primary_key_id: IndexId(id + 1),
-        distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+        distribution: Distribution::Sharded {
+            columns: vec![0],
+            tier: basalt_core::types::schema::TierRef::default_tier(3_000),
+        },
         has_default_distribution_key: true,
         global_indexes: Vec::new(),
         engine: Engine::Memtx,

@@ -225,6 +225,17 @@ fn instance_uuid(text: &str) -> Result<Uuid, &'static str> {
         .map_err(|_| "expected a UUID from `basalt status`; use --replicaset for a replica set")
 }
 
+/// A predefined cluster of `basalt demo`.
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+pub enum DemoTopology {
+    /// Two replica sets, each with one instance in each of three data centers
+    ThreeDc,
+    /// Two replica sets in two data centers, and an arbiter in a third
+    Arbiter,
+    /// The tiers hot, cold and compute in three data centers
+    Tiers,
+}
+
 /// The arguments of `basalt demo`.
 #[derive(Args, Debug)]
 pub struct DemoArguments {
@@ -234,6 +245,9 @@ pub struct DemoArguments {
     /// Number of replicas of each row, from 1 to 9. Defaults to 3, or to --nodes if that is smaller
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub replication_factor: Option<u8>,
+    /// Start a predefined cluster with several data centers
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "replication_factor"])]
+    pub topology: Option<DemoTopology>,
     /// Directory in which to keep the cluster's data between runs. Defaults to a temporary
     /// directory that is deleted on exit
     #[arg(long, value_name = "DIR")]

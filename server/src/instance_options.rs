@@ -19,6 +19,8 @@ const INSTANCE_DIRS_MAX: usize = 256;
 /// The configuration of one instance in this process.
 #[derive(Clone, Debug)]
 pub struct InstanceOptions {
+    /// The position among the instances of the process, from 0.
+    pub number: usize,
     pub data_dir: PathBuf,
     /// The directory that holds the files of plugins.
     pub share_dir: PathBuf,
@@ -125,12 +127,14 @@ fn instance_options(
         instance_name,
         replicaset_name: options.replicaset_name.clone(),
         tier: options.tier.clone(),
+        tiers: options.tiers.clone(),
         replication_factor: options.init_replication_factor,
         failure_domain: options.failure_domain.clone(),
         limits,
         times: basalt_core::Times::production(),
     };
     Ok(InstanceOptions {
+        number: k,
         data_dir,
         address,
         core: options.cores.get(k).copied(),

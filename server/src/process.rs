@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::mpsc;
+use std::sync::{Arc, LazyLock, Once, mpsc};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -24,10 +24,14 @@ use crate::instance_options::InstanceOptions;
 /// Maximum time for the instances to transfer leadership and shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
+static PREPARATION: Once = Once::new();
+static MEMORY: LazyLock<Arc<ProcessMemory>> =
+    LazyLock::new(|| ProcessMemory::new(allocator::memory_usage));
+
 /// The reason that an instance stopped, or the error that prevented it from starting.
 pub type Outcome = Result<StopReason, StartError>;
 
-/// The running instance threads of this process.
+/// The running threads of instances that exchange messages in memory.
 pub struct Process {
     threads: Vec<InstanceThread>,
     running: usize,
@@ -41,18 +45,15 @@ impl Process {
     /// once all instances are listening. `tls` is their reloadable TLS configuration, or `None` to
     /// disable TLS.
     pub fn start(all: Vec<InstanceOptions>, tls: Option<&watch::Receiver<Tls>>) -> Result<Process> {
-        raise_open_files_limit();
+        PREPARATION.call_once(prepare_process);
         let addresses: Vec<_> =
             all.iter().map(|options| PeerAddr::new(options.address.to_string())).collect();
         let (sender, mut outcomes) = channel::unbounded_channel();
         let mut starting = Vec::new();
-        let memory = ProcessMemory::new(allocator::memory_usage);
-        for (number, (mut options, neighbors)) in
-            all.into_iter().zip(Neighbors::connect(&addresses)).enumerate()
-        {
+        for (mut options, neighbors) in all.into_iter().zip(Neighbors::connect(&addresses)) {
             let data_dir = DataDir::lock(&options.data_dir)?;
-            options.reactor.memory = Some(memory.clone());
-            let name = format!("basalt-{number}");
+            options.reactor.memory = Some(MEMORY.clone());
+            let name = format!("basalt-{}", options.number);
             let recording = options.record.map(|directory| new_recording(&directory, &name));
             let recording = recording.transpose()?;
             let (send_bound, bound) = mpsc::channel();
@@ -77,12 +78,6 @@ impl Process {
             }
             threads.push(thread);
         }
-        if probe::PRESENT {
-            tracing::warn!(
-                "this binary contains the simulator's planted bugs (disabled) because it was built with \
-                 the simulator; use `cargo build --release -p basalt-server` for production"
-            );
-        }
         Ok(Process { running: threads.len(), threads, outcomes, bound: all_bound })
     }
 
@@ -99,6 +94,21 @@ impl Process {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Returns the outcome of an instance that has stopped, if there is one.
+    pub fn take_outcome(&mut self) -> Option<Outcome> {
+        self.outcomes.try_recv().ok()
+    }
+
+    /// Shuts down the instances of `all` at the same time. Fails like [`Process::stop`].
+    pub async fn stop_all(all: Vec<Process>) -> Result<()> {
+        all.iter().flat_map(|process| &process.threads).for_each(InstanceThread::request_shutdown);
+        let mut result = Ok(());
+        for process in all {
+            result = result.and(process.stop().await);
+        }
+        result
     }
 
     /// Shuts down all remaining instances. Fails if one of them reports an error or if they do not
@@ -193,6 +203,16 @@ fn with_bound_ports(mut config: Config, bound: &BoundAddresses) -> Config {
     choose(&mut config.pg_address, bound.pg.as_deref());
     choose(&mut config.http_address, bound.http.as_deref());
     config
+}
+
+fn prepare_process() {
+    raise_open_files_limit();
+    if probe::PRESENT {
+        tracing::warn!(
+            "this binary contains the simulator's planted bugs (disabled) because it was built with \
+                 the simulator; use `cargo build --release -p basalt-server` for production"
+        );
+    }
 }
 
 /// Raises the soft limit on open files to the hard limit, because each client connection needs a

@@ -4,9 +4,11 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
+use basalt_core::base::TierBuckets;
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
 use basalt_core::cluster::placement::voter_count;
+use basalt_core::cluster::tiers::TierDefinition;
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::rpc::message::{
@@ -23,7 +25,9 @@ use crate::node::{
     GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
     SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
-use crate::plan::{BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, PAGE_ROWS, SLICE_ROWS};
+use crate::plan::{
+    BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, SLICE_ROWS,
+};
 use crate::plugin::SimLoader;
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
 
@@ -31,6 +35,8 @@ use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
 pub struct Basalt<W> {
     instance: Instance,
     replication_factor: usize,
+    tier: NodeTier,
+    has_arbiter: bool,
     /// The size of a WAL segment, in bytes.
     wal_segment: u64,
     wire: PhantomData<W>,
@@ -90,6 +96,8 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         Basalt {
             instance,
             replication_factor: usize::from(identity.replication_factor),
+            tier: identity.tier,
+            has_arbiter: identity.has_arbiter,
             wal_segment,
             wire: PhantomData,
         }
@@ -169,7 +177,11 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     fn bucket_of(identity: &NodeConfig, op: Op) -> Option<BucketId> {
         let (Op::Read { key } | Op::Write { key, .. }) = op else { return None };
         let key = Datum::Int8(key as i64);
-        bucket::bucket_of(&[(SqlType::Int8, &key)], limits(identity).buckets).ok()
+        bucket::bucket_of(
+            &[(SqlType::Int8, &key)],
+            TierBuckets::of_default_tier(limits(identity).buckets),
+        )
+        .ok()
     }
 
     fn encode(msg: &Msg, out: &mut Vec<u8>) {
@@ -337,6 +349,9 @@ impl<W> Inspectable for Basalt<W> {
         self.instance.members(Now::default(), &mut |member| {
             let is_complete = match member.group {
                 GroupId::RING => member.voters == voter_count(instances),
+                _ if member.member.is_witness() => false,
+                _ if self.tier == NodeTier::Arbiter => member.is_voter,
+                _ if self.has_arbiter && !member.has_witness => false,
                 // Every replica set is full except the last, which holds the remaining instances.
                 _ => {
                     let full = instances.min(self.replication_factor);
@@ -382,6 +397,7 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
     } else {
         ("HOST".to_owned(), identity.name.to_uppercase())
     };
+    let (tier, definition) = tier(identity);
     Config {
         pg_address: address.replace(":3301", ":4327"),
         http_address: address.replace(":3301", ":5327"),
@@ -390,11 +406,30 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         cluster_name: None,
         instance_name: None,
         replicaset_name: None,
-        tier: "default".to_owned(),
+        tier: tier.to_owned(),
+        tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
         failure_domain: [domain].into(),
         limits: limits(identity),
         times: times(identity),
+    }
+}
+
+/// Returns the name and the definition of the instance's tier. No instance knows of the others, so each
+/// tier is added to the running cluster.
+fn tier(identity: &NodeConfig) -> (&'static str, TierDefinition) {
+    let with_buckets = |count| TierDefinition {
+        replication_factor: Some(identity.replication_factor),
+        bucket_count: Some(count),
+        ..TierDefinition::default()
+    };
+    match identity.tier {
+        NodeTier::Default => ("default", TierDefinition::default()),
+        NodeTier::Cold => ("cold", with_buckets(limits(identity).buckets + 1)),
+        NodeTier::Compute => ("compute", with_buckets(0)),
+        NodeTier::Arbiter => {
+            ("arbiter", TierDefinition { arbiter: Some(true), ..Default::default() })
+        }
     }
 }
 

@@ -11,6 +11,7 @@
 //! 5. [`sweep`] runs many seeds in parallel, [`shrink`] minimizes a failing plan, [`mutants`]
 //!    plants bugs to verify that the checks detect them, and [`failure_report`] describes a failure.
 //!
+//! [`scale`] runs one fixed scenario on thousands of instances, with a much lighter host.
 //! [`replay`] needs no seed: it replays the recorded inputs of a real instance.
 //!
 //! A running simulation never reads a real clock, a file or unseeded randomness, except that it
@@ -32,6 +33,7 @@ pub mod plugin;
 pub mod queue;
 pub mod replay;
 pub mod run;
+pub mod scale;
 pub mod scenario;
 pub mod shrink;
 pub mod sql_scenario;

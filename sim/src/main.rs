@@ -112,6 +112,15 @@ enum CliCommand {
         #[arg(long)]
         twice: bool,
     },
+    /// Forms a large cluster in three data centers, rebalances it under writes, measures its idle
+    /// traffic and destroys a data center.
+    Scale {
+        /// Number of instances, in replica sets of three.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(6..=10_000))]
+        instances: u16,
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Prints the plan of a seed as JSON.
     Plan {
         #[command(flatten)]
@@ -240,6 +249,10 @@ fn main() -> ExitCode {
         }),
         CliCommand::Plugin { spec, seeds: (from, to), twice } => {
             test_plugin(&spec, from..to, twice)
+        }
+        CliCommand::Scale { instances, seed } => {
+            let result = basalt_sim::scale::run(instances, seed, &|line| print_line!("{line}"));
+            Ok(result.inspect_err(|error| print_line!("FAILED: {error}")).map_or(1, |_| 0))
         }
         CliCommand::Replay { dir } => replay(&dir),
         CliCommand::List => {
@@ -593,8 +606,8 @@ fn print_summary(summary: &SweepSummary, gaps: &[String]) {
             );
         }
     }
-    if let Some(moves) = summary.migrations_line() {
-        print_line!("{moves}");
+    for line in [summary.migrations_line(), summary.outages_line()].into_iter().flatten() {
+        print_line!("{line}");
     }
     print_line!("{}", summary.rates_line());
     print_line!("{}", summary.last_line());

@@ -650,6 +650,7 @@ mod tests {
             nodes: vec![0; nodes],
             replication_factor: nodes as u8,
             latency_us: vec![vec![100]],
+            tiers: Vec::new(),
         }
     }
 

@@ -12,6 +12,7 @@ use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork
 use bytes::Bytes;
 
 use crate::faults::steps::RpcMessage;
+use crate::plan::NodeTier;
 use crate::workload::{ClientProtocol, Op};
 
 /// The configuration of an instance, equivalent to its command line and configuration file.
@@ -25,6 +26,9 @@ pub struct NodeConfig {
     pub peers: Vec<PeerAddr>,
     pub dc: u8,
     pub replication_factor: u8,
+    pub tier: NodeTier,
+    /// Whether the cluster has an arbiter, so that every replica set gets a witness.
+    pub has_arbiter: bool,
     /// Whether every replica set has exactly one member in each data center.
     pub one_in_each_dc: bool,
     /// Whether the instance is configured with itself as its only peer, so that it bootstraps a new

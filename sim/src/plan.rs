@@ -76,6 +76,10 @@ pub const CLIENT_TIMEOUT_MS: &str = "client_timeout_ms";
 /// start, its stores and disks are verified often, and its clients stop when the faults heal.
 pub const DENSE: &str = "dense";
 
+/// The [`Plan::limits`] key for a run in which one site fails, and the clients that stay on an instance
+/// measure the outage.
+pub const SITE_OUTAGE: &str = "site_outage";
+
 /// The timeouts of the instances in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerTimeouts {
@@ -153,9 +157,39 @@ pub struct Topology {
     /// The one-way latency between each pair of data centers, in microseconds. The diagonal is the
     /// latency within a data center.
     pub latency_us: Vec<Vec<u64>>,
+    /// The tier of each instance. Instances beyond the end of the list are in the default tier.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tiers: Vec<NodeTier>,
+}
+
+/// The tier of an instance. All tiers but that of the arbiter have the same replication factor.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeTier {
+    #[default]
+    Default,
+    /// A second tier with buckets, which stores some of the tables.
+    Cold,
+    Compute,
+    /// The tier of one instance, which is alone in its data center.
+    Arbiter,
 }
 
 impl Topology {
+    pub fn tier_of(&self, node: u16) -> NodeTier {
+        self.tiers.get(usize::from(node)).copied().unwrap_or_default()
+    }
+
+    pub fn has_arbiter(&self) -> bool {
+        self.tiers.contains(&NodeTier::Arbiter)
+    }
+
+    /// Returns the number of full replica sets that own buckets once they are balanced.
+    pub fn storage_sets(&self) -> usize {
+        let is_empty = |tier: &&NodeTier| matches!(tier, NodeTier::Compute | NodeTier::Arbiter);
+        (self.nodes.len() - self.tiers.iter().filter(is_empty).count()) / self.replica_set_size()
+    }
+
     pub fn in_dc(&self, dc: u8) -> impl Iterator<Item = u16> + '_ {
         (0u16..).zip(&self.nodes).filter(move |(_, its)| **its == dc).map(|(node, _)| node)
     }
@@ -167,7 +201,7 @@ impl Topology {
     /// Returns whether every replica set can have exactly one member in each data center.
     pub fn has_one_in_each_dc(&self) -> bool {
         let dcs = usize::from(self.dcs());
-        dcs == self.replica_set_size() && self.nodes.len().is_multiple_of(dcs)
+        self.has_arbiter() || dcs == self.replica_set_size() && self.nodes.len().is_multiple_of(dcs)
     }
 
     /// Returns whether the cluster has more than one replica set.
@@ -185,6 +219,9 @@ impl Topology {
     /// A group of 2f + 1 or 2f + 2 members tolerates f failures. The smallest replica set
     /// determines the result, because any instance may end up in it, depending on the join order.
     pub fn tolerated_failures(&self) -> usize {
+        if self.has_arbiter() {
+            return 1;
+        }
         let rest = self.nodes.len() % self.replica_set_size();
         let smallest = if rest == 0 { self.replica_set_size() } else { rest };
         (smallest - 1) / 2
@@ -297,6 +334,7 @@ impl Plan {
             (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
             (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
             (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),
+            (SetupOption::ColdTables, self.topology.tiers.contains(&NodeTier::Cold)),
             (SetupOption::MovingBuckets, self.limits.contains_key(MOVES_BUCKETS)),
             (SetupOption::ImpatientMoves, self.limits.contains_key(IMPATIENT_MOVES)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
@@ -355,8 +393,13 @@ mod tests {
     fn smallest_replica_set_determines_tolerated_failures() {
         let tolerated = |instances: usize, factor: u8| {
             let nodes = vec![0; instances];
-            Topology { nodes, replication_factor: factor, latency_us: vec![vec![100]] }
-                .tolerated_failures()
+            Topology {
+                nodes,
+                replication_factor: factor,
+                latency_us: vec![vec![100]],
+                tiers: Vec::new(),
+            }
+            .tolerated_failures()
         };
         assert_eq!([1, 2, 3, 4, 5].map(|n| tolerated(n, n as u8)), [0, 0, 1, 1, 2]);
         assert_eq!([4, 5, 6, 7].map(|n| tolerated(n, 3)), [0, 0, 1, 0]);

@@ -7,7 +7,7 @@ use basalt_core::runtime::Rng;
 use basalt_core::runtime::probe::{self, Canary};
 
 use crate::basalt::{Basalt, SubjectProtocol};
-use crate::check::{Check, ErrorCauses, Failure, Waiver, Waivers, check_history};
+use crate::check::{Check, ErrorCauses, Failure, Waiver, Waivers, check_history, site_outage};
 use crate::faults::FaultCounts;
 use crate::node::Node;
 use crate::oracle;
@@ -34,6 +34,8 @@ pub struct Verdict {
     pub simulated_ns: u64,
     /// The number of client operations that succeeded.
     pub acknowledged: u64,
+    /// The outage that the loss of a site caused, if the plan measures one.
+    pub outage_ns: Option<u64>,
     /// The number of times that each kind of fault took effect.
     pub coverage: FaultCounts,
     pub history: History,
@@ -137,6 +139,8 @@ fn run_node<'a, N: Node>(
     if finished.failure.is_none() {
         finished.failure = check_history(&finished.history, &waivers, causes.as_ref());
     }
+    let outage_ns = site_outage::measure(plan, &finished.history, finished.chaos_start_ns);
+    finished.failure = finished.failure.or_else(|| outage_ns.and_then(site_outage::check));
     let mut marks = probe::marks_reached();
     probe::begin_run(Vec::new(), None);
     check_programs(plan, &mut finished, &mut marks);
@@ -149,6 +153,7 @@ fn run_node<'a, N: Node>(
         simulated_ns: finished.simulated_ns,
         acknowledged: finished.history.ok_count()
             + finished.programs.iter().map(ProgramHistory::committed_count).sum::<u64>(),
+        outage_ns,
         coverage: finished.coverage,
         history: finished.history,
         programs: finished.programs,

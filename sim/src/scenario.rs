@@ -32,6 +32,7 @@
 //! - In some seeds of `net`, `disk`, `clock`, `dc3` and `everything`, only a quorum of the
 //!   instances is healed, and the others stay faulty.
 
+mod arbiter;
 mod follower_reads;
 mod hot;
 mod plugin;
@@ -278,6 +279,16 @@ pub const SCENARIOS: &[Scenario] = &[
         "hot-recovery",
         hot::Stress::Recovery,
         "contention on one invariant while one of two replicas loses its disk",
+    ),
+    Scenario::hot(
+        "hot-tiers",
+        hot::Stress::Tiers,
+        "contention on one invariant across tiers, with bucket migrations and faults at commit steps",
+    ),
+    Scenario::hot(
+        "hot-arbiter",
+        hot::Stress::Arbiter,
+        "contention on one invariant in two data centers with an arbiter, while sites fail",
     ),
 ];
 
@@ -750,6 +761,7 @@ fn generate_topology(shape: Shape, rng: &mut Rng) -> Topology {
         nodes: (0..count).map(|k| (k % dcs) as u8).collect(),
         replication_factor: factor as u8,
         latency_us,
+        tiers: Vec::new(),
     }
 }
 

@@ -156,7 +156,10 @@ impl Shrinker<'_> {
     /// faults.
     fn drop_instances(&mut self) {
         for count in [1u16, 3] {
-            if usize::from(count) >= self.best.topology.nodes.len() {
+            // The setup of a plan with tiers needs all of them.
+            if usize::from(count) >= self.best.topology.nodes.len()
+                || !self.best.topology.tiers.is_empty()
+            {
                 continue;
             }
             let mut candidate = self.best.clone();

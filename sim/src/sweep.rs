@@ -31,6 +31,8 @@ pub struct SweepSummary {
     /// The number of runs that were rerun for the determinism check.
     pub repeated: u64,
     pub wall_s: f64,
+    /// The outage of each run that measures the loss of a site.
+    pub outages_ns: Vec<u64>,
     pub marks: BTreeMap<&'static str, u64>,
     /// The number of runs that reached each coverage mark.
     pub runs_per_mark: BTreeMap<&'static str, u64>,
@@ -91,6 +93,23 @@ impl SweepSummary {
         let (moves, runs) = (self.marks.get(MOVED)?, self.runs_per_mark.get(MOVED)?);
         let average = *moves as f64 / *runs as f64;
         Some(format!("bucket migrations {moves}, in {runs} seeds: {average:.1} each"))
+    }
+
+    /// Returns a line about the runs that lose a site, or `None` if there were none.
+    pub fn outages_line(&self) -> Option<String> {
+        let mut outages = self.outages_ns.clone();
+        outages.sort_unstable();
+        let last = outages.len().checked_sub(1)?;
+        let [median, p99, max] =
+            [50, 99, 100].map(|p| outages[(last * p).div_ceil(100)] / 1_000_000);
+        let is_loss =
+            |run: &&RunResult| run.failure.as_ref().is_some_and(|f| f.check == Check::Acks);
+        Some(format!(
+            "site outages {}: median {median} ms, p99 {p99} ms, max {max} ms; \
+             seeds that lost an acknowledged write: {}",
+            outages.len(),
+            self.runs.iter().filter(is_loss).count(),
+        ))
     }
 
     /// Returns a line with the number of acknowledged operations and the simulation speed.
@@ -193,6 +212,7 @@ fn add(summary: &mut SweepSummary, plan: &Plan, verdict: &Verdict, repeated: boo
     summary.coverage.add(&verdict.coverage);
     summary.simulated_ns += u128::from(verdict.simulated_ns);
     summary.events += verdict.events;
+    summary.outages_ns.extend(verdict.outage_ns);
     summary.acknowledged += verdict.acknowledged;
     summary.repeated += u64::from(repeated);
     for (mark, count) in &verdict.marks {

@@ -38,8 +38,8 @@ id!(
     GroupId(u64)
 );
 id!(
-    /// Identifies a bucket, from 1 to the bucket count of its tier (3,000 by default). Global
-    /// tables use [`BucketId::GLOBAL`].
+    /// Identifies a bucket within the whole cluster. Each tier has its own range of ids, and global
+    /// tables use [`BucketId::GLOBAL`]. See [`TierBuckets`](crate::TierBuckets).
     BucketId(u16)
 );
 id!(
@@ -98,10 +98,31 @@ pub struct TransactionId {
     pub number: u64,
 }
 
+impl InstanceId {
+    /// The bit that distinguishes a witness from the arbiter that hosts it.
+    const WITNESS_BIT: u64 = 1 << 32;
+
+    /// Returns the Raft id under which this instance is a witness in other replica sets. The role is
+    /// part of the id, so that every member learns it from the group's own log.
+    pub fn as_witness(self) -> InstanceId {
+        InstanceId(self.0 | Self::WITNESS_BIT)
+    }
+
+    /// Returns whether this is the Raft id of a witness, which votes but stores no data.
+    pub fn is_witness(self) -> bool {
+        self.0 & Self::WITNESS_BIT != 0
+    }
+
+    /// Returns the instance that runs the Raft member with this id.
+    pub fn host(self) -> InstanceId {
+        InstanceId(self.0 & !Self::WITNESS_BIT)
+    }
+}
+
 impl GroupId {
     /// The ring: the cluster-wide Raft group that replicates the catalog and the topology.
     pub const RING: GroupId = GroupId(0);
-    /// The cluster's initial replica set, which owns all buckets until rebalancing moves some.
+    /// The cluster's initial replica set, which starts with all buckets of the default tier.
     pub const FIRST: GroupId = GroupId(1);
 }
 

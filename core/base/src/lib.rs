@@ -8,6 +8,7 @@
 //! | [`error`], [`sqlstate`] | errors reported to clients, and their SQLSTATE codes |
 //! | [`limits`] | size limits for statements and values |
 //! | [`codec`], [`encode`] | binary encoding of log entries, snapshots and messages |
+//! | `tier_buckets` | the range of bucket ids that belongs to a tier |
 //! | `transaction_progress` | the marker that each request of a transaction carries |
 //! | [`histogram`] | a latency histogram |
 //! | `golden` | the golden script runner, for tests |
@@ -33,9 +34,11 @@ pub mod histogram;
 pub mod ids;
 pub mod limits;
 pub mod sqlstate;
+mod tier_buckets;
 mod transaction_progress;
 
 pub use encode::Wire;
 pub use error::{SqlError, SqlResult, SqlState};
 pub use ids::*;
+pub use tier_buckets::TierBuckets;
 pub use transaction_progress::TransactionProgress;

@@ -1,6 +1,6 @@
 //! Tiers: classes of instances in which tables are placed.
 
-use basalt_base::wire_struct;
+use basalt_base::{GroupId, TierBuckets, wire_struct};
 
 /// The number of buckets in a tier whose configuration does not specify one.
 pub const DEFAULT_BUCKET_COUNT: u16 = 3_000;
@@ -16,23 +16,22 @@ pub struct Tier {
     pub replication_factor: u8,
     /// Whether the tier's instances may be voters in the ring.
     pub can_vote: bool,
-    /// The number of buckets, or 0 if the tier stores no sharded tables.
-    pub bucket_count: u16,
+    /// Whether the tier's instances are witnesses for the replica sets of other tiers.
+    pub is_arbiter: bool,
+    /// The tier's buckets. Empty if it stores no rows.
+    pub buckets: TierBuckets,
+    /// The replica set that started with all buckets, or `None` until they are assigned.
+    pub founder: Option<GroupId>,
     /// Whether tables that specify no tier are stored in this one. True for exactly one tier.
     pub is_default: bool,
 }
 
 impl Tier {
-    /// Returns the tier of a cluster whose configuration defines no tiers.
-    pub fn default_with_factor(replication_factor: u8) -> Tier {
-        Tier {
-            name: DEFAULT_TIER.into(),
-            replication_factor,
-            can_vote: true,
-            bucket_count: DEFAULT_BUCKET_COUNT,
-            is_default: true,
-        }
+    /// Returns whether the tier's replica sets need a witness, because losing half of their members
+    /// would otherwise cost them their quorum.
+    pub fn needs_witnesses(&self) -> bool {
+        !self.buckets.is_empty() && self.replication_factor.is_multiple_of(2)
     }
 }
 
-wire_struct!(Tier { name, replication_factor, can_vote, bucket_count, is_default });
+wire_struct!(Tier { name, replication_factor, can_vote, is_arbiter, buckets, founder, is_default });

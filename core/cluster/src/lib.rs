@@ -19,6 +19,7 @@
 //! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
 //! | [`draft`], [`draft_registry`] | uncommitted catalog changes, and the ring's record of them |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
+//! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
@@ -47,6 +48,7 @@ pub mod password;
 pub mod placement;
 pub mod ring;
 pub mod ring_entry;
+pub mod tiers;
 pub mod topology;
 
 #[cfg(any(test, feature = "testing"))]

@@ -36,6 +36,8 @@ pub const CATCH_UP_LAG_MAX: &str = "governor_catch_up_lag_max";
 pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 /// Whether buckets are rebalanced automatically to replica sets that own less than their share.
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
+/// Whether a replica set with a witness accepts writes while it cannot store them twice.
+pub const DEGRADED_WRITES: &str = "degraded_writes";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
 pub const PASSWORD_LOWERCASE: &str = "auth_password_enforce_lowercase";
@@ -52,7 +54,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 11] = [
+pub static PARAMETERS: [Parameter; 12] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
@@ -82,6 +84,12 @@ pub static PARAMETERS: [Parameter; 11] = [
         ValueKind::Number(0, 1_000),
         "8",
         "Minimum length of a new password, in characters.",
+    ),
+    parameter(
+        DEGRADED_WRITES,
+        ValueKind::Bool,
+        "true",
+        "Allows a replica set to commit writes with the vote of its arbiter while its other replica is unavailable.",
     ),
     parameter(
         AUTO_OFFLINE_TIMEOUT,
@@ -132,6 +140,11 @@ pub fn find(name: &str) -> SqlResult<&'static Parameter> {
 }
 
 impl Parameter {
+    /// Returns whether `ALTER SYSTEM … FOR TIER` can give a tier its own value.
+    pub fn is_per_tier(&self) -> bool {
+        [BUCKETS_AT_ONCE, DEGRADED_WRITES, HANDOVER_TIMEOUT, MOVE_BUCKETS].contains(&self.name)
+    }
+
     /// Validates `value` and returns its canonical form for storage. Fails with 22023 if it is
     /// invalid.
     pub fn check(&self, value: &str) -> SqlResult<String> {

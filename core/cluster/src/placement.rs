@@ -32,13 +32,12 @@ use uuid::Uuid;
 
 use super::ring::RingState;
 use crate::ring_entry::RingEntry;
+use crate::tiers::{self, TierDefinitions};
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, Instance, InstanceSeed, InstanceState, Replicaset,
     ReplicasetSeed, ReplicasetState,
 };
 
-/// The maximum replication factor.
-pub const REPLICATION_FACTOR_MAX: u8 = 31;
 /// The maximum number of instances in a cluster, not counting expelled ones.
 pub const INSTANCES_MAX: usize = 10_000;
 
@@ -52,6 +51,8 @@ pub struct JoinRequest {
     /// The UUID that the joining instance had before its data was lost or corrupted.
     pub replaces: Option<Uuid>,
     pub tier: String,
+    /// The tiers in the joining instance's configuration.
+    pub tiers: TierDefinitions,
     pub failure_domain: FailureDomain,
     pub instance_name: Option<String>,
     pub replicaset_name: Option<String>,
@@ -85,12 +86,15 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
     if state.instances.values().filter(|i| i.is_member()).count() >= INSTANCES_MAX {
         return Err(join_rejected(format!("a cluster can have at most {INSTANCES_MAX} instances")));
     }
-    let tier = state.tiers.get(&request.tier).ok_or_else(|| {
-        let names: Vec<&str> = state.tiers.keys().map(String::as_str).collect();
+    let (mut tiers, mut entries) = (state.tiers.clone(), Vec::new());
+    if tiers::define(&mut tiers, &request.tiers)? {
+        entries.push(RingEntry::DefineTiers(request.tiers.clone()));
+    }
+    let tier = tiers.get(&request.tier).ok_or_else(|| {
+        let names: Vec<&str> = tiers.keys().map(String::as_str).collect();
         join_rejected(format!("tier \"{}\" does not exist", request.tier))
-            .with_hint(format!("Available tiers: {}.", names.join(", ")))
+            .with_hint(format!("Use one of {}, or define the tier with --tiers.", names.join(", ")))
     })?;
-    let mut entries = Vec::new();
     let old = replaced_instance(state, request);
     if let Some(old) = old {
         check_replaceable(state, old)?;
@@ -354,38 +358,6 @@ fn join_rejected(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
 }
 
-/// Validates the tiers of a new cluster, and marks one as the default if none is marked. Fails with
-/// 22023 if they are invalid.
-pub fn check_tiers(tiers: &mut [Tier]) -> SqlResult<()> {
-    let invalid = |m: String| Err(SqlError::new(SqlState::InvalidParameterValue, m));
-    let mut names = BTreeSet::new();
-    for tier in tiers.iter() {
-        basalt_catalog::ddl::check_name(&tier.name)?;
-        if !names.insert(tier.name.as_str()) {
-            return invalid(format!("tier \"{}\" is defined more than once", tier.name));
-        }
-        if !(1..=REPLICATION_FACTOR_MAX).contains(&tier.replication_factor) {
-            return invalid(format!(
-                "replication factor {} of tier \"{}\" must be between 1 and {REPLICATION_FACTOR_MAX}",
-                tier.replication_factor, tier.name
-            ));
-        }
-    }
-    if !tiers.iter().any(|t| t.can_vote) {
-        return invalid("no tier can vote: set can_vote for at least one tier".into());
-    }
-    match tiers.iter().filter(|t| t.is_default).count() {
-        1 => return Ok(()),
-        0 => {}
-        _ => return invalid("more than one tier is marked as the default".into()),
-    }
-    let named = tiers.iter().position(|t| t.name == basalt_catalog::tier::DEFAULT_TIER);
-    if let Some(first) = named.or_else(|| tiers.iter().position(|t| t.bucket_count > 0)) {
-        tiers[first].is_default = true;
-    }
-    Ok(())
-}
-
 /// Parses a failure domain from a JSON object or from `K=V,K=V`. Keys are converted to uppercase.
 pub fn parse_failure_domain(text: &str) -> SqlResult<FailureDomain> {
     let text = text.trim();
@@ -462,8 +434,31 @@ pub fn voter_count(candidates: usize) -> usize {
 
 /// Chooses the ring's voters, preferring online instances first and distinct failure domains
 /// second. Keeps the current voters unless the new choice is strictly better by these criteria.
+///
+/// Three voters are chosen instead of five if only that keeps every failure domain from having a
+/// majority of them.
 pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId> {
     let count = voter_count(candidates.len());
+    let mut best = best_voters(candidates, count);
+    if count > 3 && has_dominant_domain(&best) {
+        let fewer = best_voters(candidates, 3);
+        if !has_dominant_domain(&fewer) {
+            best = fewer;
+        }
+    }
+    best.into_iter().map(|c| c.id).collect()
+}
+
+/// Returns whether more than half of `voters` have one failure domain label in common.
+fn has_dominant_domain(voters: &[&VoterCandidate]) -> bool {
+    voters.iter().flat_map(|voter| &voter.failure_domain.0).any(|(key, value)| {
+        let sharing = voters.iter().filter(|other| other.failure_domain.0.get(key) == Some(value));
+        2 * sharing.count() > voters.len()
+    })
+}
+
+/// Returns the best `count` voters among `candidates`.
+fn best_voters(candidates: &[VoterCandidate], count: usize) -> Vec<&VoterCandidate> {
     let mut chosen: Vec<&VoterCandidate> = Vec::with_capacity(count);
     while chosen.len() < count {
         let next = candidates
@@ -475,8 +470,7 @@ pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId>
     }
     let current: Vec<&VoterCandidate> = candidates.iter().filter(|c| c.is_voter).collect();
     let keep = current.len() == count && voter_set_cost(&current) <= voter_set_cost(&chosen);
-    let best = if keep { current } else { chosen };
-    best.into_iter().map(|c| c.id).collect()
+    if keep { current } else { chosen }
 }
 
 /// Returns the number of `others` that share a failure domain with `candidate`.

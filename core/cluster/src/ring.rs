@@ -12,26 +12,27 @@
 //! See [`RingState::encode_snapshot`] for the snapshot format.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, Wire};
+use basalt_base::{
+    BucketId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, TierBuckets, Wire,
+};
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
-use basalt_types::schema::{Distribution, TableDef};
 use bytes::Bytes;
 
-use super::placement;
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
-use crate::parameters;
 use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::topology::{
     BucketRange, Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState,
     Replicaset, ReplicasetSeed, ReplicasetState,
 };
+use crate::{parameters, tiers};
 
 /// The result of applying a ring entry that was not rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,13 +107,38 @@ impl RingState {
     /// Returns the instances of a replica set that are neither expelled nor being expelled, in ID
     /// order.
     pub fn members(&self, set: GroupId) -> impl Iterator<Item = &Instance> {
-        self.instances.values().filter(move |i| i.replicaset == set && i.is_member())
+        self.instances_of(set).filter(|instance| instance.is_member())
     }
 
-    /// Returns whether more than half of a replica set's members are `Online`.
+    /// Returns all instances that a replica set has ever had, in ID order.
+    pub fn instances_of(&self, set: GroupId) -> impl Iterator<Item = &Instance> {
+        let ids = self.replicasets.get(&set).into_iter().flat_map(|set| &set.instances);
+        ids.filter_map(|id| self.instances.get(id))
+    }
+
+    /// Returns the arbiter that is the witness of a replica set, if it has one.
+    pub fn arbiter_of(&self, set: GroupId) -> Option<&Instance> {
+        self.instances.get(&self.replicasets.get(&set)?.arbiter?)
+    }
+
+    /// Returns the members of a replica set, followed by its arbiter.
+    fn voters_of(&self, set: GroupId) -> impl Iterator<Item = &Instance> {
+        self.members(set).chain(self.arbiter_of(set))
+    }
+
+    pub fn tier_of(&self, set: GroupId) -> Option<&Tier> {
+        self.tiers.get(&self.replicasets.get(&set)?.tier)
+    }
+
+    /// Returns whether an instance belongs to a tier of arbiters.
+    pub fn is_arbiter(&self, instance: &Instance) -> bool {
+        self.tiers.get(&instance.tier).is_some_and(|tier| tier.is_arbiter)
+    }
+
+    /// Returns whether more than half of a replica set's voters are `Online`.
     pub fn has_online_majority(&self, set: GroupId) -> bool {
-        let online = self.members(set).filter(|member| member.is_online()).count();
-        2 * online > self.members(set).count()
+        let online = self.voters_of(set).filter(|voter| voter.is_online()).count();
+        2 * online > self.voters_of(set).count()
     }
 
     pub fn instance_by_name(&self, name: &str) -> Option<&Instance> {
@@ -135,20 +161,27 @@ impl RingState {
         Some(range.owner)
     }
 
-    /// Returns the number of buckets over which a table's rows are sharded, which is 1 for a global
-    /// table.
-    pub fn bucket_count(&self, table: &TableDef) -> u16 {
-        match &table.distribution {
-            Distribution::Global => 1,
-            Distribution::Sharded { tier, .. } => {
-                self.tiers.get(tier).map_or(1, |tier| tier.bucket_count.max(1))
-            }
-        }
+    /// Returns all buckets of the tier of a replica set, which are empty if it is unknown.
+    pub fn buckets_in_tier_of(&self, set: GroupId) -> TierBuckets {
+        self.tier_of(set).map(|tier| tier.buckets).unwrap_or_default()
     }
 
-    /// Returns the number of buckets in the default tier, or 0 if there is none.
-    pub fn default_bucket_count(&self) -> u16 {
-        self.tiers.values().find(|tier| tier.is_default).map_or(0, |tier| tier.bucket_count)
+    /// Returns the buckets of each tier whose buckets have owners.
+    pub fn assigned_buckets(&self) -> impl Iterator<Item = TierBuckets> {
+        self.tiers.values().filter(|tier| tier.founder.is_some()).map(|tier| tier.buckets)
+    }
+
+    /// Returns the ranges of bucket ids of all tiers, each with its owner.
+    pub fn bucket_ranges(&self) -> impl Iterator<Item = (RangeInclusive<BucketId>, GroupId)> {
+        self.sharded_buckets().filter_map(|(tier, first, range)| {
+            let buckets = self.tiers.get(tier)?.buckets;
+            Some((buckets.id(first)..=buckets.id(range.last), range.owner))
+        })
+    }
+
+    /// Returns whether automatic rebalancing is enabled in the tier of a replica set.
+    pub fn may_rebalance(&self, set: GroupId) -> bool {
+        self.tier_of(set).is_some_and(|tier| self.tier_bool(parameters::MOVE_BUCKETS, &tier.name))
     }
 
     /// Returns whether a replica set may hold rows. This includes migration destinations, because
@@ -211,14 +244,24 @@ impl RingState {
     /// Returns the cluster-wide value of an integer parameter. Panics unless `key` is an integer
     /// parameter in [`crate::parameters::PARAMETERS`].
     pub fn config_number(&self, key: &str) -> u64 {
-        let value = self.config_value(key, "").expect("the parameter is defined");
+        self.tier_number(key, "")
+    }
+
+    /// Returns the value of an integer parameter in `tier`. Panics as [`RingState::config_number`].
+    pub fn tier_number(&self, key: &str, tier: &str) -> u64 {
+        let value = self.config_value(key, tier).expect("the parameter is defined");
         value.parse().expect("values are checked when they are set")
     }
 
     /// Returns the cluster-wide value of a boolean parameter. Panics unless `key` is in
     /// [`crate::parameters::PARAMETERS`].
     pub fn config_bool(&self, key: &str) -> bool {
-        self.config_value(key, "").expect("the parameter is defined") == "true"
+        self.tier_bool(key, "")
+    }
+
+    /// Returns the value of a boolean parameter in `tier`. Panics as [`RingState::config_bool`].
+    pub fn tier_bool(&self, key: &str, tier: &str) -> bool {
+        self.config_value(key, tier).expect("the parameter is defined") == "true"
     }
 
     /// Applies the committed entry at `index`, which must be greater than `applied`. An error means
@@ -235,6 +278,13 @@ impl RingState {
     fn apply_entry(&mut self, entry: &RingEntry) -> ApplyOutcome {
         match entry {
             RingEntry::Bootstrap(bootstrap, secret) => self.bootstrap(bootstrap, secret.clone()),
+            RingEntry::RecoverCommits(ids) => {
+                self.cluster.iter_mut().for_each(|cluster| cluster.recovered_commits.extend(ids));
+                Ok(Applied::Done)
+            }
+            RingEntry::DefineTiers(new) => tiers::define(&mut self.tiers, new).map(done_if),
+            RingEntry::AssignBuckets { set } => self.assign_buckets(*set),
+            RingEntry::SetArbiter { set, arbiter } => self.set_arbiter(*set, *arbiter),
             RingEntry::AddReplicaset(seed) => self.add_replicaset(seed),
             RingEntry::AddInstance { seed, at } => self.add_instance(seed, *at),
             RingEntry::UpdateInstance { .. } => self.update_instance(entry),
@@ -292,21 +342,14 @@ impl RingState {
         if let Some(cluster) = &self.cluster {
             return Err(conflict(format!("cluster \"{}\" already exists", cluster.name)));
         }
-        let mut tiers = bootstrap.tiers.clone();
-        placement::check_tiers(&mut tiers)?;
-        if tiers.iter().all(|t| t.name != bootstrap.replicaset.tier) {
-            return Err(SqlError::new(
-                SqlState::InvalidParameterValue,
-                format!("tier \"{}\" is not defined", bootstrap.replicaset.tier),
-            ));
-        }
         let mut state = RingState { applied: self.applied, secret, ..RingState::default() };
         state.cluster = Some(Cluster {
             uuid: bootstrap.cluster_uuid,
             name: bootstrap.cluster_name.clone(),
             version: bootstrap.version,
+            recovered_commits: Default::default(),
         });
-        state.tiers = tiers.into_iter().map(|t| (t.name.clone(), t)).collect();
+        state.tiers = tiers::bootstrap(&bootstrap.replicaset.tier, &bootstrap.tiers)?;
         state.add_replicaset(&bootstrap.replicaset)?;
         state.global_copies.push(bootstrap.replicaset.id);
         state.add_instance(&bootstrap.instance, bootstrap.at)?;
@@ -318,18 +361,38 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Records in the bucket map that the replica set `owner` owns the default tier's buckets
-    /// `first..=last`, and merges adjacent ranges that have the same owner. Fails with 40001 if the
-    /// range is invalid.
-    fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
-        self.replicaset_mut(owner)?;
-        let Some(tier) = self.tiers.values().find(|tier| tier.is_default) else {
-            return Err(conflict("the cluster has no default tier"));
-        };
-        let (name, count) = (tier.name.clone(), tier.bucket_count);
-        if first == 0 || first > last || last > count {
-            return Err(conflict(format!("invalid bucket range {first}..={last}")));
+    fn assign_buckets(&mut self, id: GroupId) -> ApplyOutcome {
+        let Replicaset { tier, weight, .. } = self.replicaset_mut(id)?.clone();
+        if weight == 0 || !self.global_copies.contains(&id) {
+            return Err(conflict(format!("replica set {id} is not ready for buckets")));
         }
+        let is_new = |tier: &&mut Tier| tier.founder.is_none() && !tier.buckets.is_empty();
+        let tier = self.tiers.get_mut(&tier).filter(is_new);
+        Ok(done_if(tier.map(|tier| tiers::assign_buckets(tier, id, &mut self.buckets)).is_some()))
+    }
+
+    /// Changes the witness of a replica set. One that is still a member stays, even if a delayed
+    /// entry chooses another, because an arbiter must never return to a group that has removed it.
+    fn set_arbiter(&mut self, set: GroupId, arbiter: Option<InstanceId>) -> ApplyOutcome {
+        if self.arbiter_of(set).is_some_and(Instance::is_member) {
+            return Ok(done_if(false));
+        }
+        if let Some(id) = arbiter {
+            self.member_mut(id)?;
+        }
+        Ok(done_if(std::mem::replace(&mut self.replicaset_mut(set)?.arbiter, arbiter) != arbiter))
+    }
+
+    /// Records in the bucket map that the replica set `owner` owns the buckets with the ids
+    /// `first..=last`, and merges adjacent ranges that have the same owner. Fails with 40001 unless
+    /// the range is in the tier of `owner`.
+    fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
+        let name = self.replicaset_mut(owner)?.tier.clone();
+        let number = |id| self.buckets_in_tier_of(owner).number(BucketId(id));
+        let numbers = number(first).zip(number(last)).filter(|(first, last)| first <= last);
+        let Some((first, last)) = numbers else {
+            return Err(conflict(format!("invalid bucket range {first}..={last}")));
+        };
         let old: Vec<(u16, BucketRange)> = self
             .buckets
             .iter()
@@ -394,12 +457,11 @@ impl RingState {
         if self.replicaset_by_name(&seed.name).is_some() {
             return Err(conflict(format!("replica set \"{}\" already exists", seed.name)));
         }
-        let Some(tier) = self.tiers.get(&seed.tier) else {
+        let Some(tier) = self.tiers.get_mut(&seed.tier) else {
             return Err(conflict(format!("tier \"{}\" does not exist", seed.tier)));
         };
-        if tier.bucket_count > 0 && !self.buckets.keys().any(|(name, _)| *name == tier.name) {
-            let range = BucketRange { last: tier.bucket_count, owner: seed.id };
-            self.buckets.insert((tier.name.clone(), 1), range);
+        if tier.is_default && tier.founder.is_none() {
+            tiers::assign_buckets(tier, seed.id, &mut self.buckets);
         }
         self.replicasets.insert(seed.id, Replicaset::new(seed.clone()));
         Ok(Applied::Done)
@@ -431,6 +493,7 @@ impl RingState {
             )));
         }
         set.founder.get_or_insert(seed.id);
+        set.instances.push(seed.id);
         let tier = set.tier.clone();
         self.instances.insert(seed.id, Instance::new(seed.clone(), tier, at));
         Ok(Applied::Done)
@@ -560,7 +623,7 @@ impl RingState {
             let hint = "Add instances until another replica set is ready.";
             return reject("no other replica set can receive its buckets", hint.into());
         }
-        if self.owns_buckets(id) && !self.config_bool(parameters::MOVE_BUCKETS) {
+        if self.owns_buckets(id) && !self.may_rebalance(id) {
             let hint = format!("Run ALTER SYSTEM SET {} = true first.", parameters::MOVE_BUCKETS);
             return reject("rebalancing is disabled", hint);
         }
@@ -568,10 +631,10 @@ impl RingState {
         Ok(done_if(true))
     }
 
-    /// Returns whether a replica set has lost its quorum: at most half of its members that have
+    /// Returns whether a replica set has lost its quorum: at most half of its voters that have
     /// ever been Online are Online now.
     fn has_lost_quorum(&self, set: GroupId) -> bool {
-        let replicas = || self.members(set).filter(|member| member.has_been_online());
+        let replicas = || self.voters_of(set).filter(|voter| voter.has_been_online());
         let offline = replicas().filter(|member| !member.is_online()).count();
         offline > 0 && 2 * offline >= replicas().count()
     }
@@ -579,7 +642,7 @@ impl RingState {
     /// Returns whether a replica set can be drained: rebalancing is enabled and a destination
     /// exists.
     fn can_be_drained(&self, id: GroupId) -> bool {
-        self.config_bool(parameters::MOVE_BUCKETS) && self.has_drain_destination(id)
+        self.may_rebalance(id) && self.has_drain_destination(id)
     }
 
     /// Returns whether a replica set is ready and its tier has another ready replica set with a
@@ -702,6 +765,10 @@ impl RingState {
                 SqlState::UndefinedObject,
                 format!("tier \"{tier}\" does not exist"),
             ));
+        }
+        if !tier.is_empty() && !parameter.is_per_tier() {
+            let message = format!("parameter \"{key}\" cannot be set for a single tier");
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
         let config_key = (key.to_owned(), tier.to_owned());
         let before = match value {

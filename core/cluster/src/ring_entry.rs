@@ -13,15 +13,15 @@
 use std::collections::BTreeSet;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, Wire, wire_struct};
+use basalt_base::{GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct};
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::roles::{Secret, Verifier};
-use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::draft_registry::DraftEntry;
+use crate::tiers::TierDefinitions;
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,
     ReplicasetState,
@@ -34,7 +34,8 @@ pub struct Bootstrap {
     pub cluster_uuid: Uuid,
     pub cluster_name: String,
     pub version: FormatVersion,
-    pub tiers: Vec<Tier>,
+    /// The tiers to create. That of `replicaset` becomes the default one.
+    pub tiers: TierDefinitions,
     pub replicaset: ReplicasetSeed,
     pub instance: InstanceSeed,
     /// The superuser's password verifier, if a password was supplied at bootstrap.
@@ -47,6 +48,19 @@ pub struct Bootstrap {
 pub enum RingEntry {
     /// Creates the cluster. Clusters created with format version 1 have no secret.
     Bootstrap(Box<Bootstrap>, Option<Secret>),
+    /// Adds the tiers that the cluster lacks. Rejected if a definition contradicts an existing tier.
+    DefineTiers(TierDefinitions),
+    /// Gives all buckets of its tier to a replica set, unless they have an owner.
+    AssignBuckets {
+        set: GroupId,
+    },
+    /// Chooses the arbiter that is the witness of a replica set, or removes the witness.
+    SetArbiter {
+        set: GroupId,
+        arbiter: Option<InstanceId>,
+    },
+    /// Records that these transactions have committed, whatever their primary participants remember.
+    RecoverCommits(Vec<TransactionId>),
     AddReplicaset(ReplicasetSeed),
     /// Adds an instance to the existing replica set that placement chose for it.
     AddInstance {
@@ -106,7 +120,7 @@ pub enum RingEntry {
     SetClusterVersion {
         version: FormatVersion,
     },
-    /// Records that the buckets `first..=last` of the default tier have moved to `owner`, after the
+    /// Records that the buckets with the ids `first..=last` have moved to `owner`, after the
     /// move committed in the replica sets' own logs.
     SetBucketOwner {
         first: u16,
@@ -170,6 +184,10 @@ mod tag {
     pub const EXPEL_REPLICASET: u8 = 23;
     pub const ADD_GLOBAL_COPY: u8 = 10;
     pub const REMOVE_GLOBAL_COPY: u8 = 11;
+    pub const DEFINE_TIERS: u8 = 80;
+    pub const ASSIGN_BUCKETS: u8 = 81;
+    pub const SET_ARBITER: u8 = 82;
+    pub const RECOVER_COMMITS: u8 = 83;
     pub const ADD_NOTIFIER: u8 = 28;
     pub const REMOVE_NOTIFIER: u8 = 29;
     pub const SET_FAILING_SERVICES: u8 = 50;
@@ -213,6 +231,10 @@ impl Wire for RingEntry {
             RingEntry::Bootstrap(bootstrap, Some(secret)) => {
                 put!(w, tag::BOOTSTRAP_WITH_SECRET, bootstrap, secret);
             }
+            RingEntry::RecoverCommits(ids) => put!(w, tag::RECOVER_COMMITS, ids),
+            RingEntry::DefineTiers(tiers) => put!(w, tag::DEFINE_TIERS, tiers),
+            RingEntry::AssignBuckets { set } => put!(w, tag::ASSIGN_BUCKETS, set),
+            RingEntry::SetArbiter { set, arbiter } => put!(w, tag::SET_ARBITER, set, arbiter),
             RingEntry::AddReplicaset(seed) => put!(w, tag::ADD_REPLICASET, seed),
             RingEntry::AddInstance { seed, at } => put!(w, tag::ADD_INSTANCE, seed, at),
             RingEntry::UpdateInstance {
@@ -268,6 +290,12 @@ impl Wire for RingEntry {
     fn read(r: &mut Reader) -> CodecResult<Self> {
         Ok(match r.u8()? {
             tag::BOOTSTRAP => RingEntry::Bootstrap(Wire::read(r)?, None),
+            tag::RECOVER_COMMITS => RingEntry::RecoverCommits(Wire::read(r)?),
+            tag::DEFINE_TIERS => RingEntry::DefineTiers(Wire::read(r)?),
+            tag::ASSIGN_BUCKETS => RingEntry::AssignBuckets { set: Wire::read(r)? },
+            tag::SET_ARBITER => {
+                RingEntry::SetArbiter { set: Wire::read(r)?, arbiter: Wire::read(r)? }
+            }
             tag::ADD_REPLICASET => RingEntry::AddReplicaset(Wire::read(r)?),
             tag::ADD_INSTANCE => {
                 RingEntry::AddInstance { seed: Wire::read(r)?, at: Wire::read(r)? }

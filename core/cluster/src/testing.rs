@@ -6,7 +6,6 @@ use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
 use basalt_base::{SqlError, TransactionId, UserId};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_catalog::roles::ADMIN;
-use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use basalt_types::SqlType;
 use basalt_types::schema::ColumnDef;
@@ -16,6 +15,7 @@ use super::RingEntry;
 use super::placement::{JoinPlan, JoinRequest, parse_failure_domain, plan_join};
 use super::ring::{ApplyOutcome, RingState};
 use crate::ring_entry::Bootstrap;
+use crate::tiers::{TierDefinition, TierDefinitions};
 use crate::topology::{Endpoints, FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed};
 
 pub fn uuid(n: u64) -> Uuid {
@@ -23,11 +23,12 @@ pub fn uuid(n: u64) -> Uuid {
 }
 
 pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
+    let tier = TierDefinition { replication_factor: Some(factor), ..TierDefinition::default() };
     let bootstrap = Box::new(Bootstrap {
         cluster_uuid: uuid(1),
         cluster_name: "demo".into(),
         version: 1,
-        tiers: vec![Tier::default_with_factor(factor)],
+        tiers: [("default".into(), tier)].into(),
         replicaset: ReplicasetSeed {
             id: GroupId(1),
             name: "default_1".into(),
@@ -73,6 +74,7 @@ pub fn join_request(k: u64, tier: &str, domain: FailureDomain) -> JoinRequest {
         uuid: uuid(100 + k),
         new_replicaset_uuid: uuid(1_000 + k),
         tier: tier.into(),
+        tiers: TierDefinitions::new(),
         failure_domain: domain,
         replaces: None,
         instance_name: None,

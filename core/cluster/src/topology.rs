@@ -8,11 +8,11 @@
 //! A *current* value is the state that the governor has confirmed, and a *target* value is the
 //! state that it is working toward.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, Wire, wire_struct, wire_tags};
+use basalt_base::{GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct, wire_tags};
 use basalt_runtime::Wall;
 use uuid::Uuid;
 
@@ -24,6 +24,9 @@ pub struct Cluster {
     /// The newest format version that any instance may write. It only increases, one version at a
     /// time.
     pub version: FormatVersion,
+    /// The distributed transactions that a recovery found committed on one replica set and still
+    /// prepared on another. They must commit even if their primary has lost its decision.
+    pub recovered_commits: BTreeSet<TransactionId>,
 }
 
 /// A version of the log, message and snapshot formats.
@@ -73,6 +76,10 @@ pub struct Replicaset {
     /// The first instance added, which bootstraps the Raft group as its only voter. Every other
     /// member starts empty and is added by the governor. `None` until an instance is added.
     pub founder: Option<InstanceId>,
+    /// All instances that have ever been added, in ID order.
+    pub instances: Vec<InstanceId>,
+    /// The arbiter that should be the group's witness, if it has one.
+    pub arbiter: Option<InstanceId>,
     /// The group's leader, as last observed by the governor.
     pub current_master: Option<InstanceId>,
     pub target_master: Option<InstanceId>,
@@ -101,6 +108,8 @@ impl Replicaset {
             uuid: seed.uuid,
             tier: seed.tier,
             founder: None,
+            instances: Vec::new(),
+            arbiter: None,
             current_master: None,
             target_master: None,
             state: ReplicasetState::NotReady,
@@ -240,7 +249,7 @@ impl Instance {
     }
 }
 
-/// A contiguous range of buckets and its owner. The first bucket is part of the key under which the
+/// A contiguous range of buckets, numbered within their tier, and its owner. The first bucket is part of the key under which the
 /// range is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketRange {
@@ -260,7 +269,7 @@ impl Wire for FailureDomain {
 
 wire_tags!(ReplicasetState { NotReady = 0, Ready = 1, Expelled = 2 });
 wire_tags!(InstanceState { Offline = 0, Online = 1, Expelled = 2 });
-wire_struct!(Cluster { uuid, name, version });
+wire_struct!(Cluster { uuid, name, version, recovered_commits });
 wire_struct!(ReplicasetSeed { id, name, uuid, tier });
 wire_struct!(Replicaset {
     id,
@@ -268,6 +277,8 @@ wire_struct!(Replicaset {
     uuid,
     tier,
     founder,
+    instances,
+    arbiter,
     current_master,
     target_master,
     state,

@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`raft`] | a deterministic wrapper around raft-rs, with its own types and wire format |
-//! | [`group`] | ticks, the leader lease, leadership transfer and replies that wait for a commit |
+//! | [`group`] | ticks, the leader lease, leadership transfer, witnesses and replies that wait for a commit |
 //!
 //! # Invariants
 //!

@@ -289,7 +289,7 @@ fn insert_or_resolve<'p>(
     context: &ExecContext<'_>,
 ) -> SqlResult<Option<Row>> {
     changes.complete_row(&mut row, context)?;
-    let location = changes.locate(&row, context)?;
+    let location = changes.locate(&row)?;
     let Some(conflict) = conflict(plan, &location, &row, changes, context)? else {
         changes.put(location, None, &row, context)?;
         return Ok(Some(row));
@@ -363,7 +363,7 @@ fn update_conflicting(
     }
     let mut new = apply_assignments(both, width, &update.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    let new_location = changes.locate(&new, context)?;
+    let new_location = changes.locate(&new)?;
     let moved = new_location != location;
     if moved {
         changes.delete(location.clone(), &both[..width], context)?;
@@ -429,7 +429,7 @@ fn update_in_place(
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
     let width = plan.table.columns.len();
-    let location = changes.locate(&row[..width], context)?;
+    let location = changes.locate(&row[..width])?;
     if changes.is_changed(&location) {
         return Ok(false);
     }
@@ -456,13 +456,13 @@ fn remove_for_update(
     context: &ExecContext<'_>,
 ) -> SqlResult<bool> {
     let width = plan.table.columns.len();
-    let old_location = changes.locate(&row[..width], context)?;
+    let old_location = changes.locate(&row[..width])?;
     if changes.is_changed(&old_location) {
         return Ok(false);
     }
     let mut new = apply_assignments(&row, width, &plan.assignments, context)?;
     changes.complete_row(&mut new, context)?;
-    let location = changes.locate(&new, context)?;
+    let location = changes.locate(&new)?;
     changes.delete(old_location.clone(), &row[..width], context)?;
     context.memory.reserve_row(&row)?;
     context.memory.reserve_row(&new)?;
@@ -585,7 +585,7 @@ fn delete_row(
     sink: &mut dyn RowSink,
 ) -> SqlResult<bool> {
     let old = &row[..plan.table.columns.len()];
-    let location = changes.locate(old, context)?;
+    let location = changes.locate(old)?;
     if changes.is_changed(&location) {
         return Ok(false);
     }

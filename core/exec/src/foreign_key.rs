@@ -614,7 +614,7 @@ impl<'p> FkEnforcer<'p> {
             return Ok(Poll::Ready(()));
         };
         for row in rows {
-            let location = self.changes[key.child].locate(&row, context)?;
+            let location = self.changes[key.child].locate(&row)?;
             let bytes = self.referenced_key(search.key, &row, context)?;
             let removed = bytes.and_then(|bytes| search.removed.get(&bytes));
             // Children in the write set were handled when the search started.

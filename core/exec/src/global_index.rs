@@ -19,20 +19,13 @@ pub struct IndexTable<'a> {
     table: &'a TableDef,
     index: &'a IndexDef,
     global: &'a GlobalIndex,
-    /// The number of buckets in the tier of the table, which is also that of the index table.
-    bucket_count: u16,
 }
 
 impl<'a> IndexTable<'a> {
     /// Returns the index table of `index` of `table`, or `None` if the index is local.
-    /// `bucket_count` returns the number of buckets in the table's tier.
-    pub fn of(
-        table: &'a TableDef,
-        index: &'a IndexDef,
-        bucket_count: impl FnOnce() -> u16,
-    ) -> Option<IndexTable<'a>> {
+    pub fn of(table: &'a TableDef, index: &'a IndexDef) -> Option<IndexTable<'a>> {
         let global = table.global_index(index.id)?;
-        Some(IndexTable { table, index, global, bucket_count: bucket_count() })
+        Some(IndexTable { table, index, global })
     }
 
     /// Returns the definition of the index table.
@@ -49,7 +42,7 @@ impl<'a> IndexTable<'a> {
             hasher.write(column.ty, value)?;
             memcomparable::encode(column.ty, value, KeyOrder::ASCENDING, &mut bytes)?;
         }
-        Ok((hasher.bucket(self.bucket_count), bytes))
+        Ok((hasher.bucket(definition.buckets()), bytes))
     }
 
     /// Returns the location of the entry for the key that `row` of the indexed table has.
@@ -93,7 +86,7 @@ impl<'a> IndexTable<'a> {
                 entry.datum(at)?;
         }
         let value = |column: ColumnIndex| &row[usize::from(column)];
-        let bucket = key_encoding::bucket(self.table, || self.bucket_count, value)?;
+        let bucket = key_encoding::bucket(self.table, value)?;
         Ok((bucket, key_encoding::primary_key(self.table, &row)?))
     }
 
@@ -147,8 +140,7 @@ impl EntryChanges {
             return Ok(());
         }
         for (at, index) in table.indexes.iter().enumerate() {
-            let count = || context.reader.bucket_count(table);
-            let Some(hidden) = IndexTable::of(table, index, count) else { continue };
+            let Some(hidden) = IndexTable::of(table, index) else { continue };
             if old.zip(new).is_some_and(|(old, new)| hidden.is_unchanged(old, new)) {
                 continue;
             }

@@ -67,21 +67,19 @@ pub fn check_length(key: &[u8]) -> SqlResult<()> {
 }
 
 /// Returns the bucket that stores a row of `table`. `value` returns the row's value for a given
-/// column, and `count` returns the number of buckets in the table's tier. Neither is called for a
-/// global table.
+/// column, and is not called for a global table.
 pub fn bucket<'v>(
     table: &TableDef,
-    count: impl FnOnce() -> u16,
     value: impl Fn(ColumnIndex) -> &'v Datum,
 ) -> SqlResult<BucketId> {
     match &table.distribution {
         Distribution::Global => Ok(BucketId::GLOBAL),
-        Distribution::Sharded { columns, .. } => {
+        Distribution::Sharded { columns, tier } => {
             let mut hasher = BucketHasher::default();
             for column in columns {
                 hasher.write(table.columns[usize::from(*column)].ty, value(*column))?;
             }
-            Ok(hasher.bucket(count()))
+            Ok(hasher.bucket(tier.buckets))
         }
     }
 }

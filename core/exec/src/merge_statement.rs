@@ -69,11 +69,11 @@ impl<'p> MergeStep<'p> {
         match self.action {
             MergeAction::Nothing => return Ok(false),
             MergeAction::Delete => {
-                let (location, old) = target_row(plan, row, changes, context)?;
+                let (location, old) = target_row(plan, row, changes)?;
                 changes.delete(location, &old, context)?;
             }
             MergeAction::Update(assignments) => {
-                let (location, old) = target_row(plan, row, changes, context)?;
+                let (location, old) = target_row(plan, row, changes)?;
                 let mut new = old.clone();
                 for (column, value) in assignments {
                     new[usize::from(*column)] = value.eval(row, &context.eval)?;
@@ -84,7 +84,7 @@ impl<'p> MergeStep<'p> {
                 let evaluate = || eval_exprs(values.iter(), row, context);
                 let mut new = self.inserted.map_or_else(evaluate, Ok)?;
                 changes.complete_row(&mut new, context)?;
-                let location = changes.locate(&new, context)?;
+                let location = changes.locate(&new)?;
                 if let Some(conflict) = changes.conflict(&location, &new, context)? {
                     return Err(changes.unique_violation(&conflict, &new, context));
                 }
@@ -98,14 +98,9 @@ impl<'p> MergeStep<'p> {
 /// Extracts the target table's row from the joined MERGE `row`, and returns its location and
 /// values. Fails with 21000 if `changes` shows that the statement has already modified that target
 /// row.
-fn target_row(
-    plan: &Merge,
-    row: &Row,
-    changes: &WriteSet<'_>,
-    context: &ExecContext<'_>,
-) -> SqlResult<(RowLocation, Row)> {
+fn target_row(plan: &Merge, row: &Row, changes: &WriteSet<'_>) -> SqlResult<(RowLocation, Row)> {
     let old = row[plan.target_offset..plan.target_offset + plan.table.columns.len()].to_vec();
-    let location = changes.locate(&old, context)?;
+    let location = changes.locate(&old)?;
     if changes.is_changed(&location) {
         let message = "MERGE command cannot affect row a second time";
         return Err(SqlError::new(SqlState::CardinalityViolation, message)

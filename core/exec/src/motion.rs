@@ -10,6 +10,7 @@
 //! row     varint number of values, then each value in the self-describing encoding of `Datum`
 //! ```
 
+use basalt_base::TierBuckets;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 
@@ -95,12 +96,14 @@ pub trait BlockSource {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receivers {
     pub count: u16,
-    /// The last bucket of each range and its owner. The ranges are contiguous from bucket 1. May be
-    /// empty for a fragment that neither sends nor receives repartitioned rows.
+    /// The buckets of the tier in which the fragments run.
+    pub buckets: TierBuckets,
+    /// The last bucket of each range and its owner. The ranges are contiguous and cover `buckets`.
+    /// May be empty for a fragment that neither sends nor receives repartitioned rows.
     pub ranges: Vec<(BucketId, u16)>,
 }
 
-wire_struct!(Receivers { count, ranges });
+wire_struct!(Receivers { count, buckets, ranges });
 
 impl Receivers {
     /// Returns the position of the owner of `bucket`, or `None` if it is beyond the last range.
@@ -111,14 +114,11 @@ impl Receivers {
 
     /// Returns every bucket in ascending order, with the position of its owner.
     pub fn owners(&self) -> impl Iterator<Item = (BucketId, u16)> {
-        let before = std::iter::once(0).chain(self.ranges.iter().map(|(last, _)| last.0));
-        before.zip(&self.ranges).flat_map(|(before, (last, owner))| {
-            (before..last.0).map(|previous| (BucketId(previous + 1), *owner))
+        let mut ranges = self.ranges.iter().peekable();
+        self.buckets.ids().map_while(move |bucket| {
+            while ranges.next_if(|(last, _)| *last < bucket).is_some() {}
+            ranges.peek().map(|(_, owner)| (bucket, *owner))
         })
-    }
-
-    pub fn bucket_count(&self) -> u16 {
-        self.ranges.last().map_or(0, |(last, _)| last.0)
     }
 }
 
@@ -178,7 +178,10 @@ impl MotionSender {
         for component in key {
             hasher.write(component.ty(), &component.eval(&RowSlice(row), eval)?)?;
         }
-        let bucket = hasher.bucket(self.receivers.bucket_count().max(1));
+        if self.receivers.buckets.is_empty() {
+            return Err(SqlError::internal("rows are repartitioned over no buckets"));
+        }
+        let bucket = hasher.bucket(self.receivers.buckets);
         let owner = self.receivers.owner(bucket).map(usize::from);
         let owner = owner.filter(|owner| *owner < self.blocks.len());
         owner.ok_or_else(|| SqlError::internal(format!("bucket {bucket} has no receiver")))

@@ -42,11 +42,10 @@ pub fn add_unchanged(
     stored: &[Bytes],
     changes: &WriteSet<'_>,
     found: &mut dyn ScanSink<'_>,
-    context: &ExecContext<'_>,
 ) -> SqlResult<()> {
     for bytes in stored {
         let row = RowRef::new(&scan.layout, bytes)?.datums()?;
-        if !changes.is_changed(&changes.locate(&row, context)?) {
+        if !changes.is_changed(&changes.locate(&row)?) {
             found.add_shared(bytes);
         }
     }

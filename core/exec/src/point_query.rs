@@ -28,12 +28,11 @@ impl KeyBuffer {
 }
 
 /// Encodes the primary key of a point lookup into `buffer`, using the statement's `params`, and
-/// returns the row's bucket. `bucket_count` supplies the number of buckets in the table's tier.
+/// returns the row's bucket.
 /// Returns `None` if no row can match, because a key value is NULL or out of range for its column.
 pub fn locate(
     plan: &PointPlan,
     params: &[Datum],
-    bucket_count: impl FnOnce() -> u16,
     buffer: &mut KeyBuffer,
 ) -> SqlResult<Option<BucketId>> {
     buffer.bytes.clear();
@@ -49,7 +48,7 @@ pub fn locate(
     for slot in plan.distribution_slots.iter().map(|at| &plan.key[*at]) {
         hasher.write(slot.ty, slot_source(slot, params)?)?;
     }
-    Ok(Some(hasher.bucket(bucket_count())))
+    Ok(Some(hasher.bucket(plan.table.buckets())))
 }
 
 /// Looks up one row by the primary key that `plan` and the statement's `params` specify. Returns
@@ -60,8 +59,7 @@ pub fn execute(
     reader: &dyn Reader,
     buffer: &mut KeyBuffer,
 ) -> SqlResult<Option<Bytes>> {
-    let count = || reader.bucket_count(&plan.table);
-    match locate(plan, params, count, buffer)? {
+    match locate(plan, params, buffer)? {
         Some(bucket) => reader.get(&plan.table, bucket, &buffer.bytes),
         None => Ok(None),
     }

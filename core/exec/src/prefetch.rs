@@ -217,10 +217,6 @@ struct Announcer<'a> {
 }
 
 impl Reader for Announcer<'_> {
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.reader.bucket_count(table)
-    }
-
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         if self.reads_entries.get() && table.indexed_table().is_some() {
             return self

@@ -253,7 +253,7 @@ impl<'p> TableScanExec<'p> {
         }
         let mut stored = Vec::new();
         if self.fetch_stored(&mut stored, context)? {
-            own_writes::add_unchanged(self.plan, &stored, changes, found, context)?;
+            own_writes::add_unchanged(self.plan, &stored, changes, found)?;
             return Ok(true);
         }
         let ScanState::Keys { keys, .. } = &mut self.state else {
@@ -437,8 +437,7 @@ fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
 }
 
 fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
-    let count = || context.reader.bucket_count(table);
-    let bucket = key_encoding::bucket(table, count, |column| &row[usize::from(column)])?;
+    let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
     context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
     Ok(())
 }
@@ -463,8 +462,7 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
             let def = &table.indexes[*index];
             let key = ScannedKey { table, index: Some(def.id), columns: &def.columns };
             if uses_global_index(plan, context)
-                && let Some(hidden) =
-                    IndexTable::of(table, def, || context.reader.bucket_count(table))
+                && let Some(hidden) = IndexTable::of(table, def)
             {
                 let keys = key.fixed_values(range, context)?;
                 let declared = keys.iter().map(|key| &key[usize::from(def.is_partial)..]);
@@ -569,7 +567,7 @@ fn point_keys(
             let at = table.primary_key.iter().position(|key| *key == column);
             &values[at.expect("the primary key contains the distribution columns")]
         };
-        let bucket = key_encoding::bucket(table, || context.reader.bucket_count(table), of)?;
+        let bucket = key_encoding::bucket(table, of)?;
         let mut bytes = Vec::new();
         for (value, column) in values.iter().zip(&table.primary_key) {
             let ty = table.columns[usize::from(*column)].ty;
@@ -597,7 +595,7 @@ fn bucket_of(
         let at = columns.iter().position(|known| *known == column);
         &values[at.expect("every distribution column has a value")]
     };
-    key_encoding::bucket(table, || context.reader.bucket_count(table), of).map(Some)
+    key_encoding::bucket(table, of).map(Some)
 }
 
 /// The primary key or secondary index that a scan reads.
@@ -660,7 +658,7 @@ impl ScannedKey<'_> {
         let mut ranges = Vec::new();
         for values in self.fixed_values(range, context)? {
             let bucket = match buckets {
-                Buckets::PerValue => Some(self.bucket_of_prefix(&values, context)?),
+                Buckets::PerValue => Some(self.bucket_of_prefix(&values)?),
                 _ => common_bucket,
             };
             let mut prefix = Vec::new();
@@ -678,12 +676,12 @@ impl ScannedKey<'_> {
     }
 
     /// Returns the bucket of the rows whose leading key columns have `values`.
-    fn bucket_of_prefix(&self, values: &[Datum], context: &ExecContext<'_>) -> SqlResult<BucketId> {
+    fn bucket_of_prefix(&self, values: &[Datum]) -> SqlResult<BucketId> {
         let of = |column: ColumnIndex| {
             let at = self.columns.iter().position(|key| key.column == column);
             &values[at.expect("the range fixes the distribution columns")]
         };
-        key_encoding::bucket(self.table, || context.reader.bucket_count(self.table), of)
+        key_encoding::bucket(self.table, of)
     }
 
     /// Returns the keys that start with `prefix` and whose next column is within the bounds of

@@ -169,8 +169,7 @@ fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResu
         if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
             continue;
         }
-        let count = || context.reader.bucket_count(table);
-        let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
+        let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
         if !context.reader.try_lock(table, bucket, &key_encoding::primary_key(table, &values)?)? {
             return Ok(false);
         }

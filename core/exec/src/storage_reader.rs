@@ -69,9 +69,6 @@ impl ScanSink<'_> for RowCounter {
 
 /// Read access to one snapshot of the database.
 pub trait Reader {
-    /// Returns the number of buckets in the table's tier. Not called for global tables.
-    fn bucket_count(&self, table: &TableDef) -> u16;
-
     /// Returns the encoded row with this primary key, or `None` if there is none.
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>>;
 

@@ -82,7 +82,7 @@ impl TableRewrite {
             row[serial.column] = serial.next(&self.into)?;
         }
         rules.complete_row(&mut row, context).map_err(constraint_errors::for_existing_row)?;
-        let (bucket, key) = rules.locate(&row, context)?;
+        let (bucket, key) = rules.locate(&row)?;
         let mut encoded = Vec::new();
         self.layout.encode(&row, &mut encoded)?;
         Ok(Some(RowWrite {

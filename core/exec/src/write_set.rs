@@ -13,7 +13,7 @@ use std::task::Poll;
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::domain_violation;
 use basalt_plan::{Arbiter, RowCheckStep};
-use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
+use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
 
@@ -112,9 +112,8 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Computes the bucket and encoded primary key of a row.
-    pub fn locate(&self, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<RowLocation> {
-        let count = || context.reader.bucket_count(self.table);
-        let bucket = bucket(self.table, count, |column| &row[usize::from(column)])?;
+    pub fn locate(&self, row: &[Datum]) -> SqlResult<RowLocation> {
+        let bucket = bucket(self.table, |column| &row[usize::from(column)])?;
         Ok((bucket, primary_key(self.table, row)?))
     }
 
@@ -127,10 +126,9 @@ impl<'a> WriteSet<'a> {
         let (true, &Datum::Uuid(key)) = (self.table.columns[column].hidden, &row[column]) else {
             return Ok(row);
         };
-        let count = context.reader.bucket_count(self.table);
-        for offset in 0..u128::from(count) {
+        for offset in 0..u128::from(self.table.buckets().count()) {
             let key = Datum::Uuid(u128::from_be_bytes(key).wrapping_add(offset).to_be_bytes());
-            if context.reader.prefers_bucket(bucket(self.table, || count, |_| &key)?) {
+            if context.reader.prefers_bucket(bucket(self.table, |_| &key)?) {
                 row[column] = key;
                 break;
             }
@@ -195,7 +193,7 @@ impl<'a> WriteSet<'a> {
         if self.table.primary_key.iter().any(|column| row[usize::from(*column)].is_null()) {
             return Ok(None);
         }
-        let location = self.locate(&row, context)?;
+        let location = self.locate(&row)?;
         if let Some(arbiter) = arbiter {
             self.conflict_in(arbiter, &location, &row, context)?;
         }
@@ -253,7 +251,7 @@ impl<'a> WriteSet<'a> {
     ) -> SqlResult<bool> {
         let found = match key {
             Arbiter::PrimaryKey => {
-                let location = self.locate(row, context)?;
+                let location = self.locate(row)?;
                 let exists = match self.rows.get(&location) {
                     Some(changed) => changed.is_some(),
                     None => context.reader.has_row(self.table, location.0, &location.1)?,
@@ -279,7 +277,7 @@ impl<'a> WriteSet<'a> {
     ) -> SqlResult<Option<RowLocation>> {
         let index = &self.table.indexes[at];
         // The entry of a global index is proof enough, so a remote row need not be fetched.
-        let Some(hidden) = self.index_table(index, context).filter(|_| context.reader.is_remote())
+        let Some(hidden) = IndexTable::of(self.table, index).filter(|_| context.reader.is_remote())
         else {
             return Ok(self
                 .conflict_in_index(at, None, row, None, context)?
@@ -291,14 +289,6 @@ impl<'a> WriteSet<'a> {
         }
         let stored = hidden.find(&hidden.locate_key_of(row)?, context)?;
         Ok(stored.filter(|location| !self.is_changed(location)))
-    }
-
-    fn index_table(
-        &self,
-        index: &'a IndexDef,
-        context: &ExecContext<'_>,
-    ) -> Option<IndexTable<'a>> {
-        IndexTable::of(self.table, index, || context.reader.bucket_count(self.table))
     }
 
     /// Records a lock in this table that a constraint check relies on.
@@ -321,7 +311,7 @@ impl<'a> WriteSet<'a> {
         context: &ExecContext<'_>,
     ) -> SqlResult<RowLocation> {
         self.complete_row(&mut new, context)?;
-        let new_location = self.locate(&new, context)?;
+        let new_location = self.locate(&new)?;
         let is_in_place = new_location == location;
         let conflict = if is_in_place {
             self.unique_conflict(&location, &new, Some(old), context)?
@@ -463,7 +453,7 @@ impl<'a> WriteSet<'a> {
         if unchanged {
             return Ok(None);
         }
-        let Some(hidden) = self.index_table(index, context) else {
+        let Some(hidden) = IndexTable::of(self.table, index) else {
             return self.probe(at, row, key, except, context);
         };
         let stored = hidden.find(&hidden.locate_key_of(row)?, context)?;
@@ -510,8 +500,7 @@ impl<'a> WriteSet<'a> {
         let (table, index) = (self.table, &self.table.indexes[at]);
         let is_confined =
             !table.distribution_columns().is_empty() && table.is_distribution_key_in(index);
-        let count = || context.reader.bucket_count(table);
-        let bucket = is_confined.then(|| bucket(table, count, |column| &row[usize::from(column)]));
+        let bucket = is_confined.then(|| bucket(table, |column| &row[usize::from(column)]));
         let source = ScanSource::new(Some(index.id), bucket.transpose()?);
         let request = ScanRequest {
             table: self.table,
@@ -526,7 +515,7 @@ impl<'a> WriteSet<'a> {
             context.reader.scan(&request, &mut position, PROBE_ROWS, &mut found)?;
             for bytes in found {
                 let row = RowRef::new(self.layout, &bytes)?.datums()?;
-                let location = self.locate(&row, context)?;
+                let location = self.locate(&row)?;
                 if Some(&location) != except && !self.is_changed(&location) {
                     let arbiter = Arbiter::Index(at);
                     return Ok(Some(Conflict { arbiter, location, row, is_own_write: false }));

@@ -96,7 +96,7 @@ impl KeyFinder<'_> {
             (self.params.get(index)?.hashed_as()? == ty).then_some(KeyParam { index, ty })
         };
         let params = columns.iter().map(|column| key_param(usize::from(*column)));
-        let key = RoutingKey { tier: tier.clone(), params: params.collect::<Option<_>>()? };
+        let key = RoutingKey { tier: tier.name.clone(), params: params.collect::<Option<_>>()? };
         (*self.key.get_or_insert_with(|| key.clone()) == key).then_some(())
     }
 }

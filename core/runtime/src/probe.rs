@@ -65,6 +65,14 @@ canaries! {
     SliceWritesBlindly => "linearizability sql invariants acks",
     /// The leader keeps serving after its lease has expired.
     ServeWithoutLease => "leases linearizability",
+    /// A witness gets entries before the other replica has them.
+    WitnessBeforeReplica => "answers liveness",
+    /// In a degraded group, a witness gets entries before they are durable on the leader.
+    WitnessBeforeSync => "answers liveness",
+    /// A witness campaigns like any other voter.
+    WitnessCampaigns => "answers liveness",
+    /// Every replica set of a new tier starts with all of its buckets.
+    EverySetFoundsTier => "ownership",
     /// A lease lasts for two election timeouts.
     LeaseTooLong => "leases linearizability",
     /// A leader that transfers leadership keeps serving until its lease expires.

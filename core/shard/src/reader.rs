@@ -207,8 +207,7 @@ impl<'a> StoreReader<'a> {
         buffer: &mut point_query::KeyBuffer,
         sink: &mut dyn RowSink,
     ) -> SqlResult<u64> {
-        let count = || self.bucket_count(&plan.table);
-        let Some(bucket) = point_query::locate(plan, params, count, buffer)? else { return Ok(0) };
+        let Some(bucket) = point_query::locate(plan, params, buffer)? else { return Ok(0) };
         let store = &self.owner_of(&plan.table, bucket)?.store;
         let (table, key) = (plan.table.id, buffer.key());
         if let Some(own) = self.overlay {
@@ -262,10 +261,6 @@ impl<'a> StoreReader<'a> {
 }
 
 impl Reader for StoreReader<'_> {
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.ring.bucket_count(table)
-    }
-
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.owner_of(table, bucket)?;
         if let Some(own) = self.overlay {
@@ -320,7 +315,9 @@ impl Reader for StoreReader<'_> {
         };
         let has_all = match bucket {
             Some(bucket) => ledger.has_owned_since(bucket, self.bucket_changes),
-            None => ledger.owns_all() && ledger.changes() <= self.bucket_changes,
+            None => {
+                ledger.owns_tier(request.table.buckets()) && ledger.changes() <= self.bucket_changes
+            }
         };
         let is_covered = has_all || self.coverage != BucketCoverage::All && bucket.is_none();
         if !is_covered {

@@ -34,7 +34,6 @@ use std::collections::BTreeMap;
 use basalt_base::{
     BucketId, CatalogVersion, LogIndex, SqlError, SqlResult, TableId, Term, Timestamp,
 };
-use basalt_cluster::RingState;
 use basalt_exec::key_encoding;
 use basalt_plan::layout_of;
 use basalt_runtime::Now;
@@ -104,11 +103,10 @@ enum PendingRecord {
     Value,
 }
 
-/// Returns the bucket and encoded primary key of the single row of the sequence `table`. `buckets`
-/// is the number of buckets that the row is hashed into.
-pub fn row_location(table: &TableDef, buckets: u16) -> SqlResult<(BucketId, Vec<u8>)> {
+/// Returns the bucket and encoded primary key of the single row of the sequence `table`.
+pub fn row_location(table: &TableDef) -> SqlResult<(BucketId, Vec<u8>)> {
     let row = row_of(table, SequenceValue { last: 0, is_called: false }, 0);
-    let bucket = key_encoding::bucket(table, || buckets, |column| &row[usize::from(column)])?;
+    let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
     Ok((bucket, key_encoding::primary_key(table, &row)?))
 }
 
@@ -126,9 +124,8 @@ fn logged_value(
     storage: TableId,
     table: &TableDef,
     def: &SequenceDef,
-    buckets: u16,
 ) -> SqlResult<(SequenceValue, LogIndex)> {
-    let (bucket, key) = row_location(table, buckets)?;
+    let (bucket, key) = row_location(table)?;
     let seen = shard.store.get(storage, bucket, &key, Timestamp::MAX);
     let Some((row, index)) = seen.and_then(|seen| Some((seen.row?, seen.log_index))) else {
         return Ok((def.initial_value(), LogIndex(0)));
@@ -151,14 +148,13 @@ pub struct SequenceRef<'a> {
     pub shard: &'a ShardReplica,
     pub table: &'a TableDef,
     pub def: &'a SequenceDef,
-    pub buckets: u16,
 }
 
 impl Sequences {
     /// Returns the cached state of a sequence, reloading it from the store if it is missing or
     /// stale.
     fn open(&mut self, sequence: SequenceRef<'_>) -> SqlResult<&mut CachedSequence> {
-        let SequenceRef { shard, table, def, buckets } = sequence;
+        let SequenceRef { shard, table, def } = sequence;
         let Some(term) = shard.leader_term() else { return Err(transaction_lost()) };
         let Some(generation) = shard.store.generation(table.id) else {
             return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
@@ -170,8 +166,8 @@ impl Sequences {
                 && open.epoch == epoch_of(open.bucket)
         };
         if !self.open.get(&table.id).is_some_and(is_valid) {
-            let (value, logged) = logged_value(shard, table.id, table, def, buckets)?;
-            let (version, (bucket, _)) = (table.version, row_location(table, buckets)?);
+            let (value, logged) = logged_value(shard, table.id, table, def)?;
+            let (version, (bucket, _)) = (table.version, row_location(table)?);
             let epoch = epoch_of(bucket);
             let open =
                 CachedSequence { term, bucket, epoch, generation, version, value, left: 0, logged };
@@ -216,9 +212,9 @@ impl Sequences {
         sequence: SequenceRef<'_>,
         storage: TableId,
     ) -> SqlResult<SequenceValue> {
-        let SequenceRef { shard, table, def, buckets } = sequence;
+        let SequenceRef { shard, table, def } = sequence;
         if storage != table.id {
-            return logged_value(shard, storage, table, def, buckets).map(|(value, _)| value);
+            return logged_value(shard, storage, table, def).map(|(value, _)| value);
         }
         let value = self.open(sequence)?.value;
         self.open.remove(&table.id);
@@ -242,7 +238,6 @@ impl Sequences {
     pub fn log(
         &mut self,
         shard: &mut ShardReplica,
-        ring: &RingState,
         now: Now,
     ) -> Result<Option<LogIndex>, LeadershipLost> {
         if self.unlogged.is_empty() {
@@ -264,7 +259,7 @@ impl Sequences {
             };
             open.left = left;
             let at = SequenceValue { last, ..open.value };
-            writes.push(write_of(table, at, ring.bucket_count(table)).map_err(|_| LeadershipLost)?);
+            writes.push(write_of(table, at).map_err(|_| LeadershipLost)?);
         }
         let logged = shard.write(now, &writes).map_err(|_| LeadershipLost)?;
         for id in unlogged.keys() {
@@ -280,19 +275,17 @@ impl Sequences {
     pub fn log_exact_values(
         &mut self,
         shard: &mut ShardReplica,
-        ring: &RingState,
         now: Now,
         tables: &[TableId],
     ) -> SqlResult<()> {
         for table in tables.iter().filter_map(|id| shard.store.table(*id)) {
             if let RelationKind::Sequence(def) = &table.kind {
-                let buckets = ring.bucket_count(table);
-                let (bucket, _) = row_location(table, buckets)?;
+                let (bucket, _) = row_location(table)?;
                 if !shard.ledger.owns(bucket) {
                     continue;
                 }
-                let sequence = SequenceRef { shard, table, def, buckets };
-                let (stored, _) = logged_value(shard, table.id, table, def, buckets)?;
+                let sequence = SequenceRef { shard, table, def };
+                let (stored, _) = logged_value(shard, table.id, table, def)?;
                 let open = self.open(sequence)?;
                 if open.value != stored || open.left > 0 || open.logged == LogIndex(0) {
                     open.left = 0;
@@ -300,14 +293,13 @@ impl Sequences {
                 }
             }
         }
-        self.log(shard, ring, now).map(drop).map_err(|LeadershipLost| transaction_lost())
+        self.log(shard, now).map(drop).map_err(|LeadershipLost| transaction_lost())
     }
 }
 
 /// Returns the row write that sets the sequence `table` to the value `at`, with no values reserved.
-/// `buckets` is the bucket count that determines the row's location.
-pub fn write_of(table: &TableDef, at: SequenceValue, buckets: u16) -> SqlResult<RowWrite> {
-    let (bucket, key) = row_location(table, buckets)?;
+pub fn write_of(table: &TableDef, at: SequenceValue) -> SqlResult<RowWrite> {
+    let (bucket, key) = row_location(table)?;
     let mut row = Vec::new();
     layout_of(table).encode(&row_of(table, at, 0), &mut row)?;
     Ok(RowWrite { table: table.id, bucket, key: key.into(), row: Some(Bytes::from(row)) })

@@ -53,6 +53,11 @@ pub fn on_accept(
         reject(shared, state, conn, error);
         return;
     }
+    if kind == ConnKind::Postgres && state.is_arbiter() {
+        let message = "this instance is an arbiter and accepts no clients";
+        reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));
+        return;
+    }
     if state.phase == Phase::ShuttingDown {
         let message = "the database system is shutting down";
         reject(shared, state, conn, SqlError::new(SqlState::CannotConnectNow, message));

@@ -87,7 +87,7 @@ async fn fill_from(
     table: &TableDef,
     mut convert: impl FnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
 ) -> SqlResult<()> {
-    let mut groups = owners.groups(Placement::of(table));
+    let mut groups = owners.groups(&Placement::of(table));
     if table.is_global() {
         groups.truncate(1);
     }
@@ -133,8 +133,7 @@ pub async fn fill_global_index(
     table: &TableRef,
     index: &IndexDef,
 ) -> SqlResult<()> {
-    let count = owners.with_draft(|_, ring| ring.bucket_count(table))?;
-    let hidden = IndexTable::of(table, index, || count);
+    let hidden = IndexTable::of(table, index);
     let Some(hidden) = hidden.filter(|_| !basalt_runtime::canary!(SkipGlobalIndexFill)) else {
         return Ok(());
     };

@@ -4,6 +4,7 @@
 //! Both pin the buckets of each replica set that they reach. They are complete once those replica
 //! sets together own every bucket of the table, so no row can escape them by migrating.
 
+use basalt_base::TierBuckets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -21,6 +22,7 @@ use super::message::{DraftRequest, DraftStatus, Installation};
 use super::ring_view::RingView;
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
+use crate::rebalance::bucket_map::BucketMap;
 use crate::rpc::client::call_shard;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -28,21 +30,32 @@ use crate::state::InstanceHandle;
 use crate::txn::table_admission::lock_timeout;
 use crate::wait::{self, unless_interrupted};
 
-/// The replica sets that a table's rows can be on.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Placement {
-    /// All replica sets with a copy of the global tables.
-    Global,
-    /// All owners of buckets.
-    Sharded,
+/// The replica sets that the rows of some tables can be on.
+#[derive(Default)]
+pub struct Placement {
+    /// Whether these include all replica sets with a copy of the global tables.
+    is_global: bool,
+    /// The tiers whose replica sets these include.
+    tiers: BTreeSet<TierBuckets>,
 }
 
 impl Placement {
     pub fn of(table: &TableDef) -> Placement {
-        match table.distribution {
-            Distribution::Global => Placement::Global,
-            Distribution::Sharded { .. } => Placement::Sharded,
+        let mut placement = Placement::default();
+        placement.add(table);
+        placement
+    }
+
+    fn add(&mut self, table: &TableDef) {
+        match &table.distribution {
+            Distribution::Global => self.is_global = true,
+            Distribution::Sharded { tier, .. } => drop(self.tiers.insert(tier.buckets)),
         }
+    }
+
+    fn includes(&self, map: &BucketMap, group: GroupId) -> bool {
+        self.is_global && map.global_copies().contains(&group)
+            || self.tiers.iter().any(|tier| map.groups_in(*tier).contains(&group))
     }
 }
 
@@ -67,15 +80,9 @@ impl Owners<'_> {
     }
 
     /// Returns the replica sets that, by this instance's bucket map, store tables of `placement`.
-    pub fn groups(&self, placement: Placement) -> Vec<GroupId> {
+    pub fn groups(&self, placement: &Placement) -> Vec<GroupId> {
         let map = &self.instance.borrow().bucket_map;
-        match placement {
-            Placement::Global => {
-                let has_copy = |group: &GroupId| map.global_copies().contains(group);
-                map.groups().iter().copied().filter(has_copy).collect()
-            }
-            Placement::Sharded => map.groups().iter().copied().collect(),
-        }
+        map.groups().iter().copied().filter(|group| placement.includes(map, *group)).collect()
     }
 
     /// Sends `request` to the leader of `group`.
@@ -142,7 +149,7 @@ impl Owners<'_> {
 
     /// Waits until the replica sets of `placement` have this instance's catalog. It takes no locks,
     /// so a replica set that is down does not make the others block their writers.
-    async fn wait_for_schema(&self, placement: Placement) -> SqlResult<()> {
+    async fn wait_for_schema(&self, placement: &Placement) -> SqlResult<()> {
         let (version, deadline) = {
             let state = self.instance.borrow();
             let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
@@ -170,22 +177,26 @@ impl Owners<'_> {
     /// `40001` if buckets are still missing at `deadline`.
     async fn cover(
         &self,
-        placement: Placement,
+        placement: &Placement,
         statuses: &Statuses,
         deadline: Mono,
     ) -> SqlResult<bool> {
         let is_covered = {
             let state = self.instance.borrow();
             let map = &state.bucket_map;
-            let has_global = map.global_copies().iter().all(|group| {
+            let mut copies = map.global_copies().iter().filter(|at| placement.includes(map, **at));
+            let has_global = copies.all(|group| {
                 let copied_at = statuses.get(group).and_then(|status| status.global_copy);
                 copied_at.is_some_and(|index| index <= map.ring_index())
             });
             let has_its_share = |(group, count): (&GroupId, &usize)| {
                 statuses.get(group).is_some_and(|status| usize::from(status.buckets) == *count)
             };
-            has_global
-                && (placement == Placement::Global || map.bucket_counts().iter().all(has_its_share))
+            let is_complete = |tier: &TierBuckets| {
+                let counts = map.bucket_counts(*tier);
+                !counts.is_empty() && counts.iter().all(has_its_share)
+            };
+            has_global && placement.tiers.iter().all(is_complete)
         };
         if is_covered {
             let owns = |(_, status): &(&GroupId, &DraftStatus)| {
@@ -216,7 +227,7 @@ impl Owners<'_> {
         mode: TableLockMode,
         wait: LockWait,
     ) -> SqlResult<bool> {
-        self.wait_for_schema(Placement::of(table)).await?;
+        self.wait_for_schema(&Placement::of(table)).await?;
         self.transaction.next_attempt();
         self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
         let acquired = self.acquire(pid, table, mode, wait).await;
@@ -253,7 +264,7 @@ impl Owners<'_> {
         mode: TableLockMode,
         wait: LockWait,
     ) -> SqlResult<Option<CatalogVersion>> {
-        let (placement, began) = (Placement::of(table), self.instance.borrow().now.mono);
+        let (placement, began) = (&Placement::of(table), self.instance.borrow().now.mono);
         let mut deadline = self.instance.borrow().leader_wait_deadline();
         // `holds_first` is set once the first replica set has granted the lock.
         let (mut exempt, mut holds_first) = (Vec::<TransactionId>::new(), false);
@@ -312,9 +323,16 @@ impl Owners<'_> {
     /// Installs `tables` on every replica set that can store their rows, and waits until their
     /// storage and indexes are ready.
     pub async fn send_installations(&self, tables: Vec<Installation>) -> SqlResult<()> {
-        let placement =
-            |one: &Installation| one.draft.as_deref().map_or(Placement::Global, Placement::of);
-        let Some(placement) = tables.iter().map(placement).max() else { return Ok(()) };
+        if tables.is_empty() {
+            return Ok(());
+        }
+        let placement = &mut Placement::default();
+        for installation in &tables {
+            match &installation.draft {
+                Some(table) => placement.add(table),
+                None => placement.is_global = true,
+            }
+        }
         let opened_at = self.with_draft(|draft, _| draft.opened_at)?;
         self.transaction.next_attempt();
         self.transaction.drop_global_snapshot();

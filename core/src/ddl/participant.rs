@@ -25,7 +25,6 @@ use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
 use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
-use crate::errors::starting;
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
@@ -91,7 +90,7 @@ impl State {
                 self.check_deferred_fks_of(transaction.id, tables).map(|()| true)?
             }
         };
-        status.buckets = u16::try_from(self.owned_bucket_count().0).unwrap_or(u16::MAX);
+        status.buckets = u16::try_from(self.owned_bucket_count()).unwrap_or(u16::MAX);
         status.global_copy =
             self.owns(BucketId::GLOBAL).then_some(self.led_shard()?.ledger.copied_at());
         status.schema = self.led_shard()?.schema;
@@ -270,12 +269,11 @@ impl State {
         let (storage, table) = (stored.id, TableDef { id: sequence, ..TableDef::clone(stored) });
         let def =
             table.sequence().ok_or_else(|| SqlError::internal("relation is not a sequence"))?;
-        let buckets = self.ring.as_ref().ok_or_else(starting)?.state.bucket_count(&table);
-        if !self.owns(sequences::row_location(&table, buckets)?.0) {
+        if !self.owns(sequences::row_location(&table)?.0) {
             return Err(SqlError::bucket_not_owned());
         }
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
-        let located = SequenceRef { shard, table: &table, def, buckets };
+        let located = SequenceRef { shard, table: &table, def };
         let mut value = self.query.sequences.get_mut().take_value(located, storage)?;
         let mut values = Vec::new();
         match operation {
@@ -295,7 +293,7 @@ impl State {
                 }
             }
         }
-        let write = RowWrite { table: storage, ..sequences::write_of(&table, value, buckets)? };
+        let write = RowWrite { table: storage, ..sequences::write_of(&table, value)? };
         self.commit(&[write], None).map(|_| values)
     }
 

@@ -279,23 +279,31 @@ pub fn alter_system_entries(
     stmt: &AlterSystem,
 ) -> SqlResult<Vec<RingEntry>> {
     ring.catalog.check(by, Access::Administer)?;
+    let reset = |(key, tier)| RingEntry::SetConfig { key, tier, value: None };
     let (key, value, scope) = match stmt {
         AlterSystem::Set { name, value, scope } => (name.clone(), set_value(value)?, scope),
         AlterSystem::Reset { name, scope } => (name.clone(), None, scope),
-        AlterSystem::ResetAll { .. } => {
-            let keys = ring.config.keys().cloned();
-            return Ok(keys
-                .map(|(key, tier)| RingEntry::SetConfig { key, tier, value: None })
+        AlterSystem::ResetAll { scope } => {
+            let in_scope = |(_, tier): &(String, String)| match scope {
+                SystemScope::Tier(only) => tier == only,
+                SystemScope::Cluster | SystemScope::AllTiers => true,
+            };
+            return Ok(ring
+                .config
+                .keys()
+                .filter(|key| in_scope(key))
+                .cloned()
+                .map(reset)
                 .collect());
         }
     };
-    let tiers = match scope {
-        SystemScope::Cluster => vec![String::new()],
-        SystemScope::Tier(tier) => vec![tier.clone()],
-        SystemScope::AllTiers => ring.tiers.keys().cloned().collect(),
+    let overrides = ring.config.keys().filter(|(name, tier)| *name == key && !tier.is_empty());
+    let (tier, replaced) = match scope {
+        SystemScope::Cluster => (String::new(), Vec::new()),
+        SystemScope::Tier(tier) => (tier.clone(), Vec::new()),
+        SystemScope::AllTiers => (String::new(), overrides.cloned().map(reset).collect()),
     };
-    let entry = |tier| RingEntry::SetConfig { key: key.clone(), tier, value: value.clone() };
-    Ok(tiers.into_iter().map(entry).collect())
+    Ok(std::iter::once(RingEntry::SetConfig { key, tier, value }).chain(replaced).collect())
 }
 
 fn set_value(value: &SetValue) -> SqlResult<Option<String>> {

@@ -25,7 +25,7 @@ impl Owners<'_> {
     ) -> SqlResult<Vec<i64>> {
         let (bucket, _) = self.with_draft(|_, ring| {
             let table = ring.catalog.by_id(sequence).ok_or_else(SqlError::table_changed)?;
-            row_location(table, ring.bucket_count(table))
+            row_location(table)
         })??;
         let group = self.instance.borrow().bucket_map.owner(bucket);
         let transaction = self.transaction.id();

@@ -67,9 +67,7 @@ impl State {
         }
         let groups = match (self.route(&statement), self.predict_buckets(&statement)) {
             (Route::One(group), _) => [group].into(),
-            (Route::Several, Ok((buckets, false))) => {
-                self.readers_of(&buckets, &statement).map(|(_, group)| group).collect()
-            }
+            (Route::Several, Ok(access)) => self.predicted_groups(&access, &statement),
             (Route::Several, _) => self.bucket_map.groups().clone(),
         };
         let has_copies = policy.kind == SnapshotKind::Copied

@@ -46,7 +46,7 @@ impl State {
         let own_id = self.instance_id();
         let is_reachable = |member: &Instance| match member.id == own_id {
             true => self.is_following() || self.leads_own_group(),
-            false => member.is_online() && self.rpc.reachability.has_gossip_from(member.id),
+            false => member.is_online() && !self.rpc.reachability.is_silent(member.id),
         };
         let members = ring.members(group).filter(|member| is_reachable(member));
         let mut members: Vec<&Instance> =

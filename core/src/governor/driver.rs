@@ -115,12 +115,12 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     };
     let mut steps = governor::plan(&view);
     if is_balancing_due {
-        let transfer = governor::balance_leaders(&view, driver.last_transfer.as_ref());
-        if let Some(transfer) = &transfer {
+        let transfers = governor::balance_leaders(&view, &driver.last_transfers);
+        for transfer in &transfers {
             basalt_runtime::sometimes!("governor: leader rebalanced across failure domains");
             steps.push(transfer.clone());
         }
-        (driver.balanced_at, driver.last_transfer) = (now.mono, transfer);
+        (driver.balanced_at, driver.last_transfers) = (now.mono, transfers);
     }
     steps.retain(|step| !driver.in_flight.iter().any(|other| same_step(step, other)));
     steps.iter().for_each(|step| warn_of_lost_decisions(&view, step));

@@ -27,8 +27,8 @@ pub struct GovernorState {
     pub planned_at: LogIndex,
     /// When leader balance across failure domains was last checked.
     pub balanced_at: Mono,
-    /// The leadership transfer planned by the last balance check, if any.
-    pub last_transfer: Option<Step>,
+    /// The leadership transfers planned by the last balance check.
+    pub last_transfers: Vec<Step>,
 }
 
 /// Two samples of a group's commit index. Lag is measured against the older one, because under load
@@ -162,7 +162,7 @@ impl GovernorState {
 
     /// Returns whether the instance `id` has reported recently and is not shutting down.
     pub fn is_reachable(&self, id: InstanceId) -> bool {
-        self.liveness.get(&id).is_some_and(|liveness| liveness.reachable)
+        self.liveness.get(&id.host()).is_some_and(|liveness| liveness.reachable)
     }
 
     /// Returns whether `group`, as last reported by its leader, has a quorum of reachable voters
@@ -171,7 +171,10 @@ impl GovernorState {
         let Some((_, facts)) = self.groups.get(&group) else { return false };
         let others =
             facts.voters.iter().filter(|voter| **voter != id && self.is_reachable(**voter));
-        !facts.config_change_pending && 2 * others.count() > facts.voters.len()
+        // A witness may have entries that only `id` stored. Then no other member can be elected.
+        let may_elect = !facts.voters.iter().any(|voter| voter.is_witness())
+            || facts.leader.is_some_and(|leader| leader != id && self.is_reachable(leader));
+        !facts.config_change_pending && may_elect && 2 * others.count() > facts.voters.len()
     }
 
     pub fn instance_facts(&self, now: Mono) -> BTreeMap<InstanceId, ObservedInstance> {
@@ -258,6 +261,7 @@ fn facts_of(leader: InstanceId, report: &GroupReport, committed: LogIndex) -> Ob
             .collect(),
         schema_version: report.schema,
         is_needed: report.is_needed,
+        is_degraded: report.is_degraded,
     }
 }
 
@@ -315,6 +319,7 @@ mod tests {
             membership: None,
             changing: false,
             is_needed: true,
+            is_degraded: false,
             progress: vec![(InstanceId(2), LogIndex(committed.min(7)), true)],
         }
     }

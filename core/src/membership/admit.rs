@@ -12,8 +12,36 @@ use crate::state::{InstanceHandle, State};
 
 /// Handles a request to join the cluster, and sends the reply to the address `from`. Some requests
 /// get no reply, in which case the joining instance retries.
+///
+/// The leader admits one instance at a time, because concurrent plans would all claim the same ID.
 pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
-    if let Some(reply) = join_reply(&instance, join).await {
+    if instance.borrow().ring_leader_term().is_none() {
+        return admit(&instance, from, join).await;
+    }
+    {
+        let membership = &mut instance.borrow_mut().membership;
+        if membership.waiting_joins.len() < placement::INSTANCES_MAX {
+            membership.waiting_joins.insert(from, join);
+        }
+        if std::mem::replace(&mut membership.is_admitting, true) {
+            return;
+        }
+    }
+    // Go round the addresses, so that an instance that keeps retrying cannot starve the others.
+    loop {
+        let waiting = std::mem::take(&mut instance.borrow_mut().membership.waiting_joins);
+        if waiting.is_empty() {
+            break;
+        }
+        for (from, join) in waiting {
+            admit(&instance, from, join).await;
+        }
+    }
+    instance.borrow_mut().membership.is_admitting = false;
+}
+
+async fn admit(instance: &InstanceHandle, from: PeerAddr, join: Join) {
+    if let Some(reply) = join_reply(instance, join).await {
         instance.borrow_mut().send(from, Lane::Fast, Body::JoinReply(reply));
     }
 }
@@ -62,7 +90,12 @@ async fn join_reply(instance: &InstanceHandle, join: Join) -> Option<JoinReply> 
                     }
                     (entries, ring.applied)
                 }
-                Err(error) => return Some(JoinReply::Refused(error.message)),
+                Err(error) => {
+                    let hint = error.fields.hint.iter().map(|hint| format!(". {hint}"));
+                    return Some(JoinReply::Refused(
+                        error.message.clone() + &hint.collect::<String>(),
+                    ));
+                }
             }
         };
         tracing::info!(address = join.address, planned_at = %at, "admitting instance");
@@ -107,6 +140,7 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
         new_replicaset_uuid,
         replaces: join.replaces,
         tier: join.tier,
+        tiers: join.tiers,
         failure_domain: FailureDomain(join.failure_domain.into_iter().collect()),
         instance_name: join.name,
         replicaset_name: join.replicaset,
@@ -119,7 +153,8 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
 fn accepted_reply(ring: &RingState, state: &State, id: InstanceId) -> Option<JoinReply> {
     let instance = ring.instances.get(&id)?;
     let set = ring.replicasets.get(&instance.replicaset)?;
-    let known = ring.instances.values().filter(|i| i.is_member());
+    let voters = state.ring.iter().flat_map(|own| &own.group.membership().voters);
+    let known = voters.filter_map(|id| ring.instances.get(id)).chain(ring.members(set.id));
     Some(JoinReply::Accepted {
         cluster: ring.cluster.as_ref()?.uuid,
         uuid: instance.uuid,

@@ -7,7 +7,7 @@
 //! ```text
 //!   n2, without a leader            the instance at one of its --peer addresses
 //!        Report ─────────────────────►  learns n2's address (`State::learn_address`)
-//!        ◄───────────────────── Hello   sends its own address and those of the peers it hears
+//!        ◄───────────────────── Hello   sends its own address, and those of the peers that n2 misses
 //! ```
 //! One correct address is therefore enough to reconnect many instances. Once there is a leader, the
 //! new addresses are written to the ring.
@@ -75,7 +75,7 @@ impl std::fmt::Display for LeaderlessDiagnosis {
         }
         f.write_str(if reachable < needed {
             "; start the missing instances, and if their addresses have changed, restart one side with --peer \
-             HOST:PORT of the other"
+             HOST:PORT of the other; if their data is lost, run `basalt recover`"
         } else {
             "; an election is under way"
         })
@@ -110,7 +110,8 @@ impl State {
 
     fn diagnose_group(&self, group: &Group) -> LeaderlessDiagnosis {
         let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
-        let voters = group.membership().voters.iter().map(|id| {
+        let voters = group.membership().voters.iter().map(|voter| {
+            let id = &voter.host();
             let known = instances.and_then(|instances| instances.get(id));
             let name = known.map_or_else(|| format!("instance {id}"), |i| i.name.clone());
             let at = self.address_of(*id).map_or_else(String::new, |at| format!(" at {}", at.0));
@@ -195,7 +196,7 @@ mod tests {
             render_diagnosis(&[true, false, false], &[("x:1", "does not answer")]),
             "the ring has no leader: this instance reaches 1 of 3 voters and 2 are needed; missing: i2 at h2:1, \
              i3 at h3:1; --peer x:1 does not answer; start the missing instances, and if their addresses have \
-             changed, restart one side with --peer HOST:PORT of the other"
+             changed, restart one side with --peer HOST:PORT of the other; if their data is lost, run `basalt recover`"
         );
         assert_eq!(
             render_diagnosis(&[true, true, false], &[]),

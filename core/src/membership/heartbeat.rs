@@ -16,6 +16,8 @@ use crate::state::State;
 /// The report interval of a leader whose learners are catching up. It is short because their
 /// promotion and online state depend on the reports.
 const LEARNER_REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// The maximum number of addresses, from each source, that get a report while no leader is known.
+const CANDIDATES_MAX: usize = 12;
 
 impl State {
     /// Sends a status report to the ring leader if one is due or the reported state has changed.
@@ -80,6 +82,7 @@ impl State {
             membership: is_leader.then(|| group.membership().clone()),
             changing: is_leader && group.change_pending(applied),
             is_needed: shard.is_some_and(|s| self.is_needed(s)),
+            is_degraded: group.is_degraded(),
             progress: group
                 .progress()
                 .into_iter()
@@ -120,6 +123,7 @@ impl State {
                 && last.membership.as_ref() == leads.then(|| group.membership())
                 && last.changing == (leads && group.change_pending(applied))
                 && last.is_needed == shard.is_some_and(|s| self.is_needed(s))
+                && last.is_degraded == group.is_degraded()
                 && last.schema == shard.map_or_else(Default::default, |s| s.schema)
         };
         self.local_groups().count() != last.len() || !self.local_groups().zip(last).all(same)
@@ -131,7 +135,7 @@ impl State {
         let Some(membership) = &group.membership else { return false };
         let Some(ring) = &self.ring else { return false };
         let is_offline = |id: InstanceId| {
-            let target = ring.state.instances.get(&id).map(|i| i.target);
+            let target = ring.state.instances.get(&id.host()).map(|i| i.target);
             target.is_some_and(|t| t.state != InstanceState::Online && t.incarnation > 0)
         };
         let lagging = group.progress.iter().filter(|(_, matched, _)| *matched < group.committed);
@@ -139,17 +143,18 @@ impl State {
         lagging.any(|id| membership.learners.contains(&id) && !is_offline(id))
     }
 
-    /// Returns every known address that may belong to a cluster member, excluding this instance's
-    /// own.
+    /// Returns the addresses at which the ring's leader, or an instance that knows it, is most likely
+    /// found. Their number is bounded, because all instances use them during an election.
     fn known_addresses(&self) -> BTreeSet<PeerAddr> {
+        let voters = self.ring.iter().flat_map(|ring| &ring.group.membership().voters);
+        let mut all: BTreeSet<PeerAddr> = voters.filter_map(|id| self.address_of(*id)).collect();
         let members = self.ring.iter().flat_map(|r| r.state.instances.values());
         let registered = members.filter(|i| i.is_member()).map(|i| i.endpoints.peer.as_str());
+        all.extend(registered.take(CANDIDATES_MAX).map(PeerAddr::new));
         // An instance that rejoined and stopped before it received the ring state knows its peers
         // only from the `members` file.
-        let peers = self.join_candidates();
-        let peers = peers.iter().map(String::as_str);
-        let mut all: BTreeSet<PeerAddr> = registered.chain(peers).map(PeerAddr::new).collect();
-        all.extend(self.rpc.addresses.values().cloned());
+        all.extend(self.join_candidates().into_iter().take(CANDIDATES_MAX).map(PeerAddr::new));
+        all.extend(self.rpc.addresses.all().take(CANDIDATES_MAX).cloned());
         all.remove(&PeerAddr::new(self.config.address.as_str()));
         all
     }

@@ -83,7 +83,7 @@ async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
                 true if instance.borrow().membership.peer_file.had_others() => {
                     return Err(BootError::Stop(StopReason::NeedsPeer(NO_PEERS_ERROR.into())));
                 }
-                true => bootstrap_identity(instance),
+                true => bootstrap_identity(instance)?,
                 false => join(instance, joining_uuid(instance, &disk).await?, None).await?,
             };
             initialize(instance, &disk, identity).await?;
@@ -183,7 +183,10 @@ pub fn stop_if_entries_lost(instance: &InstanceHandle) {
         }
         let groups =
             [state.ring.as_ref().map(|r| &r.group), state.shard.as_ref().map(|s| &s.group)];
-        let Some(detail) = groups.into_iter().flatten().find_map(Group::lost_entries) else {
+        let witnesses = state.witnesses.values().map(|witness| &witness.group);
+        let Some(detail) =
+            groups.into_iter().flatten().chain(witnesses).find_map(Group::lost_entries)
+        else {
             return;
         };
         let detail = detail.to_owned();
@@ -264,10 +267,15 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
 }
 
 /// Generates the identity of the first instance of a new cluster.
-fn bootstrap_identity(instance: &InstanceHandle) -> Identity {
+///
+/// # Errors
+/// The configured tiers are invalid, which must be found before the data directory is initialized.
+fn bootstrap_identity(instance: &InstanceHandle) -> Result<Identity, BootError> {
     let state = &mut *instance.borrow_mut();
+    basalt_cluster::tiers::bootstrap(&state.config.tier, &state.config.bootstrap_tiers())
+        .map_err(|error| BootError::Stop(StopReason::Rejected(error.message)))?;
     let first = InstanceId(1);
-    Identity {
+    Ok(Identity {
         cluster: state.random_uuid(),
         uuid: state.random_uuid(),
         id: first,
@@ -278,7 +286,7 @@ fn bootstrap_identity(instance: &InstanceHandle) -> Identity {
             let tier = &state.config.tier;
             format!("{tier}_1_1")
         }),
-    }
+    })
 }
 
 async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, BootError> {

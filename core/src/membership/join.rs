@@ -128,6 +128,7 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
         name: config.instance_name.clone(),
         replicaset: config.replicaset_name.clone(),
         tier: config.tier.clone(),
+        tiers: config.tiers.clone(),
         failure_domain: config.failure_domain.clone().into_iter().collect(),
         version: env!("CARGO_PKG_VERSION").into(),
         cluster_name: config.cluster_name.clone(),

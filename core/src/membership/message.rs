@@ -1,7 +1,8 @@
 //! Membership messages: join requests, status reports, reachability gossip and relay envelopes.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire};
+use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_struct};
+use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
 use basalt_runtime::memory::MemoryUse;
@@ -18,6 +19,8 @@ pub struct Join {
     pub name: Option<String>,
     pub replicaset: Option<String>,
     pub tier: String,
+    /// The tiers in the instance's configuration.
+    pub tiers: TierDefinitions,
     /// The failure domain labels as key-value pairs, sorted by key.
     pub failure_domain: Vec<(String, String)>,
     pub version: String,
@@ -37,6 +40,7 @@ impl Join {
         w.option(self.name.as_deref(), Writer::str);
         w.option(self.replicaset.as_deref(), Writer::str);
         w.str(&self.tier);
+        self.tiers.write(w);
         w.list(&self.failure_domain, write_pair);
         w.str(&self.version);
         w.option(self.cluster_name.as_deref(), Writer::str);
@@ -52,6 +56,7 @@ impl Join {
             name: r.option(Reader::string)?,
             replicaset: r.option(Reader::string)?,
             tier: r.string()?,
+            tiers: Wire::read(r)?,
             failure_domain: r.list(read_pair)?,
             version: r.string()?,
             cluster_name: r.option(Reader::string)?,
@@ -74,7 +79,7 @@ pub enum JoinReply {
         group: GroupId,
         ring_founder: InstanceId,
         group_founder: InstanceId,
-        /// The peer addresses of the current members.
+        /// The peer addresses of the ring's voters and of the members of `group`.
         addresses: Vec<(InstanceId, String)>,
     },
     /// A redirect to the address of the ring leader. `None` if no leader is known, so the sender
@@ -177,6 +182,7 @@ impl Report {
             });
             w.bool(g.changing);
             w.bool(g.is_needed);
+            w.bool(g.is_degraded);
         });
     }
 
@@ -199,6 +205,7 @@ impl Report {
                     })?,
                     changing: r.bool()?,
                     is_needed: r.bool()?,
+                    is_degraded: r.bool()?,
                 })
             })?,
         })
@@ -225,52 +232,26 @@ pub struct GroupReport {
     pub changing: bool,
     /// Whether the replica set owns buckets or has two-phase commit records that others may query.
     pub is_needed: bool,
+    /// Whether the group depends on its witness to commit. Reported only by the leader.
+    pub is_degraded: bool,
 }
 
-/// Reachability gossip: the peers that the sender hears, plus the latest such lists from other
-/// instances.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The periodic probe of a direct link, which also asks for relays and offers them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hello {
     pub from: InstanceId,
-    pub rows: Vec<HelloRow>,
+    pub to: InstanceId,
+    /// Whether the sender wants probes in return. Otherwise it only answers those of the recipient.
+    pub is_watching: bool,
+    /// Whether the recipient's recent probes have arrived.
+    pub hears_recipient: bool,
+    /// The instances to which the sender has no working link and seeks a relay.
+    pub suspects: Vec<InstanceId>,
+    /// The recipient's suspects to which the sender has a working link, with their addresses.
+    pub reached: Vec<(InstanceId, String)>,
 }
 
-impl Hello {
-    pub fn write(&self, w: &mut Writer) {
-        w.varint(self.from.0);
-        w.list(&self.rows, |w, row| {
-            w.varint(row.instance.0);
-            w.varint(row.age_ns);
-            w.str(&row.address);
-            w.list(&row.hears, |w, id| w.varint(id.0));
-        });
-    }
-
-    pub fn read(r: &mut Reader) -> CodecResult<Hello> {
-        Ok(Hello {
-            from: InstanceId(r.varint()?),
-            rows: r.list(|r| {
-                Ok(HelloRow {
-                    instance: InstanceId(r.varint()?),
-                    age_ns: r.varint()?,
-                    address: r.string()?,
-                    hears: r.list(|r| Ok(InstanceId(r.varint()?)))?,
-                })
-            })?,
-        })
-    }
-}
-
-/// One instance's address and the peers from which it receives messages directly.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HelloRow {
-    pub instance: InstanceId,
-    /// The time since that instance published this entry, in nanoseconds.
-    pub age_ns: u64,
-    /// The instance's peer address at that time.
-    pub address: String,
-    pub hears: Vec<InstanceId>,
-}
+wire_struct!(Hello { from, to, is_watching, hears_recipient, suspects, reached });
 
 /// A message that is relayed through a third instance because there is no direct link.
 #[derive(Clone, Debug, PartialEq, Eq)]

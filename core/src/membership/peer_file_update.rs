@@ -59,7 +59,8 @@ impl State {
             self.ring.as_ref().filter(|r| r.state.instances.contains_key(&self.instance_id()))?;
         let others =
             ring.state.instances.values().filter(|i| i.is_member() && i.id != self.instance_id());
-        let mut addresses: Vec<String> = others.map(|i| i.endpoints.peer.clone()).collect();
+        let mut addresses: Vec<String> =
+            others.take(ADDRESSES_MAX).map(|i| i.endpoints.peer.clone()).collect();
         if addresses.is_empty() && !self.membership.peer_file.had_others() {
             return None;
         }
@@ -67,7 +68,6 @@ impl State {
             addresses.clear();
         }
         addresses.sort_unstable();
-        addresses.truncate(ADDRESSES_MAX);
         Some(PeerList { cluster, addresses })
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::mem::take;
 
-use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_cluster::RingState;
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{HardState, Membership, RecoveredLog, SnapshotMeta};
@@ -19,15 +19,13 @@ use basalt_storage::wal::{
 
 use super::boot_error::{BootError, corrupt_group, unusable};
 use super::identity::Identity;
-use crate::replication::persist::{from_log, meta_from_mark};
+use crate::replication::persist::{ORIGIN, from_log, meta_from_mark, origin};
 use crate::replication::ring_replica::RingReplica;
 use crate::replication::snapshot::file;
 use crate::replication::snapshot::state::LoadedSnapshot;
+use crate::replication::witness::Witness;
 use crate::state::InstanceHandle;
 
-/// The index and term of every group's implicit initial snapshot, which has one voter and an empty
-/// state.
-const ORIGIN: (LogIndex, Term) = (LogIndex(1), Term(1));
 /// The number of log entries that recovery loads into memory per turn.
 const ENTRIES_PER_TURN: usize = 4_096;
 
@@ -81,14 +79,14 @@ async fn start_recovered(
     let mut data = recovered.groups.remove(&identity.group).unwrap_or_default();
     let (ring_log, data_log) = (take(&mut ring.entries), take(&mut data.entries));
     let load_ring = async |index| match index {
-        index if index == ORIGIN.0 => Ok(RingState::new()),
+        index if index == ORIGIN => Ok(RingState::new()),
         index => file::load_ring(disk, index).await,
     };
     let (ring, ring_state) =
         load_snapshot(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
     let work = instance.borrow().work.clone();
     let load_shard = async |index| match index {
-        index if index == ORIGIN.0 => {
+        index if index == ORIGIN => {
             let ledger = Ledger::new(identity.group);
             Ok((
                 Store::with_work(&work),
@@ -101,10 +99,13 @@ async fn start_recovered(
         load_snapshot(disk, identity.group, &data, identity.group_founder, load_shard).await?;
     let ring_log = build_log(instance, log_owner(identity), &ring, ring_log).await?;
     let data_log = build_log(instance, log_owner(identity), &data, data_log).await?;
+    let mut hard = start_witnesses(instance, identity, recovered.groups).await?;
     let state = &mut *instance.borrow_mut();
-    let hard: BTreeMap<GroupId, HardState> =
-        [(ring.group, ring.hard_state), (data.group, data.hard_state)].into();
+    hard.extend([(ring.group, ring.hard_state), (data.group, data.hard_state)]);
     state.replication.persistence.start(log, &hard);
+    for (group, witness) in &state.witnesses {
+        state.replication.persistence.release(*group, witness.applied.0);
+    }
     for start in [&ring, &data] {
         if start.fresh {
             state.replication.persistence.mark_snapshot(start.group, &start.meta, start.meta.index);
@@ -139,6 +140,29 @@ async fn start_recovered(
     let group = begin(&data, data_log);
     state.shard = Some(ShardReplica::new(group, store, applied, term, position, index_rows));
     Ok(())
+}
+
+/// Starts a witness in each of `groups`, which the WAL has besides the instance's own. Returns their
+/// hard states.
+async fn start_witnesses(
+    instance: &InstanceHandle,
+    identity: &Identity,
+    groups: BTreeMap<GroupId, RecoveredGroup>,
+) -> Result<BTreeMap<GroupId, HardState>, BootError> {
+    let (mut witnesses, mut hard_states) = (BTreeMap::new(), BTreeMap::new());
+    for (group, recovered) in groups {
+        let start = GroupStart::new(group, &recovered, identity.id, None)?;
+        if start.fresh {
+            return Err(corrupt_group(group, "the log of a witness has no snapshot mark"));
+        }
+        let log = build_log(instance, log_owner(identity), &start, recovered.entries).await?;
+        let (now, times) = (instance.borrow().now.mono, instance.borrow().config.times.group);
+        let member = Group::new(group, identity.id.as_witness(), times, 0, now, true, log);
+        witnesses.insert(group, Witness::new(member));
+        hard_states.insert(group, start.hard_state);
+    }
+    instance.borrow_mut().witnesses = witnesses;
+    Ok(hard_states)
 }
 
 /// Builds a Raft group's in-memory log from the entries after the snapshot that `start` describes.
@@ -240,7 +264,7 @@ async fn oldest_fallback_snapshot(
     }
     let existing = snapshot::file::list(disk, group).await.map_err(classify_snapshot_error)?;
     let mut oldest_first = older.iter().map(|mark| mark.index);
-    Ok(oldest_first.find(|index| *index == ORIGIN.0 || existing.contains(index)))
+    Ok(oldest_first.find(|index| *index == ORIGIN || existing.contains(index)))
 }
 
 /// The state from which a Raft group starts after recovery.
@@ -265,10 +289,7 @@ impl GroupStart {
     ) -> Result<GroupStart, BootError> {
         let meta = match older.or(recovered.mark.as_ref()) {
             Some(mark) => meta_from_mark(mark).map_err(|detail| corrupt_group(group, &detail))?,
-            None => {
-                let (index, term) = ORIGIN;
-                SnapshotMeta { index, term, membership: Membership::single(founder) }
-            }
+            None => origin(founder),
         };
         let hs = recovered.hard_state;
         // Everything up to the newest snapshot was committed, even if an older snapshot is loaded.

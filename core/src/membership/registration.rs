@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use basalt_base::GroupId;
 use basalt_catalog::roles::Secret;
-use basalt_catalog::tier::Tier;
-use basalt_cluster::RingEntry;
+use basalt_catalog::tier::DEFAULT_TIER;
 use basalt_cluster::ring_entry::Bootstrap;
 use basalt_cluster::topology::{
     Endpoints, FORMAT_VERSION, FailureDomain, InstanceSeed, ReplicasetSeed,
 };
+use basalt_cluster::{RingEntry, RingState, tiers};
 use basalt_runtime::StopReason;
 
 use super::identity::Identity;
@@ -68,20 +68,18 @@ pub fn bootstrap_if_due(instance: &InstanceHandle, state: &mut State) {
 }
 
 fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
-    let mut tier = Tier::default_with_factor(state.config.replication_factor);
-    tier.name = state.config.tier.clone();
-    tier.bucket_count = state.config.limits.buckets;
+    let tier = state.config.tier.clone();
     let replicaset = ReplicasetSeed {
         id: identity.group,
-        name: state.config.replicaset_name.clone().unwrap_or_else(|| format!("{}_1", tier.name)),
+        name: state.config.replicaset_name.clone().unwrap_or_else(|| format!("{tier}_1")),
         uuid: state.random_uuid(),
-        tier: tier.name.clone(),
+        tier,
     };
     Bootstrap {
         cluster_uuid: identity.cluster,
         cluster_name: state.config.cluster_name.clone().unwrap_or_else(|| "basalt".into()),
         version: FORMAT_VERSION,
-        tiers: vec![tier],
+        tiers: state.config.bootstrap_tiers(),
         replicaset,
         instance: InstanceSeed {
             id: identity.id,
@@ -99,7 +97,8 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 }
 
 /// Updates this instance's record in the ring if it restarted with different addresses, failure
-/// domain or version. Stops the instance if the cluster's format version is too new for this build.
+/// domain or version, and adds the tiers of its configuration. Stops the instance if the cluster's
+/// format version is too new for this build, or its tiers contradict the configuration.
 pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(ring) = &state.ring else { return };
     if state.membership.reports.registered_at == ring.applied {
@@ -120,9 +119,19 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         configured if configured.is_empty() => own.failure_domain.clone(),
         configured => FailureDomain(configured.clone()),
     };
-    let is_current = endpoints_match(&own.endpoints, &state.config)
+    let has_new_tiers = match has_new_tiers(&state.config, &ring.state, &own.tier) {
+        Ok(has_new_tiers) => has_new_tiers,
+        Err(reason) => return state.stop(StopReason::Rejected(reason)),
+    };
+    let mut endpoints = endpoints(&state.config);
+    if ring.state.is_arbiter(own) {
+        // Drivers must not connect to an instance that accepts no clients.
+        endpoints.pg.clear();
+    }
+    let is_current = own.endpoints == endpoints
         && own.failure_domain == failure_domain
-        && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION);
+        && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION)
+        && !has_new_tiers;
     if is_current {
         state.membership.reports.registered_at = ring.applied;
     }
@@ -131,12 +140,15 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
         return;
     }
     state.membership.reports.is_registering = true;
-    let entry = RingEntry::UpdateInstance {
-        id: own.id,
-        endpoints: endpoints(&state.config),
-        failure_domain,
-        version: version.into(),
-        format_version: FORMAT_VERSION,
+    let entry = match has_new_tiers {
+        true => RingEntry::DefineTiers(state.config.tiers.clone()),
+        false => RingEntry::UpdateInstance {
+            id: own.id,
+            endpoints,
+            failure_domain,
+            version: version.into(),
+            format_version: FORMAT_VERSION,
+        },
     };
     let instance = instance.clone();
     let deadline = state.now.mono + STEP_TIMEOUT;
@@ -152,10 +164,20 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     });
 }
 
-fn endpoints_match(endpoints: &Endpoints, config: &Config) -> bool {
-    endpoints.peer == config.address
-        && endpoints.pg == config.pg_address
-        && endpoints.http == config.http_address
+/// Returns whether `config` defines a tier that `ring` lacks. `actual` is the tier that the instance
+/// joined.
+///
+/// # Errors
+/// A message for the operator if the configuration contradicts the cluster.
+fn has_new_tiers(config: &Config, ring: &RingState, actual: &str) -> Result<bool, String> {
+    if config.tier != actual && config.tier != DEFAULT_TIER {
+        return Err(format!(
+            "this instance belongs to tier \"{actual}\" and cannot move to tier \"{}\": expel it, and \
+             start a new one with an empty data directory",
+            config.tier
+        ));
+    }
+    tiers::define(&mut ring.tiers.clone(), &config.tiers).map_err(|error| error.message)
 }
 
 fn endpoints(config: &Config) -> Endpoints {

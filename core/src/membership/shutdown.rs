@@ -207,7 +207,8 @@ impl State {
                 .into_iter()
                 .flatten()
         {
-            let has_others = group.membership().voters.iter().any(|id| *id != own_id);
+            let has_others =
+                group.membership().voters.iter().any(|id| *id != own_id && !id.is_witness());
             leads |= may_respond && group.is_leader() && has_others;
             if let Some(successor) = group.successor() {
                 leads = true;

@@ -1,11 +1,15 @@
 //! The state of the membership subsystem.
 
+use std::collections::BTreeMap;
+
+use basalt_runtime::PeerAddr;
+
 use super::catalog_lag::CatalogLag;
 use super::discovery_state::Discovery;
 use super::identity::Identity;
 use super::peer_file::PeerFile;
 use super::status_report_state::ReportState;
-use crate::rpc::message::JoinReply;
+use crate::rpc::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.
 #[derive(Default)]
@@ -33,4 +37,8 @@ pub struct MembershipState {
     pub reports: ReportState,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,
+    /// The latest request of each instance that waits to be admitted by this one.
+    pub waiting_joins: BTreeMap<PeerAddr, Join>,
+    /// Whether a task is working through `waiting_joins`.
+    pub is_admitting: bool,
 }

@@ -58,7 +58,8 @@ impl Instance {
         }
         let received =
             complete.iter().filter_map(|((from, attempt), at)| rows(*from, group, *attempt, at));
-        let all = (0..=ring.state.default_bucket_count()).map(BucketId);
+        let all =
+            std::iter::once(BucketId::GLOBAL).chain(ring.state.buckets_in_tier_of(group).ids());
         let served = all.filter(|bucket| shard.ledger.owns(*bucket)).collect();
         Some(HandoverView { group, served, frozen, received: received.collect() })
     }

@@ -90,31 +90,25 @@ impl Instance {
         let mut balances = BTreeMap::new();
         for table in ring.catalog.tables.iter() {
             for index in &table.indexes {
-                let balance = audit(shard, table, index, ring.bucket_count(table));
+                let balance = audit(shard, table, index);
                 let balance = balance.expect("stored rows can be decoded");
                 balances.extend(balance.map(|balance| (index.id, (balance, index.name.clone()))));
             }
         }
-        let all_buckets = ring.default_bucket_count();
-        let owned_buckets = shard.ledger.owned_count(all_buckets);
-        let (group, all_buckets) = (shard.group.id(), usize::from(all_buckets));
+        let all_buckets = ring.assigned_buckets().map(|tier| usize::from(tier.count())).sum();
+        let (group, owned_buckets) = (shard.group.id(), state.owned_bucket_count());
         Some(IndexAudit { group, owned_buckets, all_buckets, balances })
     }
 }
 
 /// Returns the balance of `index` of `table` on `shard`, or `None` if the index is local.
-fn audit(
-    shard: &ShardReplica,
-    table: &TableDef,
-    index: &IndexDef,
-    bucket_count: u16,
-) -> SqlResult<Option<Balance>> {
-    let Some(hidden) = IndexTable::of(table, index, || bucket_count) else { return Ok(None) };
+fn audit(shard: &ShardReplica, table: &TableDef, index: &IndexDef) -> SqlResult<Option<Balance>> {
+    let Some(hidden) = IndexTable::of(table, index) else { return Ok(None) };
     let (mut balance, layout) = (Balance::default(), layout_of(table));
     for_each_row(shard, table.id, |_, _, row| {
         let row = RowRef::new(&layout, row)?.datums()?;
         if has_unique_key(index, &row) {
-            let row_bucket = bucket(table, || bucket_count, |column| &row[usize::from(column)])?;
+            let row_bucket = bucket(table, |column| &row[usize::from(column)])?;
             let (entry_bucket, key) = hidden.locate_key_of(&row)?;
             let location = (row_bucket, primary_key(table, &row)?);
             balance.add(Balance::of(1, (entry_bucket, &key), &location));

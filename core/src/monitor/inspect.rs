@@ -87,6 +87,7 @@ fn local_group_facts(group: &Group, schema_version: CatalogVersion) -> ObservedG
             .map(|p| (p.id, lag(p.matched)))
             .collect(),
         schema_version,
+        is_degraded: group.is_degraded(),
         ..ObservedGroup::default()
     }
 }
@@ -187,6 +188,7 @@ impl State {
             committed_index: group.committed().0,
             applied_index: applied.0,
             is_leader: group.is_leader(),
+            is_degraded: group.is_degraded(),
             elections_won: stats.elections_won(group.id()),
         };
         if let Some(ring) = &self.ring {

@@ -35,8 +35,9 @@ pub struct MemberView {
     /// The end of the leader lease on this instance's clock, if it may currently serve reads
     /// locally.
     pub lease_until: Option<Mono>,
-    /// The number of voters in the replica's current membership.
+    /// The number of voters other than a witness.
     pub voters: usize,
+    pub has_witness: bool,
     /// Whether the replica is itself a voter.
     pub is_voter: bool,
     /// Whether the replica is in a joint configuration, in which the outgoing voters still count.
@@ -227,13 +228,14 @@ impl Instance {
         self.state.borrow().cluster_tag()
     }
 
-    /// Calls `visit` with the Raft state of each local replica.
+    /// Calls `visit` with the Raft state of each local replica, and then of each witness.
     pub fn members(&self, now: Now, visit: &mut dyn FnMut(MemberView)) {
         let state = self.state.borrow();
         let ring = state.ring.as_ref().map(|ring| (&ring.group, ring.applied));
         let shard = state.shard.as_ref().map(|shard| (&shard.group, shard.applied));
-        for (group, applied) in [ring, shard].into_iter().flatten() {
-            visit(view(group, applied, state.instance_id(), now.mono));
+        let witnesses = state.witnesses.values().map(|own| (&own.group, own.applied.0));
+        for (group, applied) in [ring, shard].into_iter().flatten().chain(witnesses) {
+            visit(view(group, applied, group.node().id(), now.mono));
         }
     }
 
@@ -311,7 +313,10 @@ impl Instance {
     /// completely receives a bucket, or `None` while the bucket count is unknown.
     pub fn ownership_version(&self) -> Option<u64> {
         let state = self.state.borrow();
-        state.ring.as_ref().filter(|ring| ring.state.default_bucket_count() > 0)?;
+        state
+            .ring
+            .as_ref()
+            .filter(|ring| ring.state.replicasets.contains_key(&state.own_group()))?;
         Some(state.shard.as_ref()?.ledger.revision())
     }
 
@@ -320,7 +325,7 @@ impl Instance {
     pub fn owned_buckets(&self) -> Option<(GroupId, LogIndex, Vec<BucketId>)> {
         let state = self.state.borrow();
         let (ring, shard) = (state.ring.as_ref()?, state.shard.as_ref()?);
-        let all = (1..=ring.state.default_bucket_count()).map(BucketId);
+        let all = ring.state.buckets_in_tier_of(shard.group.id()).ids();
         let is_frozen = |bucket: &BucketId| shard.ledger.frozen().contains(bucket);
         let owned = all.filter(|bucket| shard.ledger.owns(*bucket) || is_frozen(bucket)).collect();
         Some((shard.group.id(), shard.applied, owned))
@@ -365,7 +370,8 @@ fn view(group: &Group, applied: LogIndex, member: InstanceId, now: Mono) -> Memb
         commit: group.committed(),
         applied,
         lease_until: group.may_serve(now).then(|| group.lease_until()),
-        voters: group.membership().voters.len(),
+        voters: group.membership().voters.iter().filter(|id| !id.is_witness()).count(),
+        has_witness: group.membership().voters.iter().any(|id| id.is_witness()),
         is_voter: group.membership().voters.contains(&member),
         changing: group.membership().is_joint(),
     }

@@ -180,10 +180,15 @@ impl<'a, 'h> Change<'a, 'h> {
     }
 
     fn check_tier(&self, tier: &str) -> SqlResult<()> {
-        if self.host.instance.borrow().ring_for(&self.host.context)?.tiers.contains_key(tier) {
-            return Ok(());
-        }
-        Err(SqlError::new(SqlState::UndefinedObject, format!("tier \"{tier}\" does not exist")))
+        let (state, problem) =
+            match self.host.instance.borrow().ring_for(&self.host.context)?.tiers.get(tier) {
+                Some(known) if !known.is_arbiter => return Ok(()),
+                Some(_) => {
+                    (SqlState::WrongObjectType, "consists of arbiters, which run no services")
+                }
+                None => (SqlState::UndefinedObject, "does not exist"),
+            };
+        Err(SqlError::new(state, format!("tier \"{tier}\" {problem}")))
     }
 
     fn create(&mut self, if_not_exists: bool) -> SqlResult<()> {

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState};
 use basalt_exec::Host;
 use basalt_exec::point_query::{self, KeyBuffer};
 use basalt_plan::{Plan, Prepared};
@@ -147,12 +147,12 @@ pub fn locate(
         return Err(SqlError::unsupported("locating a row by a key of this type"));
     };
     let state = host.instance.borrow();
-    let count = state.ring_for(&host.context)?.bucket_count(&point.table);
-    let bucket = point_query::locate(point, &params, || count, &mut KeyBuffer::default())?;
+    let bucket = point_query::locate(point, &params, &mut KeyBuffer::default())?;
     let bucket =
         bucket.ok_or_else(|| SqlError::new(SqlState::NullValueNotAllowed, "the key is null"))?;
     let is_local = state.is_shard_leader() && state.bucket_map.owner(bucket) == state.own_group();
-    Ok(Reply::Location { bucket: bucket.0, is_local })
+    let number = point.table.buckets().number(bucket).unwrap_or(BucketId::GLOBAL.0);
+    Ok(Reply::Location { bucket: number, is_local })
 }
 
 fn handle(module: &Module, number: u32) -> SqlResult<Rc<OpenTable>> {

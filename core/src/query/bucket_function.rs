@@ -45,7 +45,8 @@ impl State {
             values.push((column.ty, value));
         }
         let typed: Vec<_> = values.iter().map(|(ty, value)| (*ty, value)).collect();
-        Ok(Datum::Int4(bucket::bucket_of(&typed, ring.bucket_count(table))?.0.into()))
+        let number = table.buckets().number(bucket::bucket_of(&typed, table.buckets())?);
+        Ok(number.map_or(Datum::Null, |number| Datum::Int4(number.into())))
     }
 }
 

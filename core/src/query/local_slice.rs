@@ -148,13 +148,6 @@ impl LocalReader<'_, '_> {
 // A default method would silently bypass the store's implementation.
 #[deny(clippy::missing_trait_methods)]
 impl Reader for LocalReader<'_, '_> {
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        let context = self.attempt.borrow().statement.context;
-        // Without a catalog, the read that follows fails.
-        let state = self.fiber.host.instance.borrow();
-        state.ring_for(context).map_or(1, |ring| ring.bucket_count(table))
-    }
-
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.read(|reader| reader.get(table, bucket, key))
     }

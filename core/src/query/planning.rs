@@ -43,10 +43,7 @@ impl State {
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_distributed = self.bucket_map.groups().len() > 1;
         let session_user = &*context.values.session_user;
-        let owned = |shard: &basalt_shard::ShardReplica| {
-            shard.ledger.owned_count(ring.default_bucket_count())
-        };
-        let owned_buckets = self.shard.as_ref().map_or(0, owned);
+        let owned_buckets = self.owned_bucket_count();
         let catalog =
             CatalogView { ring: &ring, store, owned_buckets, is_distributed, session_user };
         let key = CacheKey {

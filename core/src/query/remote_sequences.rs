@@ -134,7 +134,7 @@ impl State {
     ) -> SqlResult<(GroupId, ForwardedStatement)> {
         let ring = self.ring_for(context)?;
         let table = ring.catalog.by_id(id).ok_or_else(SqlError::table_changed)?;
-        let (bucket, _) = sequences::row_location(table, ring.bucket_count(table))?;
+        let (bucket, _) = sequences::row_location(table)?;
         let group = self.bucket_map.owner(bucket);
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
         let mut forwarded =

@@ -8,10 +8,10 @@
 //! rows can lead to further buckets, and because the dry run stops at the first function call that
 //! has a side effect. `nextval` has none if its values were [prefetched](super::sequence_prefetch).
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use basalt_base::{BucketId, GroupId, SqlResult, TableId};
+use basalt_base::{BucketId, GroupId, SqlResult, TableId, TierBuckets};
 use basalt_exec::{
     Execution, Memory, NullSink, Reader, ScanPosition, ScanRequest, ScanSink, Slice,
 };
@@ -23,7 +23,6 @@ use bytes::Bytes;
 use super::call_context::{CallContext, CallMode};
 use super::planning::{is_set_constraints, reads_ring_only};
 use super::statement::Statement;
-use crate::ddl::ring_view::RingView;
 use crate::rebalance::bucket_map::BucketMap;
 use crate::state::State;
 
@@ -33,6 +32,14 @@ pub enum Route {
     /// The statement is predicted to access only this replica set.
     One(GroupId),
     Several,
+}
+
+/// The buckets that a statement is predicted to access.
+#[derive(Debug, Default)]
+pub struct PredictedAccess {
+    pub buckets: BTreeSet<BucketId>,
+    /// The tiers of which the statement needs all buckets.
+    pub tiers: BTreeSet<TierBuckets>,
 }
 
 impl State {
@@ -65,12 +72,12 @@ impl State {
         if statement.context.transaction.as_ref().is_some_and(|own| own.needs_shared_snapshot()) {
             return Route::Several;
         }
-        if let Some(only) = self.bucket_map.sole_owner() {
-            return Route::One(only);
-        }
         let prepared = statement.prepared;
         if reads_ring_only(prepared) {
             return Route::One(self.own_group());
+        }
+        if let Some(only) = self.bucket_map.sole_owner() {
+            return Route::One(only);
         }
         if statement.context.settings.borrow().requires_snapshot()
             && super::distributed::coordinator::may_take_snapshot(statement)
@@ -92,29 +99,42 @@ impl State {
     }
 
     fn predict_route(&self, statement: &Statement<'_>) -> Route {
-        let Ok((buckets, scans_all_buckets)) = self.predict_buckets(statement) else {
+        let Ok(access) = self.predict_buckets(statement) else {
             // The statement would fail anywhere, so let it fail on the nearest replica set.
             return Route::One(self.own_group());
         };
-        let owners: BTreeSet<GroupId> =
-            self.readers_of(&buckets, statement).map(|(_, group)| group).collect();
-        match (scans_all_buckets, owners.len()) {
-            (false, 0) => Route::One(self.own_group()),
-            (false, 1) => Route::One(*owners.first().expect("exactly one owner")),
+        let owners = self.predicted_groups(&access, statement);
+        match owners.len() {
+            0 | 1 => Route::One(owners.first().copied().unwrap_or(self.own_group())),
             _ => Route::Several,
         }
     }
 
-    /// Returns each of `buckets` with the replica set from which `statement` reads it. The global
-    /// tables are read where the other buckets are.
+    /// Returns the replica sets that `statement` reads if it makes the predicted `access`.
+    pub fn predicted_groups(
+        &self,
+        access: &PredictedAccess,
+        statement: &Statement<'_>,
+    ) -> BTreeSet<GroupId> {
+        let scanned = access.tiers.iter().flat_map(|tier| self.bucket_map.groups_in(*tier));
+        self.readers_of(access, statement).map(|(_, group)| group).chain(scanned.copied()).collect()
+    }
+
+    /// Returns each single bucket of `access` with the replica set from which `statement` reads it.
+    /// The global tables are read where the other buckets are.
     pub fn readers_of(
         &self,
-        buckets: &BTreeSet<BucketId>,
+        access: &PredictedAccess,
         statement: &Statement<'_>,
     ) -> impl Iterator<Item = (BucketId, GroupId)> {
-        let map = &self.bucket_map;
+        let (map, buckets) = (&self.bucket_map, &access.buckets);
         let global = move || {
             let sharded = buckets.range(BucketId(1)..).next().map(|bucket| map.owner(*bucket));
+            let only_owner = |tier: &TierBuckets| {
+                let groups = map.groups_in(*tier);
+                groups.first().copied().filter(|_| groups.len() == 1)
+            };
+            let sharded = sharded.or_else(|| access.tiers.iter().find_map(only_owner));
             let nearest = || self.global_copy_for(statement.context.transaction.as_deref());
             sharded.filter(|group| map.global_copies().contains(group)).unwrap_or_else(nearest)
         };
@@ -124,17 +144,14 @@ impl State {
         })
     }
 
-    /// Returns the buckets that a dry run of the statement accesses, and whether it needs all
-    /// buckets.
-    pub fn predict_buckets(
-        &self,
-        statement: &Statement<'_>,
-    ) -> SqlResult<(BTreeSet<BucketId>, bool)> {
+    /// Returns the buckets that a dry run of the statement accesses.
+    pub fn predict_buckets(&self, statement: &Statement<'_>) -> SqlResult<PredictedAccess> {
         let recorder = self.dry_run_routing(statement)?;
-        let scans_all_buckets = recorder.scans_all_buckets.get()
-            || recorder.missing_sequence.is_some()
-            || lacks_sequence_values(statement);
-        Ok((recorder.buckets.into_inner(), scans_all_buckets))
+        let mut access = recorder.access.into_inner();
+        if recorder.missing_sequence.is_some() || lacks_sequence_values(statement) {
+            access.tiers.extend(self.bucket_map.tiers());
+        }
+        Ok(access)
     }
 
     /// Returns the first sequence from which a dry run of the statement needs a value that has not
@@ -144,15 +161,12 @@ impl State {
     }
 
     fn dry_run_routing<'a>(&'a self, statement: &Statement<'a>) -> SqlResult<BucketRecorder<'a>> {
-        let ring = self.ring_for(statement.context)?;
         let participants = statement.context.transaction.iter().flat_map(|own| own.participants());
         let nearest = participants.map(|(group, _)| group).max_by_key(|at| *at == self.own_group());
         let recorder = BucketRecorder {
-            ring,
             map: &self.bucket_map,
             nearest,
-            buckets: RefCell::default(),
-            scans_all_buckets: Cell::new(false),
+            access: RefCell::default(),
             missing_sequence: None,
         };
         let memory = Memory::new(self.config.limits.statement_memory, &self.query.resources.memory);
@@ -187,23 +201,17 @@ fn lacks_sequence_values(statement: &Statement<'_>) -> bool {
 
 /// A [`Reader`] over an empty database that records which buckets are accessed.
 struct BucketRecorder<'a> {
-    ring: RingView<'a>,
     map: &'a BucketMap,
     /// The participant of the statement's transaction that is cheapest to reach, if it has any.
     nearest: Option<GroupId>,
-    buckets: RefCell<BTreeSet<BucketId>>,
-    scans_all_buckets: Cell<bool>,
+    access: RefCell<PredictedAccess>,
     /// The sequence for whose next value the dry run was stopped.
     missing_sequence: Option<TableId>,
 }
 
 impl Reader for BucketRecorder<'_> {
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        self.ring.bucket_count(table)
-    }
-
     fn get(&self, _: &TableDef, bucket: BucketId, _: &[u8]) -> SqlResult<Option<Bytes>> {
-        self.buckets.borrow_mut().insert(bucket);
+        self.access.borrow_mut().buckets.insert(bucket);
         Ok(None)
     }
 
@@ -219,8 +227,11 @@ impl Reader for BucketRecorder<'_> {
         } else {
             request.source.bucket()
         };
-        self.buckets.borrow_mut().extend(bucket);
-        self.scans_all_buckets.set(self.scans_all_buckets.get() || bucket.is_none());
+        let access = &mut *self.access.borrow_mut();
+        match bucket {
+            Some(bucket) => access.buckets.insert(bucket),
+            None => access.tiers.insert(request.table.buckets()),
+        };
         position.done = true;
         Ok(0)
     }

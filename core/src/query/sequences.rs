@@ -103,12 +103,11 @@ impl CallContext<'_> {
     /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
     /// shard does not own the sequence or has a different version of it.
     fn local_sequence<'s>(&self, state: &'s State, table: &TableDef) -> SqlResult<SequenceRef<'s>> {
-        let ring = state.ring_for(self.statement.context)?;
         let shard = state
             .shard
             .as_ref()
             .ok_or_else(|| SqlError::internal("no local store is available to this statement"))?;
-        let (bucket, _) = row_location(table, ring.bucket_count(table))?;
+        let (bucket, _) = row_location(table)?;
         if !shard.ledger.owns(bucket) {
             return Err(SqlError::bucket_not_owned());
         }
@@ -116,7 +115,7 @@ impl CallContext<'_> {
         let Some((known, def)) = known.and_then(|known| Some((known, known.sequence()?))) else {
             return Err(SqlError::table_changed().with_table(&table.schema, &table.name));
         };
-        Ok(SequenceRef { shard, table: known, def, buckets: ring.bucket_count(known) })
+        Ok(SequenceRef { shard, table: known, def })
     }
 
     fn check_may_write(&self, function: &str, sequence: TableId) -> SqlResult<()> {

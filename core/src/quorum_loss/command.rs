@@ -103,15 +103,32 @@ async fn apply(instance: &InstanceHandle, plan: &RecoveryPlan) -> SqlResult<()> 
             apply_in_ring(instance, entry).await?;
         }
     }
+    if !plan.commits.is_empty() {
+        let commits = plan.commits.iter().copied().collect();
+        apply_in_ring(instance, RingEntry::RecoverCommits(commits)).await?;
+    }
+    let index = instance.borrow().ring.as_ref().ok_or_else(starting)?.applied;
     for set in plan.groups.iter().filter(|one| !is_ring(one)) {
+        // The survivor must know the recovered commits before it could presume an abort.
+        if !plan.commits.is_empty() {
+            confirm(instance, set.survivor, RequestKind::WaitRingApplied { index }).await?;
+        }
         force(instance, set).await?;
     }
     Ok(())
 }
 
 async fn force(instance: &InstanceHandle, recovery: &GroupRecovery) -> SqlResult<()> {
-    let request = RequestKind::ForceGroup(recovery.request.clone());
-    match call(instance, recovery.survivor, request).await {
+    confirm(instance, recovery.survivor, RequestKind::ForceGroup(recovery.request.clone())).await
+}
+
+/// Sends `request` to `survivor`, and fails unless it is carried out.
+async fn confirm(
+    instance: &InstanceHandle,
+    survivor: InstanceId,
+    request: RequestKind,
+) -> SqlResult<()> {
+    match call(instance, survivor, request).await {
         Some(ResponseKind::Done) => Ok(()),
         Some(ResponseKind::Failed(error)) => Err(error),
         _ => Err(SqlError::new(SqlState::CannotConnectNow, "a survivor stopped responding")

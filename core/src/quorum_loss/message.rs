@@ -1,6 +1,10 @@
 //! The messages between the instance that coordinates a recovery and the survivors.
 
-use basalt_base::{BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, wire_struct};
+use basalt_base::{
+    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, TransactionId, wire_struct,
+};
+use basalt_shard::txn::commit_history::RecentCommits;
+use std::collections::BTreeMap;
 
 /// The end of a Raft log. A greater position is more up to date.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,16 +31,23 @@ pub struct ReplicaFacts {
 pub struct InstanceFacts {
     pub ring: ReplicaFacts,
     pub shard: ReplicaFacts,
+    /// The end of the log of each witness that the instance hosts.
+    pub witnesses: BTreeMap<GroupId, LogEnd>,
     /// The schema version of the catalog.
     pub catalog_schema: CatalogVersion,
-    /// The owner of each bucket from bucket 1 on, according to the ring.
-    pub bucket_owners: Vec<GroupId>,
+    /// The owner of each bucket, according to the ring.
+    pub bucket_owners: BTreeMap<BucketId, GroupId>,
     /// The schema version of the stored tables.
     pub shard_schema: CatalogVersion,
     /// The buckets that the replica set owns according to its own log, in ascending order.
     pub buckets: Vec<BucketId>,
     /// The name of a stored table that lacks a change that the catalog has, if there is one.
     pub outdated_table: Option<String>,
+    /// The distributed transactions that are prepared as of the applied index or later, each with its
+    /// primary participant.
+    pub prepared: BTreeMap<TransactionId, GroupId>,
+    /// The latest distributed transactions that the replica set knows to have committed.
+    pub commits: RecentCommits,
 }
 
 /// A request to make the recipient the only voter of `group`, provided that its log ends at `end`.
@@ -53,10 +64,13 @@ wire_struct!(ReplicaFacts { group, end, has_leader, voter_sets, is_changing });
 wire_struct!(InstanceFacts {
     ring,
     shard,
+    witnesses,
     catalog_schema,
     bucket_owners,
     shard_schema,
     buckets,
-    outdated_table
+    outdated_table,
+    prepared,
+    commits
 });
 wire_struct!(ForceRequest { group, end, learners });

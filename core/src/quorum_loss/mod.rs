@@ -3,7 +3,8 @@
 //! ```text
 //!   basalt recover                survey every instance ─► plan, with an ID
 //!   basalt recover --apply ID     survey again ─► same plan? ─► force the ring, if necessary
-//!                                 ─► expel the lost instances ─► force each replica set
+//!                                 ─► expel the lost instances ─► record the unfinished commits
+//!                                 ─► force each replica set
 //! ```
 //!
 //! Forcing a group makes its most up-to-date survivor the only voter, and commits that replica's

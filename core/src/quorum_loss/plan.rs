@@ -5,12 +5,17 @@
 //! recovery is *lossless*. Otherwise the last entries may be gone. Missing row changes are then
 //! accepted, but the plan is refused if the survivors disagree on bucket ownership or on the
 //! schema, because statements would then return wrong results.
+//!
+//! The lost entries may include steps of two-phase commits. A transaction that any replica set has
+//! committed is therefore committed wherever it is still prepared. If a survivor has lost even the
+//! prepared writes, the transaction stays partly applied, and the plan says so.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 use basalt_cluster::RingState;
+use basalt_shard::txn::commit_history::HISTORY_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::message::{ForceRequest, InstanceFacts, ReplicaFacts};
@@ -31,6 +36,10 @@ pub struct GroupRecovery {
 pub struct RecoveryPlan {
     pub groups: Vec<GroupRecovery>,
     pub lost: BTreeSet<InstanceId>,
+    /// The distributed transactions to commit where they are still prepared.
+    pub commits: BTreeSet<TransactionId>,
+    /// For each replica set, the number of committed transactions whose writes it has lost.
+    torn: BTreeMap<GroupId, usize>,
 }
 
 impl RecoveryPlan {
@@ -48,6 +57,7 @@ impl RecoveryPlan {
         plan.check_survivors(ring, survey)?;
         if plan.groups.iter().any(|group| !group.is_lossless) {
             check_agreement(ring, survey)?;
+            plan.reconcile_transactions(survey);
         }
         Ok(plan)
     }
@@ -55,21 +65,44 @@ impl RecoveryPlan {
     /// Adds the recovery of `group` if it has survivors but no quorum.
     fn add_group(&mut self, ring: &RingState, survey: &Survey, group: GroupId) {
         let Some((survivor, facts)) = best_replica(survey, group) else { return };
-        let missing = |voters: &Vec<InstanceId>| {
-            voters.iter().filter(|voter| !survey.contains_key(voter)).count()
+        // A witness that is ahead of every replica votes for none of them.
+        let is_ahead = |arbiter: &InstanceFacts| arbiter.witnesses.get(&group) > Some(&facts.end);
+        let is_missing = |voter: &&InstanceId| {
+            survey.get(&voter.host()).is_none_or(|host| voter.is_witness() && is_ahead(host))
         };
+        let missing = |voters: &Vec<InstanceId>| voters.iter().filter(is_missing).count();
         let has_quorum = facts.voter_sets.iter().all(|voters| 2 * missing(voters) < voters.len());
         if has_quorum || replicas(survey, group).any(|(_, facts)| facts.has_leader) {
             return;
         }
         let members = ring.members(group).map(|member| member.id);
-        let known = facts.voter_sets.iter().flatten().copied().chain(members);
+        let known = facts.voter_sets.iter().flatten().map(|voter| voter.host()).chain(members);
         self.lost.extend(known.filter(|id| !survey.contains_key(id)));
         let is_lossless = !facts.is_changing
             && facts.voter_sets.iter().any(|voters| 2 * missing(voters) <= voters.len());
         let learners = replicas(survey, group).map(|(id, _)| id).filter(|id| *id != survivor);
         let request = ForceRequest { group, end: facts.end, learners: learners.collect() };
         self.groups.push(GroupRecovery { survivor, request, is_lossless });
+    }
+
+    /// Finds the distributed transactions that the lost log entries have left unfinished or torn.
+    fn reconcile_transactions(&mut self, survey: &Survey) {
+        let prepared: BTreeSet<_> =
+            survey.values().flat_map(|facts| facts.prepared.keys()).collect();
+        let is_lossy =
+            |one: &&GroupRecovery| !one.is_lossless && one.request.group != GroupId::RING;
+        for GroupRecovery { survivor, request, .. } in self.groups.iter().filter(is_lossy) {
+            let own = &survey[survivor];
+            let others = survey.values().filter_map(|facts| facts.commits.get(&request.group));
+            let committed = others.clone().chain(own.commits.values()).flatten();
+            self.commits.extend(committed.filter(|id| prepared.contains(id)));
+            // The survivor's history may have dropped the older half, which it has in another order.
+            let newest = others.flat_map(|history| history.iter().rev().take(HISTORY_MAX / 2));
+            let known: BTreeSet<_> =
+                own.commits.values().flatten().chain(own.prepared.keys()).collect();
+            let torn: BTreeSet<_> = newest.filter(|id| !known.contains(id)).collect();
+            self.torn.extend((!torn.is_empty()).then_some((request.group, torn.len())));
+        }
     }
 
     /// Checks that there is a group to recover, and that no replica set would be left without rows.
@@ -119,12 +152,24 @@ impl RecoveryPlan {
             let _ =
                 writeln!(text, "  {group}, from {survivor} at log index {index}. {consequence}");
         }
+        if !self.commits.is_empty() {
+            let count = self.commits.len();
+            let _ = writeln!(text, "\nDistributed transactions that will be completed: {count}");
+        }
+        for (group, count) in &self.torn {
+            let name = group_name(ring, *group);
+            let _ = writeln!(
+                text,
+                "\nDistributed transactions that stay PARTLY APPLIED, because {name} has lost their \
+                 writes: at least {count}"
+            );
+        }
         let may_lose_rows =
             |one: &GroupRecovery| !one.is_lossless && one.request.group != GroupId::RING;
         if ring.global_copies.len() > 1 && self.groups.iter().any(may_lose_rows) {
             text.push_str(
-                "\nA transaction over several replica sets may be left partly applied. Dump the \
-                 database\nafterward and restore it into a new cluster, which checks all constraints.\n",
+                "\nConstraints between replica sets may be violated. Dump the database afterward \
+                 and\nrestore it into a new cluster, which checks them.\n",
             );
         }
         text
@@ -137,14 +182,14 @@ fn check_agreement(ring: &RingState, survey: &Survey) -> SqlResult<()> {
     let best = |group| best_replica(survey, group).map(|(id, _)| &survey[&id]);
     let Some(metadata) = best(GroupId::RING) else { return Ok(()) };
     let mut sets: BTreeSet<GroupId> = survey.values().map(|facts| facts.shard.group).collect();
-    sets.extend(&metadata.bucket_owners);
+    sets.extend(metadata.bucket_owners.values());
     for set in sets {
         let name = group_name(ring, set);
         let Some(facts) = best(set) else {
             return Err(refusal(format!("{name} does not respond")));
         };
-        let owners = (1..=u16::MAX).map(BucketId).zip(&metadata.bucket_owners);
-        let expected = owners.filter(|(_, owner)| **owner == set).map(|(bucket, _)| bucket);
+        let owners = metadata.bucket_owners.iter();
+        let expected = owners.filter(|(_, owner)| **owner == set).map(|(bucket, _)| *bucket);
         let problem = if !expected.eq(facts.buckets.iter().copied()) {
             format!("{name} and the ring disagree on a bucket move")
         } else if facts.shard_schema > metadata.catalog_schema {

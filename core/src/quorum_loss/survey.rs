@@ -5,6 +5,7 @@ use basalt_cluster::{RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_shard::txn::ShardEntry;
+use std::collections::BTreeMap;
 
 use super::message::{ForceRequest, InstanceFacts, LogEnd, ReplicaFacts};
 use crate::errors::starting;
@@ -22,11 +23,26 @@ impl State {
     pub fn recovery_facts(&self) -> SqlResult<InstanceFacts> {
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else { return Err(starting()) };
         let metadata = ring_at_log_end(ring)?;
-        let (mut ledger, mut shard_schema) = (shard.ledger.clone(), shard.schema);
+        let (mut ledger, mut shard_schema) = (shard.ledger.as_of(shard.applied), shard.schema);
+        let mut commits = ledger.history.recent();
+        let mut prepared: BTreeMap<_, _> =
+            ledger.prepared().map(|(id, one)| (id, one.primary)).collect();
         for entry in unapplied(&shard.group, shard.applied)?.filter(is_command) {
             match ShardEntry::decode(entry.data) {
                 Ok(ShardEntry::Buckets(change)) => drop(ledger.change_buckets(&change)),
                 Ok(ShardEntry::Schema { version, .. }) => shard_schema = shard_schema.max(version),
+                Ok(
+                    ShardEntry::Prepare { transaction, primary, .. }
+                    | ShardEntry::PrepareIntents { transaction, primary },
+                ) => drop(prepared.insert(transaction, primary)),
+                Ok(ShardEntry::End { commit: Some(_), transaction, .. }) => {
+                    // A primary's own entry proves nothing until it is committed.
+                    if let Some(primary) =
+                        prepared.get(&transaction).filter(|at| **at != shard.group.id())
+                    {
+                        commits.entry(*primary).or_default().push(transaction);
+                    }
+                }
                 _ => {}
             }
         }
@@ -35,16 +51,19 @@ impl State {
         let mut outdated = outdated.filter_map(|stored| {
             catalog.by_id(stored.id).filter(|table| table.version > shard_schema)
         });
-        let owners = metadata.sharded_buckets();
-        let owners =
-            owners.flat_map(|(_, first, range)| (first..=range.last).map(move |_| range.owner));
-        let all = (1..=metadata.default_bucket_count()).map(BucketId);
+        let owners = metadata.bucket_ranges().flat_map(|(range, owner)| {
+            (range.start().0..=range.end().0).map(move |bucket| (BucketId(bucket), owner))
+        });
+        let all = metadata.buckets_in_tier_of(shard.group.id()).ids();
         Ok(InstanceFacts {
             ring: replica_facts(&ring.group, ring.applied)?,
             shard: replica_facts(&shard.group, shard.applied)?,
+            witnesses: self.witnesses.iter().map(|(id, own)| (*id, log_end(&own.group))).collect(),
             catalog_schema: catalog.schema_version,
             bucket_owners: owners.collect(),
             shard_schema,
+            prepared,
+            commits,
             buckets: all.filter(|bucket| ledger.owns(*bucket)).collect(),
             outdated_table: outdated.next().map(|table| table.name.clone()),
         })

@@ -112,8 +112,7 @@ impl State {
         transaction: Option<TransactionProgress>,
     ) -> SqlResult<()> {
         let Some(shard) = &self.shard else { return Ok(()) };
-        let was_never_copied = shard.ledger.owns_all() && shard.ledger.copied_at() == LogIndex(0);
-        if was_never_copied || !self.needs_all_copies(access) {
+        if shard.ledger.owns_all() || !self.needs_all_copies(access) {
             return Ok(());
         }
         if self.bucket_map.global_copies() != [self.own_group()] {

@@ -236,11 +236,15 @@ impl State {
     /// Returns how long a handover waits for transactions before it aborts them.
     pub fn handover_timeout(&self) -> Duration {
         let ring = self.ring.as_ref().map(|ring| &ring.state);
-        Duration::from_secs(ring.map_or(0, |ring| ring.config_number(parameters::HANDOVER_TIMEOUT)))
+        let seconds =
+            ring.map(|ring| ring.tier_number(parameters::HANDOVER_TIMEOUT, self.own_tier()));
+        Duration::from_secs(seconds.unwrap_or(0))
     }
 
-    fn is_rebalancing_enabled(&self) -> bool {
-        self.ring.iter().any(|ring| ring.state.config_bool(parameters::MOVE_BUCKETS))
+    /// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this
+    /// one drop them.
+    fn is_rebalancing_enabled(&self, to: Option<GroupId>) -> bool {
+        self.ring.iter().any(|ring| ring.state.may_rebalance(to.unwrap_or(self.own_group())))
     }
 
     /// Returns whether the replica set `to` may receive buckets, which it may not once it leaves.
@@ -256,7 +260,11 @@ impl State {
     fn may_send(&self, buckets: &BTreeSet<BucketId>, to: GroupId) -> bool {
         let has_copy = self.bucket_map.global_copies().contains(&to);
         let is_next = |bucket: &BucketId| (*bucket == BucketId::GLOBAL) != has_copy;
+        let tier = self.ring.as_ref().map(|ring| ring.state.buckets_in_tier_of(to));
+        let tier = tier.unwrap_or_default();
         self.is_destination(to)
+            && !tier.is_empty()
+            && buckets.iter().all(|at| *at == BucketId::GLOBAL || tier.contains(*at))
             && buckets
                 .iter()
                 .all(|at| is_next(at) && self.bucket_map.owner(*at) == self.own_group())
@@ -297,7 +305,7 @@ impl State {
             rows_pending: 0,
             blockers: Vec::new(),
         };
-        let (attempt, is_automatic) = (self.next_attempt(term)?, self.is_rebalancing_enabled());
+        let (attempt, is_automatic) = (self.next_attempt(term)?, self.is_rebalancing_enabled(to));
         let migration = self.migration_in(term)?;
         migration.is_busy = true;
         migration.outbound = Some(Outbound {
@@ -316,7 +324,7 @@ impl State {
     fn check_wanted(&self) -> SqlResult<()> {
         let outbound = self.outbound_migration().ok_or_else(transaction_lost)?;
         let is_expired = self.now.mono >= outbound.requested_at + REQUEST_LIFETIME;
-        if outbound.is_automatic && !self.is_rebalancing_enabled() {
+        if outbound.is_automatic && !self.is_rebalancing_enabled(outbound.progress.destination) {
             Err(migration_error("rebalancing was paused"))
         } else if outbound.progress.destination.is_some_and(|to| !self.is_destination(to)) {
             Err(migration_error("the destination is leaving the cluster"))

@@ -18,6 +18,7 @@ pub mod admission;
 pub mod bucket_map;
 pub mod destination;
 pub mod drain;
+pub mod founding;
 pub mod global_copies;
 pub mod handover;
 pub mod migration;

@@ -88,9 +88,13 @@ impl State {
         self.ring.as_ref().is_some_and(|ring| ring.state.is_replicaset_expelled(group))
     }
 
-    /// Returns whether this replica set owns every bucket.
+    /// Returns whether this replica set owns every bucket of every tier.
     pub fn owns_all_buckets(&self) -> bool {
-        self.shard.as_ref().is_some_and(|shard| shard.ledger.owns_all())
+        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return false };
+        let ledger = &shard.ledger;
+        ledger.owns_all()
+            || ledger.owns(BucketId::GLOBAL)
+                && ring.state.assigned_buckets().all(|tier| ledger.owns_tier(tier))
     }
 
     /// Returns whether this replica set owns the buckets of all `writes`.
@@ -106,16 +110,21 @@ impl State {
         self.shard.as_ref().is_some_and(|shard| shard.ledger.owns(bucket))
     }
 
-    /// Returns the number of buckets that this replica set owns, and the total number of buckets.
-    pub fn owned_bucket_count(&self) -> (usize, usize) {
-        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return (0, 0) };
-        let total = ring.state.default_bucket_count();
-        (shard.ledger.owned_count(total), usize::from(total))
+    /// Returns the number of buckets of sharded tables that this replica set owns.
+    pub fn owned_bucket_count(&self) -> usize {
+        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return 0 };
+        shard.ledger.owned_count(ring.state.buckets_in_tier_of(shard.group.id()))
+    }
+
+    /// Returns the name of this instance's tier.
+    pub fn own_tier(&self) -> &str {
+        let tier = self.ring.as_ref().and_then(|ring| ring.state.tier_of(self.own_group()));
+        tier.map_or(&self.config.tier, |tier| &tier.name)
     }
 
     /// Returns whether this replica set owns any bucket, including the bucket of global tables.
     pub fn has_buckets(&self) -> bool {
-        self.owned_bucket_count().0 > 0 || self.owns(BucketId::GLOBAL)
+        self.owned_bucket_count() > 0 || self.owns(BucketId::GLOBAL)
     }
 
     /// Appends `writes` to the log as one entry, applies them, and returns the entry's index. The
@@ -163,6 +172,12 @@ impl State {
         self.shard.as_ref()?.uncommitted_index()
     }
 
+    /// Returns whether a recovery has found that transaction `id` committed.
+    pub fn is_recovered_commit(&self, id: TransactionId) -> bool {
+        let cluster = self.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
+        cluster.is_some_and(|cluster| cluster.recovered_commits.contains(&id))
+    }
+
     /// Returns whether transaction `id` is prepared on this replica set and still undecided here.
     pub fn has_prepared(&self, id: TransactionId) -> bool {
         self.primary_of(id).is_some()
@@ -204,15 +219,15 @@ impl State {
     /// Appends the sequence advances that have not been logged yet to the replica set's log.
     /// Returns the index of the new entry, or `None` if no entry was appended.
     pub fn log_sequences(&mut self) -> Result<Option<LogIndex>, LeadershipLost> {
-        let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(None) };
-        self.query.sequences.get_mut().log(shard, &ring.state, self.now)
+        let Some(shard) = &mut self.shard else { return Ok(None) };
+        self.query.sequences.get_mut().log(shard, self.now)
     }
 
     /// Logs the exact current value of each sequence among `tables`, so that a query that reads the
     /// sequence as a table sees that value.
     pub fn show_sequences(&mut self, tables: &[TableId]) -> SqlResult<()> {
-        let (Some(shard), Some(ring)) = (&mut self.shard, &self.ring) else { return Ok(()) };
-        self.query.sequences.get_mut().log_exact_values(shard, &ring.state, self.now, tables)
+        let Some(shard) = &mut self.shard else { return Ok(()) };
+        self.query.sequences.get_mut().log_exact_values(shard, self.now, tables)
     }
 
     /// Runs `body` for an internal statement, with an execution context that reads the latest local

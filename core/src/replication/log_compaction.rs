@@ -79,6 +79,7 @@ pub fn advance(instance: &InstanceHandle) {
         state.poll_snapshot_transfers();
         state.close_idle_readers();
         let pinned = state.groups_pinning_wal();
+        state.maintain_witnesses(&pinned);
         state.compact_covered_entries(&pinned);
         state.evict_applied_entries();
         state.evict_replicated_entries();

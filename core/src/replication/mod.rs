@@ -4,9 +4,11 @@
 //! Both groups write to one WAL ([`persist`]). [`log_compaction`] decides when a [`snapshot`]
 //! replaces a prefix of a log.
 
+pub mod arbiter;
 pub mod local_shard;
 pub mod log_compaction;
 pub mod persist;
 pub mod ring_replica;
 pub mod snapshot;
 pub mod state;
+pub mod witness;

@@ -9,12 +9,20 @@
 use std::collections::BTreeMap;
 
 use basalt_base::codec::{Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_consensus::raft::{Entry, EntryKind, HardState, Membership, Ready, SnapshotMeta};
 use basalt_runtime::Mono;
 use basalt_storage::DiskHandle;
 use basalt_storage::wal::{self, LogEntry, Record, SnapshotMark, Wal};
 use bytes::Bytes;
+
+/// The index of every group's implicit initial snapshot.
+pub const ORIGIN: LogIndex = LogIndex(1);
+
+/// Returns the initial snapshot of a group, which has an empty state and `founder` as its only voter.
+pub fn origin(founder: InstanceId) -> SnapshotMeta {
+    SnapshotMeta { index: ORIGIN, term: Term(1), membership: Membership::single(founder) }
+}
 
 /// The WAL, once recovery has opened it, and the persisted Raft hard states.
 #[derive(Debug, Default)]
@@ -90,6 +98,12 @@ impl RaftPersistence {
     /// Releases the group's WAL entries up to `index`, which a marked snapshot must cover.
     pub fn release(&mut self, group: GroupId, index: LogIndex) {
         self.wal.as_mut().expect("groups start after recovery").release(group, index);
+    }
+
+    /// Appends a record that deletes the log and the hard state of `group`.
+    pub fn remove(&mut self, group: GroupId) {
+        self.hard_states.remove(&group);
+        self.wal.as_mut().expect("groups start after recovery").append(&[Record::Remove(group)]);
     }
 
     /// Returns the LSN up to which the WAL is durable.

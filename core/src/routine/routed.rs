@@ -51,7 +51,7 @@ pub fn as_notice(message: SqlError) -> Notice {
 /// Returns the replica set that a call should be sent to, or `None` if the procedure has no route
 /// or this instance leads that replica set.
 pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<GroupId> {
-    let (route, ring) = (plan.route.as_ref()?, &state.ring.as_ref()?.state);
+    let route = plan.route.as_ref()?;
     if route.arguments.iter().any(|at| arguments[*at].is_null()) {
         return None;
     }
@@ -60,7 +60,7 @@ pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Opti
         let position = columns.iter().position(|known| *known == column);
         &arguments[route.arguments[position.expect("the column is in the distribution key")]]
     };
-    let bucket = key_encoding::bucket(&route.table, || ring.bucket_count(&route.table), value);
+    let bucket = key_encoding::bucket(&route.table, value);
     let owner = state.bucket_map.owner(bucket.ok()?);
     (owner != state.own_group() || !state.is_shard_leader()).then_some(owner)
 }

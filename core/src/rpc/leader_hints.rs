@@ -31,7 +31,7 @@ impl State {
         let members = || ring.state.members(group).map(|member| member.id);
         let mut round_robin = members().filter(|id| *id > contacted).chain(members());
         if let Some(hint) =
-            leader.or_else(|| round_robin.find(|id| self.rpc.reachability.hears(*id)))
+            leader.or_else(|| round_robin.find(|id| !self.rpc.reachability.is_silent(*id)))
         {
             self.rpc.leader_hints.insert(group, hint);
         }

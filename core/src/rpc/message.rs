@@ -13,9 +13,7 @@ pub use super::request::{
     BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
 };
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
-pub use crate::membership::message::{
-    Envelope, GroupReport, Hello, HelloRow, Join, JoinReply, Report,
-};
+pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
 pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
@@ -420,6 +418,7 @@ mod tests {
             name: Some("i1".into()),
             replicaset: None,
             tier: "default".into(),
+            tiers: Default::default(),
             failure_domain: vec![("DC".into(), "dc1".into())],
             version: "0.1.0".into(),
             cluster_name: None,
@@ -502,6 +501,7 @@ mod tests {
                 progress: vec![(InstanceId(1), LogIndex(3), true)],
                 changing: true,
                 is_needed: true,
+                is_degraded: true,
             }],
         }));
         let kind = RequestKind::EndTransaction {
@@ -587,12 +587,11 @@ mod tests {
         round_trip(Body::CommandReply { request: 9, outcome });
         round_trip(Body::Hello(Hello {
             from: InstanceId(2),
-            rows: vec![HelloRow {
-                instance: InstanceId(3),
-                age_ns: 1 << 40,
-                address: "c:1".into(),
-                hears: vec![InstanceId(1)],
-            }],
+            to: InstanceId(1),
+            is_watching: true,
+            hears_recipient: false,
+            suspects: vec![InstanceId(4)],
+            reached: vec![(InstanceId(3), "c:1".into())],
         }));
         round_trip(Body::UnknownPeer { cluster: Some("other".into()) });
         round_trip(Body::UnknownPeer { cluster: None });

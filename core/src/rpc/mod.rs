@@ -9,6 +9,7 @@
 //! If the link between two instances is down, a third can [`relay`] their messages. Rows that
 //! do not fit in a response are pulled in [streams](stream_message).
 
+pub(crate) mod address_book;
 pub(crate) mod broadcast;
 pub mod cancel_request;
 pub(crate) mod client;

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
+use basalt_cluster::topology::Instance;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
@@ -149,7 +150,7 @@ pub fn advance(instance: &InstanceHandle) {
     delivery.next_report = now + state.config.times.report;
     delivery.missed.retain(|id| members.contains(id));
     let (peers, silent): (BTreeSet<InstanceId>, _) =
-        delivery.missed.iter().partition(|id| reachability.has_gossip_from(**id));
+        delivery.missed.iter().partition(|id| !reachability.is_silent(**id));
     delivery.missed = silent;
     if !peers.is_empty() {
         let (instance, permit) = (instance.clone(), delivery.permit.clone());
@@ -222,16 +223,18 @@ impl State {
         }
         // An instance that is still starting has no listeners that could have missed anything.
         let grace_end = if is_current { self.now.mono + OFFLINE_GRACE } else { Mono::NEVER };
-        for peer in ring.state.instances.values().filter(|peer| peer.id != own_id) {
+        let instances = &ring.state.instances;
+        for id in instances.range(InstanceId(delivery.newest_peer.0 + 1)..).map(|(id, _)| *id) {
             // The peer may have had listeners before this process learned of it.
-            if delivery.known_peers.insert(peer.id) && delivery.may_have_sent {
-                delivery.missed.insert(peer.id);
+            if id != own_id && delivery.may_have_sent {
+                delivery.missed.insert(id);
             }
-            if peer.notifies_since.is_some() && !peer.is_online() {
-                delivery.offline_notifiers.entry(peer.id).or_insert(grace_end);
-            } else {
-                delivery.offline_notifiers.remove(&peer.id);
-            }
+            delivery.newest_peer = id;
+        }
+        let is_lost = |peer: &&Instance| peer.notifies_since.is_some() && !peer.is_online();
+        delivery.offline_notifiers.retain(|id, _| instances.get(id).filter(is_lost).is_some());
+        for peer in instances.values().filter(is_lost).filter(|peer| peer.id != own_id) {
+            delivery.offline_notifiers.entry(peer.id).or_insert(grace_end);
         }
     }
 

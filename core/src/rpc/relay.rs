@@ -1,75 +1,124 @@
-//! Reachability gossip and message relaying around partial network partitions.
+//! Link probing, and message relaying around partial network partitions.
 //!
 //! A link can fail in one direction only, or between two instances that a third can still reach.
 //! Raft may or may not elect a leader around such a failure, but clients of the affected instance
-//! would wait for as long as it lasts. Every instance therefore periodically tells every other
-//! which peers it hears, and forwards what its peers have reported:
+//! would wait for as long as it lasts. Each instance therefore probes the links that it uses, and asks
+//! others for help with those that do not work:
 //!
 //! ```text
-//!     n1 ◄────► n2      n3 reports "I hear n2" and learns that n1 reports "I hear n2, not n3",
-//!      ▲  ╲      ▲      so n3 wraps its messages for n1 in an envelope, and n2 relays them
+//!     n1 ◄────► n2      n3 tells n2 "I suspect n1", and n2 answers "I reach n1", so n3 wraps its
+//!      ▲  ╲      ▲      messages for n1 in an envelope, and n2 relays them
 //!      │   ✗     │
-//!      ▼    ╲    ▼      (n3 cannot reach n1 directly, whether or not n1 reaches n3)
+//!      ▼    ╲    ▼
 //!            n3 ─┘
 //! ```
-//! An envelope is relayed at most once. Gossip expires after a few report intervals on the
-//! receiver's clock, and messages to a peer with no current gossip (a new or down peer) are sent
-//! directly. The gossip also carries addresses, for peer discovery. Delayed or lost gossip costs
-//! only an unnecessary relay or a retry, because Raft and RPCs do not depend on the route or order
-//! of messages.
+//! An idle instance probes only its replica set and the ring leader, and a voter also the other
+//! voters, so its traffic does not depend on the size of the cluster. Relays are sought among the
+//! suspect's replica set, the instance's own and the ring's voters.
+//!
+//! An envelope is relayed at most once. The answers also carry addresses, for peer discovery. A lost
+//! probe costs only an unnecessary relay or a retry, because Raft and RPCs do not depend on the route
+//! or order of messages.
 //!
 //! Without such a layer, partial connectivity can stall leader-based replication. See Ng, Haridi
-//! and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023).
+//! and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023). The indirect probes
+//! follow Das, Gupta and Motivala, "SWIM" (2002).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::InstanceId;
-use basalt_runtime::{Effect, Lane, Mono, PeerAddr};
+use basalt_base::{GroupId, InstanceId};
+use basalt_cluster::topology::InstanceState;
+use basalt_runtime::{Effect, Lane, PeerAddr};
 
 use super::inflight_requests::KEEPALIVE_INTERVAL;
 use super::message::{Body, Envelope, Hello, Msg};
+use super::relay_state::Interest;
 use crate::state::State;
 
-/// The number of report intervals after which reachability gossip expires.
-const GOSSIP_EXPIRY_PERIODS: u32 = 4;
 /// The timeout for a pending request to a relayed peer, because either side may have sent a message
 /// before it switched to the relay. A peer that is working on the request sends keepalives more
 /// often than this.
 const RELAYED_REQUEST_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
 
 impl State {
-    /// Broadcasts this instance's reachability gossip when it is due, and recomputes the relay
-    /// routes.
+    /// Probes the watched links when that is due, and recomputes the relay routes.
     pub fn advance_reachability(&mut self) {
         let (own_id, now) = (self.instance_id(), self.now.mono);
-        if now < self.rpc.reachability.next_hello || own_id == InstanceId(0) {
+        if now < self.rpc.reachability.next_wake() || own_id == InstanceId(0) {
             return;
         }
-        let period: Duration = self.config.times.report;
-        self.rpc.reachability.next_hello = now + period;
-        let window = (period * GOSSIP_EXPIRY_PERIODS).as_nanos() as u64;
-        self.rpc.reachability.expire_before(Mono(now.0.saturating_sub(window)));
-        self.rpc.requests.abandon_followers(|id| !self.rpc.reachability.has_gossip_from(id), now);
-        self.warn_if_leaderless();
-        let others = self.other_members();
-        if others.is_empty() {
-            return;
+        for id in self.permanent_peers() {
+            self.rpc.reachability.watch(id, Interest::Active, now);
         }
-        let hello = self.rpc.reachability.hello(own_id, &self.config.address, now);
-        for (_, address) in &others {
-            let msg = Msg { cluster: self.cluster_tag(), body: Body::Hello(hello.clone()) };
-            self.effects.push(Effect::Send { to: address.clone(), lane: Lane::Fast, msg });
-        }
-        let relay_route = |(id, address): &(InstanceId, PeerAddr)| {
-            let relay = self.rpc.reachability.find_relay(own_id, *id)?;
-            let (_, via) = others.iter().find(|(other, _)| *other == relay)?;
-            Some((address.clone(), via.clone()))
+        let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
+        let is_expelled = |id: InstanceId| {
+            let known = instances.and_then(|instances| instances.get(&id));
+            known.is_some_and(|known| known.current.state == InstanceState::Expelled)
         };
-        let relays: BTreeMap<_, _> = others.iter().filter_map(relay_route).collect();
-        for (id, address) in &others {
-            if relays.contains_key(address) || self.rpc.reachability.relays.contains_key(address) {
-                self.rpc.requests.link_down(*id, now + RELAYED_REQUEST_TIMEOUT);
+        let exists = |id| id != own_id && !is_expelled(id);
+        self.rpc.reachability.advance(now, self.config.times.report, exists);
+        self.rpc.requests.abandon_followers(|id| self.rpc.reachability.is_silent(id), now);
+        self.warn_if_leaderless();
+        self.send_hellos();
+        self.update_relays();
+    }
+
+    /// Returns the instances that may be needed at any time: those of this replica set, the ring
+    /// leader and, for an election, the ring's voters.
+    fn permanent_peers(&self) -> Vec<InstanceId> {
+        let Some(ring) = &self.ring else { return Vec::new() };
+        let (leader, membership) = (ring.group.leader(), ring.group.membership());
+        let needs_voters = leader.is_none() || membership.is_voter(self.instance_id());
+        let voters = membership.voters.iter().copied().filter(|_| needs_voters);
+        self.replica_set_hosts(self.own_group()).chain(leader).chain(voters).collect()
+    }
+
+    /// Returns the members of the replica set `group`, and its arbiter.
+    fn replica_set_hosts(&self, group: GroupId) -> impl Iterator<Item = InstanceId> {
+        let ring = self.ring.iter().map(|ring| &ring.state);
+        ring.flat_map(move |ring| ring.members(group).chain(ring.arbiter_of(group))).map(|i| i.id)
+    }
+
+    fn send_hellos(&mut self) {
+        let (own_id, now) = (self.instance_id(), self.now.mono);
+        let mut asked: BTreeMap<InstanceId, Vec<InstanceId>> = BTreeMap::new();
+        for suspect in self.rpc.reachability.suspects() {
+            for relay in self.relay_candidates(suspect) {
+                self.rpc.reachability.watch(relay, Interest::Indirect, now);
+                asked.entry(relay).or_default().push(suspect);
+            }
+        }
+        for hello in self.rpc.reachability.hellos(own_id, |id| self.address_of(id)) {
+            let Some(to) = self.address_of(hello.to) else { continue };
+            let hello = Hello { suspects: asked.remove(&hello.to).unwrap_or_default(), ..hello };
+            let msg = Msg { cluster: self.cluster_tag(), body: Body::Hello(hello) };
+            self.effects.push(Effect::Send { to, lane: Lane::Fast, msg });
+        }
+    }
+
+    /// Returns the instances to ask for a route to `suspect`. The configured peers are among them
+    /// while the ring has no leader, because all other addresses may have changed.
+    fn relay_candidates(&self, suspect: InstanceId) -> BTreeSet<InstanceId> {
+        let Some(ring) = &self.ring else { return BTreeSet::new() };
+        let theirs = ring.state.instances.get(&suspect).map(|suspect| suspect.replicaset);
+        let sets = theirs.into_iter().chain([self.own_group()]);
+        let mut all: BTreeSet<_> = sets.flat_map(|set| self.replica_set_hosts(set)).collect();
+        all.extend(&ring.group.membership().voters);
+        let configured = self.config.peers.iter().filter(|_| ring.group.leader().is_none());
+        let known = |peer: &String| self.rpc.addresses.instance_at(&PeerAddr::new(peer.as_str()));
+        all.extend(configured.filter_map(known));
+        all.retain(|id| *id != suspect && *id != self.instance_id());
+        all
+    }
+
+    fn update_relays(&mut self) {
+        let by_address = |(id, relay)| Some((self.address_of(id)?, self.address_of(relay)?));
+        let relays: BTreeMap<_, _> =
+            self.rpc.reachability.routes().filter_map(by_address).collect();
+        for address in relays.keys().chain(self.rpc.reachability.relays.keys()) {
+            if let Some(id) = self.instance_at(address) {
+                self.rpc.requests.link_down(id, self.now.mono + RELAYED_REQUEST_TIMEOUT);
             }
         }
         if relays != self.rpc.reachability.relays {
@@ -82,26 +131,23 @@ impl State {
         }
     }
 
-    /// Returns the IDs and addresses of the other cluster members.
-    fn other_members(&self) -> Vec<(InstanceId, PeerAddr)> {
-        let Some(ring) = &self.ring else { return Vec::new() };
-        let members =
-            ring.state.instances.values().filter(|i| i.is_member() && i.id != self.instance_id());
-        members.filter_map(|i| Some((i.id, self.address_of(i.id)?))).collect()
-    }
-
     pub fn on_hello(&mut self, from: PeerAddr, hello: Hello) {
-        if !self.is_member(hello.from, &from) {
+        if !self.is_member(hello.from, &from) || hello.to != self.instance_id() {
             return;
         }
         self.learn_address(hello.from, &from);
-        let (own_id, now) = (self.instance_id(), self.now.mono);
-        for (id, address) in self.rpc.reachability.merge_gossip(own_id, now, hello) {
-            let known = self.ring.as_ref().and_then(|ring| ring.state.instances.get(&id));
+        let now = self.now.mono;
+        for (id, address) in &hello.reached {
+            let known = self.ring.as_ref().and_then(|ring| ring.state.instances.get(id));
             if known.is_some_and(|instance| instance.is_member()) {
-                self.learn_address(id, &address);
+                self.learn_address(*id, &PeerAddr::new(address.as_str()));
             }
         }
+        hello
+            .suspects
+            .iter()
+            .for_each(|id| self.rpc.reachability.watch(*id, Interest::Indirect, now));
+        self.rpc.reachability.record_hello(now, hello);
     }
 
     /// Unwraps an envelope that is addressed to this instance, and returns the original sender and
@@ -120,7 +166,13 @@ impl State {
         }
         match Msg::decode(envelope.message) {
             Ok(Msg { body: Body::Envelope(_) | Body::Hello(_), .. }) => None,
-            Ok(msg) => Some((PeerAddr::new(envelope.from.as_str()), msg)),
+            Ok(msg) => {
+                let from = PeerAddr::new(envelope.from.as_str());
+                if let Some(id) = self.instance_at(&from) {
+                    self.rpc.reachability.record_relayed(id, self.now.mono);
+                }
+                Some((from, msg))
+            }
             Err(error) => {
                 tracing::warn!(%error, from = envelope.from, "dropped a malformed relayed message");
                 None

@@ -1,22 +1,54 @@
-//! The reachability graph built from gossip, and the relay routes derived from it.
+//! The state of the links to the peers that this instance watches, and the relays derived from it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use basalt_base::InstanceId;
 use basalt_runtime::{Mono, PeerAddr};
 
-use super::message::{Hello, HelloRow};
+use super::message::Hello;
 
-/// This instance's view of which peers can reach each other.
+/// The age of a peer's last probe, in half periods, at which its link counts as broken.
+const BROKEN_HALF_PERIODS: u32 = 5;
+/// The number of periods without any sign of a peer after which it counts as silent.
+const SILENT_PERIODS: u32 = 5;
+/// The number of periods for which a peer stays watched after the last message to it.
+const ACTIVE_PERIODS: u32 = 40;
+
+/// The reason that a peer is watched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interest {
+    /// This instance exchanges messages with the peer, or may have to at any time.
+    Active,
+    /// The peer is needed only as a relay, or by another instance. No relay is sought for it, so that
+    /// the search for one does not spread.
+    Indirect,
+}
+
+/// A peer that this instance watches, or that watches this instance.
+#[derive(Debug)]
+struct Peer {
+    /// When this entry was created.
+    since: Mono,
+    /// When the peer was last of each kind of interest, and when it last asked for probes.
+    active_at: Option<Mono>,
+    indirect_at: Option<Mono>,
+    watching_at: Option<Mono>,
+    /// The last probe that arrived from the peer, and its time.
+    last: Option<(Mono, Hello)>,
+}
+
+/// This instance's view of its links.
 #[derive(Debug, Default)]
 pub struct Reachability {
-    /// When gossip was last received directly from each peer.
-    last_contact: BTreeMap<InstanceId, Mono>,
-    rows: BTreeMap<InstanceId, GossipEntry>,
-    /// The relay address for each peer address that does not receive this instance's messages
-    /// directly.
+    peers: BTreeMap<InstanceId, Peer>,
+    /// The time of the last [`Reachability::advance`], and the interval between those calls.
+    now: Mono,
+    period: Duration,
+    /// The relay of each suspect that has one.
+    routes: BTreeMap<InstanceId, InstanceId>,
+    /// The same as `routes`, by address.
     pub relays: BTreeMap<PeerAddr, PeerAddr>,
-    pub next_hello: Mono,
 }
 
 impl Reachability {
@@ -25,132 +57,165 @@ impl Reachability {
         if self.relays.is_empty() { None } else { self.relays.get(to) }
     }
 
+    /// Returns the time at which the next probes are due.
     pub fn next_wake(&self) -> Mono {
-        self.next_hello
+        self.now + self.period
     }
 
-    /// Returns whether gossip was recently received directly from the instance `id`.
-    pub fn hears(&self, id: InstanceId) -> bool {
-        self.last_contact.contains_key(&id)
+    /// Starts or continues to probe the link to `id`.
+    pub fn watch(&mut self, id: InstanceId, interest: Interest, now: Mono) {
+        let peer = self.peer(id, now);
+        match interest {
+            Interest::Active => peer.active_at = Some(now),
+            Interest::Indirect => peer.indirect_at = Some(now),
+        }
     }
 
-    /// Merges the reachability gossip `hello`, received directly from a peer at `now`, ignoring the
-    /// entry about this instance (`own_id`). Returns the ID and address of each instance whose
-    /// entry was newer than the stored one.
-    pub fn merge_gossip(
-        &mut self,
-        own_id: InstanceId,
-        now: Mono,
-        hello: Hello,
-    ) -> Vec<(InstanceId, PeerAddr)> {
-        self.last_contact.insert(hello.from, now);
-        let mut updated = Vec::new();
-        for row in hello.rows {
-            let at = Mono(now.0.saturating_sub(row.age_ns));
-            let is_newer = self.rows.get(&row.instance).is_none_or(|known| known.at < at);
-            if row.instance != own_id && is_newer {
-                let address = PeerAddr::new(row.address);
-                updated.push((row.instance, address.clone()));
-                let hears = row.hears.into_iter().collect();
-                self.rows.insert(row.instance, GossipEntry { at, address, hears });
+    /// Records that a message from `id` has arrived through a relay, so that responses need one too.
+    pub fn record_relayed(&mut self, id: InstanceId, now: Mono) {
+        self.peer(id, now).watching_at = Some(now);
+    }
+
+    /// Records a probe that has arrived directly from its sender.
+    pub fn record_hello(&mut self, now: Mono, hello: Hello) {
+        let peer = self.peer(hello.from, now);
+        peer.watching_at = hello.is_watching.then_some(now).or(peer.watching_at);
+        peer.last = Some((now, hello));
+    }
+
+    fn peer(&mut self, id: InstanceId, since: Mono) -> &mut Peer {
+        let new = Peer { since, active_at: None, indirect_at: None, watching_at: None, last: None };
+        self.peers.entry(id).or_insert(new)
+    }
+
+    /// Starts the period that begins at `now`: forgets the peers that are no longer of interest or
+    /// fail `exists`, and chooses the relays.
+    pub fn advance(&mut self, now: Mono, period: Duration, exists: impl Fn(InstanceId) -> bool) {
+        (self.now, self.period) = (now, period);
+        let expire =
+            |at: &mut Option<Mono>, periods| at.take_if(|at| now.since(*at) > period * periods);
+        self.peers.retain(|id, peer| {
+            expire(&mut peer.active_at, ACTIVE_PERIODS);
+            expire(&mut peer.indirect_at, SILENT_PERIODS);
+            expire(&mut peer.watching_at, SILENT_PERIODS);
+            peer.active_at.or(peer.indirect_at).or(peer.watching_at).is_some() && exists(*id)
+        });
+        let suspects = self.suspects();
+        let mut routes = BTreeMap::new();
+        for (relay, hello) in self.peers.keys().filter_map(|id| Some((*id, self.working(*id)?))) {
+            for (id, _) in hello.reached.iter().filter(|(id, _)| suspects.contains(id)) {
+                // Keep the current relay while it works, because a change can reorder messages.
+                if !routes.contains_key(id) || self.routes.get(id) == Some(&relay) {
+                    routes.insert(*id, relay);
+                }
             }
         }
-        updated
+        self.routes = routes;
     }
 
-    /// Returns whether recent gossip from the instance `id` has arrived, directly or through peers.
-    pub fn has_gossip_from(&self, id: InstanceId) -> bool {
-        self.rows.contains_key(&id)
+    /// Returns the recent probe of `id`, if there is one.
+    fn recent(&self, id: InstanceId) -> Option<&Hello> {
+        let (at, hello) = self.peers.get(&id)?.last.as_ref()?;
+        (self.now.since(*at) <= self.period * BROKEN_HALF_PERIODS / 2).then_some(hello)
     }
 
-    /// Discards all information older than `since`.
-    pub fn expire_before(&mut self, since: Mono) {
-        self.last_contact.retain(|_, at| *at >= since);
-        self.rows.retain(|_, row| row.at >= since);
+    /// Returns the recent probe of `id` if the link works in both directions.
+    fn working(&self, id: InstanceId) -> Option<&Hello> {
+        self.recent(id).filter(|hello| hello.hears_recipient)
     }
 
-    /// Builds the gossip that this instance, at `address`, sends at `now`.
-    pub fn hello(&self, own_id: InstanceId, address: &str, now: Mono) -> Hello {
-        let hears = self.last_contact.keys().copied().collect();
-        let own = HelloRow { instance: own_id, age_ns: 0, address: address.to_owned(), hears };
-        let others = self.rows.iter().map(|(origin, row)| HelloRow {
-            instance: *origin,
-            age_ns: now.0.saturating_sub(row.at.0),
-            address: row.address.0.to_string(),
-            hears: row.hears.iter().copied().collect(),
-        });
-        Hello { from: own_id, rows: std::iter::once(own).chain(others).collect() }
+    /// Returns whether a probe of `id` has recently arrived.
+    pub fn hears(&self, id: InstanceId) -> bool {
+        self.recent(id).is_some()
     }
 
-    /// Returns a peer that can relay this instance's messages to `to`, or `None` if the direct link
-    /// works or no such peer is known.
-    pub fn find_relay(&self, own_id: InstanceId, to: InstanceId) -> Option<InstanceId> {
-        let target = self.rows.get(&to)?;
-        if target.hears.contains(&own_id) && !basalt_runtime::buggify!("relay: unnecessary relay") {
-            return None;
-        }
-        let receives_from_us =
-            |id: &InstanceId| self.rows.get(id).is_some_and(|row| row.hears.contains(&own_id));
-        target.hears.iter().copied().find(receives_from_us)
+    /// Returns whether `id` has been watched for a while, and neither it nor a relay has responded.
+    pub fn is_silent(&self, id: InstanceId) -> bool {
+        let Some(peer) = self.peers.get(&id) else { return false };
+        let last_sign = peer.last.as_ref().map_or(peer.since, |(at, _)| *at);
+        self.now.since(last_sign) > self.period * SILENT_PERIODS && !self.routes.contains_key(&id)
     }
-}
 
-/// The latest gossip that originated at one instance.
-#[derive(Debug)]
-struct GossipEntry {
-    /// The estimated time of origin, on this instance's clock.
-    at: Mono,
-    address: PeerAddr,
-    hears: BTreeSet<InstanceId>,
+    /// Returns the peers that need a relay: their messages matter, and their links do not work.
+    pub fn suspects(&self) -> BTreeSet<InstanceId> {
+        let is_suspect = |(id, peer): &(&InstanceId, &Peer)| {
+            peer.active_at.or(peer.watching_at).is_some()
+                && self.now.since(peer.since) > self.period * BROKEN_HALF_PERIODS / 2
+                && self.working(**id).is_none()
+        };
+        self.peers.iter().filter(is_suspect).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns each suspect that has a relay, with that relay.
+    pub fn routes(&self) -> impl Iterator<Item = (InstanceId, InstanceId)> {
+        self.routes.iter().map(|(id, relay)| (*id, *relay))
+    }
+
+    /// Returns this period's probes from `own_id`, without its own suspects. `address_of` returns the
+    /// address of an instance.
+    pub fn hellos(
+        &self,
+        own_id: InstanceId,
+        address_of: impl Fn(InstanceId) -> Option<PeerAddr>,
+    ) -> Vec<Hello> {
+        let reached = |id: &InstanceId| {
+            self.working(*id).and_then(|_| Some((*id, address_of(*id)?.0.to_string())))
+        };
+        let hello = |(id, peer): (&InstanceId, &Peer)| {
+            let asked = self.recent(*id).into_iter().flat_map(|theirs| &theirs.suspects);
+            Hello {
+                from: own_id,
+                to: *id,
+                is_watching: peer.active_at.or(peer.indirect_at).is_some(),
+                hears_recipient: self.hears(*id),
+                suspects: Vec::new(),
+                reached: asked.filter_map(reached).collect(),
+            }
+        };
+        self.peers.iter().map(hello).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OWN_ID: InstanceId = InstanceId(1);
+    const PERIOD: Duration = Duration::from_millis(250);
+    const TARGET: InstanceId = InstanceId(2);
+    const RELAY: InstanceId = InstanceId(3);
 
-    fn row(origin: u64, hears: &[u64], age_ns: u64) -> HelloRow {
-        HelloRow {
-            instance: InstanceId(origin),
-            age_ns,
-            address: format!("i{origin}:1"),
-            hears: hears.iter().copied().map(InstanceId).collect(),
+    /// Runs the periods `periods`, in each of which the probes `received` arrive.
+    fn run(reach: &mut Reachability, periods: std::ops::Range<u32>, received: &[Hello]) {
+        for now in periods.map(|period| Mono(0) + PERIOD * period) {
+            received.iter().for_each(|hello| reach.record_hello(now, hello.clone()));
+            reach.advance(now, PERIOD, |_| true);
         }
     }
 
-    fn told(hellos: &[(u64, &[HelloRow])]) -> Reachability {
+    fn hello(from: InstanceId, hears_recipient: bool) -> Hello {
+        let reached = vec![(TARGET, "target:1".to_owned())];
+        Hello { from, hears_recipient, reached, is_watching: true, ..Hello::default() }
+    }
+
+    #[test]
+    fn broken_link_is_relayed_until_it_heals() {
         let mut reach = Reachability::default();
-        for (from, rows) in hellos {
-            let hello = Hello { from: InstanceId(*from), rows: rows.to_vec() };
-            reach.merge_gossip(OWN_ID, Mono(1_000), hello);
-        }
-        reach
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        run(&mut reach, 0..2, &[hello(RELAY, true)]);
+        assert_eq!(reach.routes().count(), 0, "the first probe may still be on its way");
+        run(&mut reach, 2..9, &[hello(RELAY, true), hello(TARGET, false)]);
+        assert_eq!(Vec::from_iter(reach.routes()), [(TARGET, RELAY)]);
+        run(&mut reach, 9..10, &[hello(RELAY, true), hello(TARGET, true)]);
+        assert_eq!(reach.routes().count(), 0);
     }
 
     #[test]
-    fn reachable_and_unknown_peers_need_no_relay() {
-        let reach = told(&[(2, &[row(2, &[1, 3], 0)])]);
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(2)), None);
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(3)), None);
-    }
-
-    #[test]
-    fn unreachable_peer_is_relayed_through_a_common_neighbor() {
-        let reach = told(&[(2, &[row(2, &[1, 3], 0), row(3, &[2, 4], 10), row(4, &[3], 10)])]);
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(3)), Some(InstanceId(2)));
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(4)), None, "n3 does not hear n1");
-    }
-
-    #[test]
-    fn newer_gossip_wins_and_old_gossip_expires() {
-        let mut reach = told(&[
-            (2, &[row(2, &[1], 0), row(3, &[2], 10)]),
-            (4, &[row(4, &[1], 0), row(3, &[1], 500)]),
-        ]);
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(3)), Some(InstanceId(2)));
-        assert_eq!(reach.hello(OWN_ID, "i1:1", Mono(1_000)).rows[0], row(1, &[2, 4], 0));
-        reach.expire_before(Mono(995));
-        assert_eq!(reach.find_relay(OWN_ID, InstanceId(3)), None);
+    fn unused_peer_is_forgotten_and_no_longer_counts_as_silent() {
+        let mut reach = Reachability::default();
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        run(&mut reach, 0..7, &[hello(RELAY, false)]);
+        assert!(reach.is_silent(TARGET), "the relay does not hear this instance");
+        run(&mut reach, 7..42, &[]);
+        assert!(!reach.is_silent(TARGET) && reach.hellos(InstanceId(1), |_| None).is_empty());
     }
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
 use basalt_runtime::{Mono, PeerAddr, Resolver};
 
+use super::address_book::AddressBook;
 use super::inflight_requests::InflightRequests;
 use super::message::BootId;
 use super::pending_requests::{PendingRequests, RequestDedup};
@@ -20,7 +21,7 @@ pub struct RpcState {
     pub streams: Rc<Streams>,
     /// The peer addresses learned from incoming messages and gossip. They take precedence over
     /// those in the ring.
-    pub addresses: BTreeMap<InstanceId, PeerAddr>,
+    pub addresses: AddressBook,
     /// The last observed leader of each group, for detecting leader changes.
     pub leaders: BTreeMap<GroupId, InstanceId>,
     /// The presumed leaders of other replica sets, used while the ring has no leader to track them.
@@ -53,12 +54,12 @@ pub struct NotificationDelivery {
     pub permit: Rc<()>,
     /// The earliest time at which to remove this instance from the ring's notifiers.
     pub next_withdrawal: Mono,
-    /// The other instances that this process has seen in the ring.
-    pub known_peers: BTreeSet<InstanceId>,
+    /// The newest instance that this process has seen in the ring.
+    pub newest_peer: InstanceId,
     /// The notifiers that are offline, each with the time at which listeners are terminated because
     /// of it. That is `Mono::NEVER` once they were.
     pub offline_notifiers: BTreeMap<InstanceId, Mono>,
-    /// The ring index that `known_peers` and `offline_notifiers` reflect.
+    /// The ring index that `newest_peer` and `offline_notifiers` reflect.
     pub observed_at: LogIndex,
     /// The start of the current timeout for finding a ring leader, if there is none.
     pub leaderless_since: Option<Mono>,
@@ -72,7 +73,7 @@ impl RpcState {
             request_dedup: RequestDedup::new(boot),
             inflight: InflightRequests::default(),
             streams: Rc::new(Streams::new(boot.0)),
-            addresses: BTreeMap::new(),
+            addresses: AddressBook::default(),
             leaders: BTreeMap::new(),
             leader_hints: BTreeMap::new(),
             log_positions: BTreeMap::new(),

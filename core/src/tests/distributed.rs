@@ -96,7 +96,11 @@ fn buckets_rebalance_and_every_instance_serves_all_rows() {
 /// Returns the bucket of a row whose `int4` distribution key is `id`.
 pub fn bucket_of(id: u32) -> BucketId {
     let id = Datum::Int4(id as i32);
-    basalt_types::bucket::bucket_of(&[(SqlType::Int4, &id)], 3000).unwrap()
+    basalt_types::bucket::bucket_of(
+        &[(SqlType::Int4, &id)],
+        basalt_base::TierBuckets::of_default_tier(3000),
+    )
+    .unwrap()
 }
 
 /// Returns ids of accounts stored in replica set `set`, each in a different bucket.
@@ -506,7 +510,9 @@ fn a_deleted_row_is_not_found_after_a_bucket_move_that_the_coordinator_has_misse
     world.nodes[0].delay_requests_to = None;
     world.deliver_delayed();
     world.run(Duration::from_secs(1));
-    assert!(world.state(0, |s| s.bucket_map.has_same_owners(&routes)));
+    assert!(world.state(0, |s| {
+        s.bucket_map.has_same_owners(&routes, basalt_base::TierBuckets::of_default_tier(3000))
+    }));
     assert!(world.received(0, A, "40001"), "{:?}", world.response(0, A));
 }
 
@@ -547,7 +553,7 @@ fn sequence_values_stay_unique_when_its_bucket_migrates() {
     let bucket = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let sequence = tables.iter().find(|table| table.name == "s").unwrap();
-        basalt_shard::sequences::row_location(sequence, 3000).unwrap().0
+        basalt_shard::sequences::row_location(sequence).unwrap().0
     });
     let first = world.state(0, |s| s.bucket_map.owner(bucket));
     let mut last = 0;

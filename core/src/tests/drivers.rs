@@ -378,7 +378,12 @@ fn router_follows_bucket_moves_and_leader_changes_within_a_second() {
 
     (0..3).for_each(|_| _ = world.add(3));
     let is_balanced = |world: &World| {
-        world.state(0, |s| s.bucket_map.bucket_counts().values().all(|count| *count == 1_500))
+        world.state(0, |s| {
+            s.bucket_map
+                .bucket_counts(basalt_base::TierBuckets::of_default_tier(3000))
+                .values()
+                .all(|count| *count == 1_500)
+        })
     };
     assert!(driver.work_until(world, is_balanced) + driver.recover(world) > 0);
     let second = GroupId(2);

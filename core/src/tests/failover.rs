@@ -444,3 +444,22 @@ fn ring_leader_state_is_dropped_when_its_term_ends() {
     assert!(new > old);
     assert_eq!(terms(&world), [new; 2]);
 }
+
+#[test]
+fn broken_connection_to_the_leader_starts_the_election_without_random_delay() {
+    let mut world = three_instances();
+    let timeout = Times::default().group.election_timeout();
+    for _ in 0..5 {
+        let leader = world.leaders(GroupId(1))[0];
+        world.kill(leader);
+        for at in (0..3).filter(|at| *at != leader) {
+            let peer = PeerAddr::new(world.nodes[leader].config.address.as_str());
+            world.push(at, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
+            world.push(at, 500 * MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
+        }
+        world.run(timeout + Duration::from_millis(18));
+        assert_eq!(world.leaders(GroupId(1)).len(), 1);
+        world.start(leader);
+        world.run(Duration::from_secs(1));
+    }
+}

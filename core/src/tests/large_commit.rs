@@ -261,7 +261,7 @@ fn large_update_keeps_the_row_lock_it_waited_for() {
         let table = tables.iter().find(|table| table.name == "t").unwrap();
         let row = |id: i32| {
             let row = [Datum::Int4(id), Datum::Null];
-            let bucket = key_encoding::bucket(table, || 3000, |at| &row[usize::from(at)]).unwrap();
+            let bucket = key_encoding::bucket(table, |at| &row[usize::from(at)]).unwrap();
             (table.id, bucket, Key::new(&key_encoding::primary_key(table, &row).unwrap()))
         };
         let locks = &s.transactions.locks;

@@ -7,6 +7,7 @@
 mod activity;
 mod address_change;
 mod advisory_locks;
+mod arbiters;
 mod backpressure;
 mod catalog_changes;
 mod closed_drafts;
@@ -53,6 +54,7 @@ mod spill;
 mod stale_catalog;
 mod suspension;
 mod temporary_tables;
+mod tiers;
 mod transactional_ddl;
 mod transactions;
 
@@ -188,9 +190,14 @@ impl World {
     /// Adds and starts an instance whose peers are the first three addresses, up to its own.
     /// Returns its index.
     fn add(&mut self, replication_factor: u8) -> usize {
+        self.add_with(|config| config.replication_factor = replication_factor)
+    }
+
+    /// Adds an instance as [`World::add`] does, after `configure` has changed its configuration.
+    fn add_with(&mut self, configure: impl FnOnce(&mut Config)) -> usize {
         let number = self.nodes.len() + 1;
         let address = format!("i{number}:3301");
-        let config = Config {
+        let mut config = Config {
             address: address.clone(),
             pg_address: format!("i{number}:4327"),
             http_address: String::new(),
@@ -199,11 +206,13 @@ impl World {
             instance_name: None,
             replicaset_name: None,
             tier: "default".into(),
-            replication_factor,
+            tiers: Default::default(),
+            replication_factor: 1,
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
             limits: Limits { wal_segment: 1 << 16, ..Limits::default() },
             times: Times::default(),
         };
+        configure(&mut config);
         self.nodes.push(Node {
             instance: None,
             disk: ModelDisk::default(),
@@ -229,6 +238,19 @@ impl World {
         });
         self.start(number - 1);
         number - 1
+    }
+
+    /// Adds an instance of `tier` in the data center `dc`. `definitions` is the JSON form of the tiers
+    /// in its configuration.
+    fn add_in_tier(&mut self, tier: &str, definitions: &str, dc: &str) -> usize {
+        let at = self.add_with(|config| {
+            config.tier = tier.into();
+            config.tiers = serde_json::from_str(definitions).unwrap();
+            config.failure_domain = [("DC".into(), dc.into())].into();
+            config.limits.buckets = 60;
+        });
+        self.run(Duration::from_millis(600));
+        at
     }
 
     fn start(&mut self, at: usize) {
@@ -893,7 +915,7 @@ fn instance_with_missing_wal_rejoins_with_new_id() {
     let disk = &mut world.nodes[2].disk;
     let log: Vec<_> = disk.paths().into_iter().filter(|path| path.starts_with("wal/")).collect();
     log.iter().for_each(|path| drop(disk.run(DiskOp::Remove { path: path.as_str().into() })));
-    let path = "snap/0000000000000001/0000000000000009";
+    let path = "snap/0000000000000001/0000000000000099";
     for dir in ["snap", "snap/0000000000000001"] {
         disk.run(DiskOp::MakeDir { dir: dir.into() }).unwrap().unwrap();
     }
@@ -911,7 +933,7 @@ fn instance_with_missing_wal_rejoins_with_new_id() {
     assert!(
         paths
             .iter()
-            .any(|remaining| remaining.ends_with("-snap-0000000000000001-0000000000000009"))
+            .any(|remaining| remaining.ends_with("-snap-0000000000000001-0000000000000099"))
     );
 }
 

@@ -2,7 +2,9 @@
 
 use std::cell::RefCell;
 
+use super::rebalance::{has_prepared, shard_request};
 use super::*;
+use crate::rpc::message::ShardRequest;
 
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
@@ -123,10 +125,43 @@ fn one_replica_set_is_recovered_while_the_ring_has_a_quorum() {
     let mut world = cluster(6, 3);
     lose(&mut world, &[3, 5]);
     let plan = plan_and_apply(&mut world, 0);
-    assert!(plan.contains("partly applied") && !plan.contains("the ring,"), "{plan}");
+    assert!(plan.contains("Constraints between") && !plan.contains("the ring,"), "{plan}");
+    assert!(!plan.contains("PARTLY APPLIED"), "{plan}");
     expect_rows(&mut world, 0, 100);
     world.expect(1, A, &[("alter table t add v int; update t set v = 1", "UPDATE 100")]);
     assert!(recover(&mut world, 0, None).contains("every Raft group has a leader"));
+}
+
+#[test]
+fn transaction_is_completed_on_a_survivor_that_missed_only_its_commit() {
+    let mut world = cluster(6, 3);
+    let ends = |body: &Body| matches!(shard_request(body), Some(ShardRequest::End { .. }));
+    (0..3).for_each(|at| world.nodes[at].drops_outgoing = ends);
+    (3..6).for_each(|at| {
+        world.nodes[at].drops_outgoing =
+            |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
+    });
+    world.expect(0, A, &[("delete from t where id > 50", "DELETE 50")]);
+    world.run(Duration::from_millis(100));
+    world.nodes[5].drops_raft = |group, _| group != GroupId::RING;
+    (0..6).for_each(|at| world.nodes[at].drops_outgoing = |_| false);
+    // The primary participant forgets its decision once the other replica set has acknowledged it.
+    world.run(Duration::from_secs(15));
+    assert!(has_prepared(&world, 5) && !has_prepared(&world, 3));
+    lose(&mut world, &[3, 4]);
+    let plan = plan_and_apply(&mut world, 0);
+    assert!(plan.contains("that will be completed: 1") && !plan.contains("PARTLY"), "{plan}");
+    expect_rows(&mut world, 0, 50);
+}
+
+#[test]
+fn plan_reports_a_transaction_whose_writes_the_survivor_has_missed() {
+    let mut world = cluster(6, 3);
+    world.nodes[5].drops_raft = |group, _| group != GroupId::RING;
+    world.expect(0, A, &[("delete from t where id > 50", "DELETE 50")]);
+    lose(&mut world, &[3, 4]);
+    let plan = recover(&mut world, 0, None);
+    assert!(plan.contains("default_2 has lost their writes: at least 1"), "{plan}");
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn two_sets_of_three() -> World {
     world
 }
 
-fn has_prepared(world: &World, at: usize) -> bool {
+pub fn has_prepared(world: &World, at: usize) -> bool {
     world.state(at, |s| s.shard.as_ref().unwrap().ledger.has_prepared())
 }
 
@@ -129,6 +129,42 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
     assert!(has_prepared(&world, 0));
     world.run(Duration::from_secs(3));
     assert!(!has_prepared(&world, 0));
+}
+
+/// Checks that a transaction is not torn when its primary participant is expelled by force after it has
+/// delivered its decision to only some of the others.
+#[test]
+fn forced_expulsion_of_a_primary_completes_a_partly_delivered_commit() {
+    let mut world = replica_sets(3);
+    world.nodes[2].drops_outgoing = |body| {
+        let Body::Request(Request { kind: RequestKind::Shard { group, request }, .. }) = body
+        else {
+            return false;
+        };
+        *group == GroupId(1) && matches!(request, ShardRequest::End { .. })
+    };
+    world.nodes[0].drops_outgoing =
+        |body| matches!(shard_request(body), Some(ShardRequest::ResolveOutcome { .. }));
+    world.expect(2, A, &[("update account set balance = 7", "UPDATE 1000")]);
+    world.run(Duration::from_millis(200));
+    assert!(has_prepared(&world, 0) && !has_prepared(&world, 1));
+    let id = world.state(2, |s| s.membership.identity.as_ref().unwrap().uuid);
+    let expel = |world: &mut World, force| {
+        let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+        let operator = PeerAddr::new("operator");
+        let expel = crate::membership::shutdown::expel(instance.clone(), operator, 1, id, force);
+        instance.borrow().spawner.spawn(expel);
+        world.run(Duration::from_secs(30));
+    };
+    // Only a replica set without buckets can lose its last instance.
+    expel(&mut world, false);
+    assert_eq!(served_buckets(&world, 2), 0);
+    assert!(has_prepared(&world, 0));
+    world.kill(2);
+    world.run(Duration::from_secs(10));
+    expel(&mut world, true);
+    assert!(!has_prepared(&world, 0));
+    world.expect(0, A, &[("select 'n', min(balance), max(balance) from account", "n77")]);
 }
 
 /// Checks that expulsion and `TRUNCATE` take a migration's destination into account before the
@@ -249,7 +285,7 @@ fn aborted_migration_leaves_no_rows_at_destination() {
     let (table, bucket) = world.state(0, |s| {
         let tables = &s.ring.as_ref().unwrap().state.catalog.tables;
         let table = tables.iter().find(|table| table.name == "t").unwrap();
-        let bucket = basalt_exec::key_encoding::bucket(table, || 3000, |_| &key).unwrap();
+        let bucket = basalt_exec::key_encoding::bucket(table, |_| &key).unwrap();
         (table.id, bucket)
     });
     let from = world.state(0, |s| s.bucket_map.owner(bucket)).0 as usize - 1;

@@ -154,11 +154,13 @@ async fn query_primary(
         };
         (state.is_group_removed(primary), state.now.mono + timeout)
     };
-    let outcome = if is_removed {
+    let outcome = if instance.borrow().is_recovered_commit(transaction) {
+        Some(true)
+    } else if is_removed {
         // A primary is removed only after it has delivered its commit decisions, unless it was
         // expelled while permanently down.
         basalt_runtime::sometimes!("transaction: primary removed without a decision");
-        Some(false)
+        recall_outcome(&instance, transaction, primary, deadline).await
     } else {
         match call_shard(&instance, primary, ShardRequest::ResolveOutcome { transaction }, deadline)
             .await
@@ -174,6 +176,30 @@ async fn query_primary(
     leader.two_phase.resolving.remove(&transaction);
     if let Some(commit) = outcome.filter(|_| state.is_shard_leader()) {
         let _ = state.apply_outcome(transaction, commit);
+    }
+}
+
+/// Returns whether any replica set has committed `transaction`, whose `primary` has been removed, or
+/// `None` if one that might have does not respond.
+async fn recall_outcome(
+    instance: &InstanceHandle,
+    transaction: TransactionId,
+    primary: GroupId,
+    deadline: Mono,
+) -> Option<bool> {
+    let map = instance.borrow().bucket_map.clone();
+    let recall = async |group: &GroupId| {
+        let request = ShardRequest::RecallCommit { transaction, primary };
+        match call_shard(instance, *group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Transactions(ids)) => Some(!ids.is_empty()),
+            _ => None,
+        }
+    };
+    let answers = wait::join(map.groups().iter().map(recall)).await;
+    if answers.contains(&Some(true)) {
+        Some(true)
+    } else {
+        (!answers.contains(&None)).then_some(false)
     }
 }
 

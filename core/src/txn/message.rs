@@ -103,6 +103,8 @@ pub enum ShardRequest {
     Freeze { transaction: TransactionId, tables: Vec<TableId> },
     /// To the primary participant: returns the subset of these transactions that have committed.
     ListCommitted { transactions: Vec<TransactionId> },
+    /// Lists `transaction` if the recipient has committed it as told by `primary`, which is gone.
+    RecallCommit { transaction: TransactionId, primary: GroupId },
     /// Pins the transaction's snapshot at the current time, after applying the prepared
     /// transactions that have already committed on their primary.
     PinSnapshot { transaction: TransactionProgress },
@@ -323,6 +325,9 @@ impl Wire for ShardRequest {
             ShardRequest::AbortWaiter { transaction, wait } => put!(w, 19, transaction, wait),
             ShardRequest::Freeze { transaction, tables } => put!(w, 12, transaction, tables),
             ShardRequest::PinBuckets { transaction } => put!(w, 17, transaction),
+            ShardRequest::RecallCommit { transaction, primary } => {
+                put!(w, 80, transaction, primary)
+            }
             ShardRequest::ListCommitted { transactions } => put!(w, 13, transactions),
             ShardRequest::PinSnapshot { transaction } => put!(w, 14, transaction),
             ShardRequest::ImportSnapshot { transaction, exporter } => {
@@ -397,6 +402,9 @@ impl Wire for ShardRequest {
                 attempt: Wire::read(r)?,
             },
             12 => ShardRequest::Freeze { transaction: Wire::read(r)?, tables: Wire::read(r)? },
+            80 => {
+                ShardRequest::RecallCommit { transaction: Wire::read(r)?, primary: Wire::read(r)? }
+            }
             13 => ShardRequest::ListCommitted { transactions: Wire::read(r)? },
             14 => ShardRequest::PinSnapshot { transaction: Wire::read(r)? },
             40 => ShardRequest::ImportSnapshot {
@@ -478,6 +486,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Freeze { transaction: id, tables: vec![TableId(9)] },
         ShardRequest::PinBuckets { transaction: id },
         ShardRequest::ListCommitted { transactions: vec![id] },
+        ShardRequest::RecallCommit { transaction: id, primary: other },
         ShardRequest::PinSnapshot { transaction },
         ShardRequest::ImportSnapshot { transaction, exporter: id },
         ShardRequest::Thaw { transaction: id },

@@ -158,6 +158,14 @@ pub async fn handle_request(
             global_snapshot::freeze(instance, transaction, tables).await;
             Ok(None)
         }
+        ShardRequest::RecallCommit { transaction, primary } => {
+            let state = instance.borrow();
+            let mut histories = state.shard.iter().map(|shard| &shard.ledger.history);
+            let has_committed = histories.any(|history| history.has_followed(primary, transaction));
+            return ResponseKind::Transactions(
+                has_committed.then_some(transaction).into_iter().collect(),
+            );
+        }
         ShardRequest::ListCommitted { transactions } => {
             return ResponseKind::Transactions(instance.borrow().filter_committed(transactions));
         }
@@ -320,6 +328,7 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
         let state = &mut *instance.borrow_mut();
         let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
         match record {
+            _ if state.is_recovered_commit(id) => return ResponseKind::Done,
             Some(TwoPhaseRecord::Committed { .. }) => Ok(state.last_uncommitted_index()),
             Some(TwoPhaseRecord::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
                 return ResponseKind::Done;

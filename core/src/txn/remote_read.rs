@@ -160,7 +160,7 @@ impl State {
                 LookupKind::Range { source, range, filter, after, first_rows } => {
                     let (source, range, filter) = (*source, range.clone(), filter.clone());
                     let request = ScanRequest { table, source, range, skips_validation, filter };
-                    let served = shard.ledger.owned_count(ring.state.default_bucket_count());
+                    let served = shard.ledger.owned_count(table.buckets());
                     let buckets = u16::try_from(served).unwrap_or(u16::MAX);
                     let schema = shard.schema;
                     let position = ScanPosition {
@@ -209,13 +209,11 @@ impl State {
         id: TransactionId,
         mode: RowLock,
     ) -> SqlResult<()> {
-        let Some(ring) = &self.ring else { return Ok(()) };
         let layout = layout_of(table);
         let mut available = Vec::with_capacity(rows.len());
         for row in rows.drain(..) {
             let values = RowRef::new(&layout, &row)?.datums()?;
-            let count = || ring.state.bucket_count(table);
-            let bucket = key_encoding::bucket(table, count, |column| &values[usize::from(column)])?;
+            let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
             let key = Key::new(&key_encoding::primary_key(table, &values)?);
             if self.is_row_available(&LockRequest { key: (table.id, bucket, key), mode }, id) {
                 available.push(row);

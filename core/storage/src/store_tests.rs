@@ -55,7 +55,10 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         primary_key: vec![0],
         primary_key_name: format!("t{id}_pkey"),
         primary_key_id: IndexId(id + 500),
-        distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+        distribution: Distribution::Sharded {
+            columns: vec![0],
+            tier: basalt_types::schema::TierRef::default_tier(3_000),
+        },
         has_default_distribution_key: true,
         global_indexes: Vec::new(),
         engine: Engine::Memtx,

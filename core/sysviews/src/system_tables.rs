@@ -85,6 +85,7 @@ pub static TABLES: [VirtualTable; 16] = [
             ("bucket_count", Int8),
             ("is_default", Bool),
             ("vshard_bootstrapped", Bool),
+            ("is_arbiter", Bool),
         ],
         tiers,
     ),
@@ -281,15 +282,15 @@ fn replicasets(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn tiers(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let has_owner = |name: &str| view.ring.buckets.keys().any(|(tier, _)| tier == name);
     let row = |t: &basalt_catalog::tier::Tier| {
         vec![
             text(t.name.as_str()),
             bigint(t.replication_factor),
             Datum::Bool(t.can_vote),
-            bigint(t.bucket_count),
+            bigint(t.buckets.count()),
             Datum::Bool(t.is_default),
-            Datum::Bool(has_owner(&t.name)),
+            Datum::Bool(t.founder.is_some()),
+            Datum::Bool(t.is_arbiter),
         ]
     };
     view.ring.tiers.values().map(row).collect()
@@ -361,7 +362,7 @@ fn distribution(table: &TableDef) -> Value {
         Distribution::Sharded { columns, tier } => {
             let names: Vec<&str> =
                 columns.iter().map(|&k| table.columns[usize::from(k)].name.as_str()).collect();
-            json!({"ShardedImplicitly": [names, "murmur3", tier]})
+            json!({"ShardedImplicitly": [names, "murmur3", tier.name]})
         }
     }
 }

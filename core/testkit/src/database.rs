@@ -32,7 +32,7 @@ use basalt_storage::{DiskHandle, SpillSpace};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, Constraints, Distribution, IndexColumn, IndexDef, IndexMethod,
-    RelationKind, TableDef, TableRef, default_distribution_key,
+    RelationKind, TableDef, TableRef, TierRef, default_distribution_key,
 };
 use basalt_types::user_type::TypeDef;
 use basalt_types::{
@@ -470,7 +470,10 @@ impl TestDb {
                 } else {
                     key.clone()
                 },
-                tier: tier.clone().unwrap_or_else(|| "default".into()),
+                tier: TierRef {
+                    name: tier.clone().unwrap_or_else(|| "default".into()),
+                    ..TierRef::default_tier(BUCKETS)
+                },
             },
         };
         let unique = |id: u32, unique: &UniqueRequest| IndexDef {
@@ -554,10 +557,6 @@ impl TestDb {
 }
 
 impl Reader for TestDb {
-    fn bucket_count(&self, _table: &TableDef) -> u16 {
-        BUCKETS
-    }
-
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         Ok(self.rows.get(&(table.id, bucket, key.to_vec())).cloned())
     }

@@ -7,20 +7,20 @@
 //! Buckets are numbered from 1. The function determines where data is stored, so it must never
 //! change.
 
-use basalt_base::{BucketId, SqlResult, wire_struct};
+use basalt_base::{BucketId, SqlResult, TierBuckets, wire_struct};
 use basalt_bucket::{Decimal, KeyHasher, KeyValue};
 
 use crate::{Datum, KeyOrder, Numeric, SqlType, compare, memcomparable};
 
-/// Returns the bucket, out of `count`, of a row whose distribution columns have the given types and
-/// values. Panics if `count` is 0.
+/// Returns the bucket, among `buckets`, of a row whose distribution columns have the given types
+/// and values. Panics if there are no buckets.
 ///
 /// Errors: as [`memcomparable::encode`].
 #[inline]
-pub fn bucket_of(columns: &[(SqlType, &Datum)], count: u16) -> SqlResult<BucketId> {
+pub fn bucket_of(columns: &[(SqlType, &Datum)], buckets: TierBuckets) -> SqlResult<BucketId> {
     let mut hasher = BucketHasher::default();
     columns.iter().try_for_each(|(ty, value)| hasher.write(*ty, value))?;
-    Ok(hasher.bucket(count))
+    Ok(hasher.bucket(buckets))
 }
 
 impl SqlType {
@@ -73,10 +73,11 @@ impl BucketHasher {
         Ok(())
     }
 
-    /// Returns the bucket, out of `count`, of the columns appended so far. Panics if `count` is 0.
+    /// Returns the bucket, among `buckets`, of the columns appended so far. Panics if there are
+    /// no buckets.
     #[inline]
-    pub fn bucket(&self, count: u16) -> BucketId {
-        BucketId(self.0.bucket_id(count))
+    pub fn bucket(&self, buckets: TierBuckets) -> BucketId {
+        buckets.id(self.0.bucket_id(buckets.count()))
     }
 
     fn write_numeric(&mut self, value: &Numeric) {
@@ -175,7 +176,11 @@ mod tests {
             (SqlType::Date, "2000-01-02", 789),
         ] {
             let value = text_format::parse(ty, -1, text).unwrap();
-            assert_eq!(bucket_of(&[(ty, &value)], 3000).unwrap().0, expected, "{ty:?} {text}");
+            assert_eq!(
+                bucket_of(&[(ty, &value)], TierBuckets::of_default_tier(3000)).unwrap().0,
+                expected,
+                "{ty:?} {text}"
+            );
             let (mut bytes, mut driver) = (Vec::new(), KeyHasher::new());
             binary_format::encode(ty, &value, &mut bytes).unwrap();
             let bucket = driver.write_binary(ty.info().oid, Some(&bytes)).ok();
@@ -188,7 +193,9 @@ mod tests {
     fn buckets_fill_evenly() {
         let mut counts: BTreeMap<u16, u32> = BTreeMap::new();
         for k in 0..30_000 {
-            let bucket = bucket_of(&[(SqlType::Int8, &Datum::Int8(k))], 30).unwrap();
+            let bucket =
+                bucket_of(&[(SqlType::Int8, &Datum::Int8(k))], TierBuckets::of_default_tier(30))
+                    .unwrap();
             *counts.entry(bucket.0).or_default() += 1;
         }
         assert_eq!(counts.keys().copied().collect::<Vec<_>>(), (1..=30).collect::<Vec<_>>());

@@ -23,7 +23,7 @@ use basalt_base::wire_struct;
 use crate::row::RowLayout;
 use crate::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexDef, RelationKind, TableDef,
-    TableRef,
+    TableRef, TierRef,
 };
 use crate::sql_type::SqlType;
 
@@ -44,7 +44,7 @@ struct Source {
     schema: String,
     name: String,
     version: CatalogVersion,
-    tier: String,
+    tier: TierRef,
     /// The indexed table's column for each column of an entry: the key columns, followed by the
     /// primary key columns that are not among them.
     columns: Vec<ColumnIndex>,

@@ -1,5 +1,6 @@
 //! Table definitions, shared by the catalog, the planner and storage.
 
+use basalt_base::TierBuckets;
 use std::sync::Arc;
 
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
@@ -154,7 +155,23 @@ pub enum Distribution {
     Global,
     /// Each row is assigned to a bucket of `tier` by hashing `columns`, which must be part of the
     /// primary key.
-    Sharded { columns: Vec<ColumnIndex>, tier: String },
+    Sharded { columns: Vec<ColumnIndex>, tier: TierRef },
+}
+
+/// The tier that stores a sharded table. A tier's buckets never change, so the definition alone
+/// determines the bucket of a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TierRef {
+    pub name: String,
+    /// Never empty.
+    pub buckets: TierBuckets,
+}
+
+impl TierRef {
+    /// Returns a reference to the tier `default`, which has `count` buckets.
+    pub fn default_tier(count: u16) -> TierRef {
+        TierRef { name: "default".into(), buckets: TierBuckets::of_default_tier(count) }
+    }
 }
 
 /// Returns the distribution key of a table that declares none: the first column of `primary_key`, so
@@ -524,6 +541,15 @@ impl TableDef {
         match &self.distribution {
             Distribution::Global => &[],
             Distribution::Sharded { columns, .. } => columns,
+        }
+    }
+
+    /// Returns the buckets over which the rows are sharded. Empty for a global table.
+    #[inline]
+    pub fn buckets(&self) -> TierBuckets {
+        match &self.distribution {
+            Distribution::Global => TierBuckets::default(),
+            Distribution::Sharded { tier, .. } => tier.buckets,
         }
     }
 }

@@ -10,7 +10,8 @@ use basalt_base::{wire_struct, wire_tags};
 
 use super::schema::{
     CheckDef, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef, Identity,
-    IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef, ViewDef,
+    IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef, TierRef,
+    ViewDef,
 };
 use crate::format_settings::DateOrder;
 
@@ -136,6 +137,17 @@ wire_struct!(ForeignKeyDef {
 wire_tags!(DateOrder { Mdy = 0, Dmy = 1, Ymd = 2 });
 wire_tags!(Deferral { NotDeferrable = 0, InitiallyImmediate = 1, InitiallyDeferred = 2 });
 
+impl Wire for TierRef {
+    fn write(&self, w: &mut Writer) {
+        self.name.write(w);
+        self.buckets.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let tier = TierRef { name: Wire::read(r)?, buckets: Wire::read(r)? };
+        if tier.buckets.is_empty() { r.invalid("tier without buckets") } else { Ok(tier) }
+    }
+}
+
 impl Wire for Distribution {
     fn write(&self, w: &mut Writer) {
         match self {
@@ -247,7 +259,10 @@ mod tests {
             primary_key: vec![0],
             primary_key_name: "t_pkey".into(),
             primary_key_id: IndexId(16_385),
-            distribution: Distribution::Sharded { columns: vec![0], tier: "default".into() },
+            distribution: Distribution::Sharded {
+                columns: vec![0],
+                tier: TierRef::default_tier(3_000),
+            },
             has_default_distribution_key: true,
             global_indexes: Vec::new(),
             engine: Engine::Memtx,

@@ -7,16 +7,16 @@ use basalt_core::base::{
 };
 use basalt_core::catalog::access::{AccessChange, AccessRequest, CreateRole};
 use basalt_core::catalog::ddl::SchemaOp;
-use basalt_core::catalog::tier::Tier;
 use basalt_core::cluster::draft_registry::{DraftCommit, DraftEntry, ResolvedChange};
 use basalt_core::cluster::ring_entry::Bootstrap;
+use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
 use basalt_core::cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_core::cluster::{RingEntry, RingState};
 use basalt_core::consensus::raft::{MemberChange, Membership};
 use basalt_core::expr::Expr;
 use basalt_core::rpc::message::{
-    Body, Envelope, ForwardedStatement, GroupReport, Hello, HelloRow, Join, JoinReply, Msg, Report,
-    Request, RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
+    Body, Envelope, ForwardedStatement, GroupReport, Hello, Join, JoinReply, Msg, Report, Request,
+    RequestKind, Response, ResponseKind, SnapshotChunk, SnapshotPull,
 };
 use basalt_core::rpc::stream_message::{Shipment, StreamRef};
 use basalt_core::runtime::memory::MemoryUse;
@@ -77,7 +77,12 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
     let (group, id, index) = (GroupId(1), InstanceId(2), LogIndex(300));
     let error = SqlError::new(SqlState::UniqueViolation, "no").with_detail("because");
     let expel_error = error.clone();
-    let row = HelloRow { instance: id, age_ns: 5, address: "h:1".into(), hears: vec![id] };
+    let hello = Hello {
+        from: id,
+        suspects: vec![id],
+        reached: vec![(id, "h:1".into())],
+        ..Hello::default()
+    };
     let envelope = Envelope {
         from: "h:1".into(),
         to: "h:2".into(),
@@ -160,7 +165,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
             }),
         ),
         ("status", Body::StatusReply { request: 1, text: "ok".into() }),
-        ("hello", Body::Hello(Hello { from: id, rows: vec![row] })),
+        ("hello", Body::Hello(hello)),
         ("stranger", Body::UnknownPeer { cluster: Some("other".into()) }),
         ("envelope", Body::Envelope(envelope)),
         ("expel", Body::Expel { request: 1, uuid: Default::default(), force: true }),
@@ -168,6 +173,11 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         ("not-expelled", Body::CommandReply { request: 1, outcome: Err(expel_error) }),
         ("join-later", Body::JoinReply(JoinReply::RetryLater("not yet".into()))),
     ]
+}
+
+fn tiers() -> TierDefinitions {
+    let tier = TierDefinition { replication_factor: Some(2), ..TierDefinition::default() };
+    [("default".into(), tier)].into()
 }
 
 fn join() -> Join {
@@ -179,6 +189,7 @@ fn join() -> Join {
         name: Some("n".into()),
         replicaset: None,
         tier: "default".into(),
+        tiers: tiers(),
         failure_domain: vec![("DC".into(), "A".into())],
         version: "1".into(),
         cluster_name: None,
@@ -198,6 +209,7 @@ fn group_report() -> GroupReport {
         membership: Some(Membership { voters: vec![id], ..Membership::default() }),
         progress: vec![(id, index, true)],
         changing: false,
+        is_degraded: false,
         is_needed: true,
     }
 }
@@ -295,7 +307,7 @@ fn bootstrap() -> Bootstrap {
         cluster_uuid: Default::default(),
         cluster_name: "demo".into(),
         version: 1,
-        tiers: vec![Tier::default_with_factor(2)],
+        tiers: tiers(),
         replicaset: ReplicasetSeed {
             id: GroupId(1),
             name: "default_1".into(),

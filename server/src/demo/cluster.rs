@@ -1,6 +1,5 @@
 //! The configuration and data directory of a demo cluster.
 
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::ops::Range;
@@ -11,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use basalt_net::reactor;
 use tokio::sync::watch;
 
+use super::topology::Topology;
 use crate::instance_options::InstanceOptions;
 use crate::secret::SecretFile;
 use crate::settings::HostPort;
@@ -52,61 +52,67 @@ impl Directory {
     }
 }
 
-/// Returns the configurations of `count` instances that form one local cluster with the given
-/// replication factor. Their data directories, cluster secret and list of ports are kept in
+/// Returns the configurations of the instances of `topology`. Their data directories, cluster secret and list of ports are kept in
 /// `directory`, and their plugins in `share_dir`.
 pub fn instances(
-    count: u8,
-    replication_factor: u8,
+    topology: &Topology,
     directory: &Path,
     share_dir: &Path,
 ) -> Result<Vec<InstanceOptions>> {
     let secrets = watch::channel(SecretFile::in_directory(directory)?.read()?).1;
-    let ports = ports(usize::from(count) * 3, &directory.join(PORTS_FILE))?;
+    let ports = ports(topology.members.len() * 3, &directory.join(PORTS_FILE))?;
     let address = |port: u16| HostPort { host: "127.0.0.1".to_owned(), port };
     let first = address(ports[0]);
-    let instances = ports.chunks(3).enumerate().map(|(k, ports)| {
-        let [listen, pg, http] = [0, 1, 2].map(|index| address(ports[index]));
-        let data_dir = directory.join(format!("node{}", k + 1));
-        // The instances share one process, and therefore its limit on open files.
-        let limits = basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
-        let reactor = reactor::Config {
-            listen: listen.to_string(),
-            advertise: None,
-            pg_listen: Some(pg.to_string()),
-            http_listen: Some(http.to_string()),
-            admin_socket: Some(data_dir.join("admin.sock")),
-            connections_max: limits.connections,
-            peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
-            // Busy polling would take CPU time from the other instances and from the client.
-            spin: Duration::ZERO,
-            memory: None,
-            secrets: secrets.clone(),
-        };
-        let instance = basalt_core::Config {
-            address: listen.to_string(),
-            pg_address: pg.to_string(),
-            http_address: http.to_string(),
-            peers: vec![first.to_string()],
-            cluster_name: Some("demo".to_owned()),
-            instance_name: None,
-            replicaset_name: None,
-            tier: "default".to_owned(),
-            replication_factor,
-            failure_domain: BTreeMap::new(),
-            limits,
-            times: basalt_core::Times::production(),
-        };
-        InstanceOptions {
-            data_dir,
-            share_dir: share_dir.to_owned(),
-            address: listen,
-            core: None,
-            record: None,
-            reactor,
-            instance,
-        }
-    });
+    let instances =
+        ports.chunks(3).zip(&topology.members).enumerate().map(|(k, (ports, member))| {
+            let [listen, pg, http] = [0, 1, 2].map(|index| address(ports[index]));
+            let data_dir = directory.join(format!("node{}", k + 1));
+            // The instances share one process, and therefore its limit on open files.
+            let limits =
+                basalt_core::Limits { connections: 1_000, ..basalt_core::Limits::default() };
+            let reactor = reactor::Config {
+                listen: listen.to_string(),
+                advertise: None,
+                pg_listen: Some(pg.to_string()),
+                http_listen: Some(http.to_string()),
+                admin_socket: Some(data_dir.join("admin.sock")),
+                connections_max: limits.connections,
+                peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
+                // Busy polling would take CPU time from the other instances and from the client.
+                spin: Duration::ZERO,
+                memory: None,
+                secrets: secrets.clone(),
+            };
+            let instance = basalt_core::Config {
+                address: listen.to_string(),
+                pg_address: pg.to_string(),
+                http_address: http.to_string(),
+                peers: vec![first.to_string()],
+                cluster_name: Some("demo".to_owned()),
+                instance_name: Some(member.name.clone()),
+                replicaset_name: Some(member.replica_set.clone()),
+                tier: member.tier.to_owned(),
+                tiers: topology.tiers.clone(),
+                replication_factor: topology.tiers[member.tier].replication_factor.unwrap_or(1),
+                failure_domain: member
+                    .data_center
+                    .iter()
+                    .map(|dc| ("DC".to_owned(), dc.to_string()))
+                    .collect(),
+                limits,
+                times: basalt_core::Times::production(),
+            };
+            InstanceOptions {
+                number: k,
+                data_dir,
+                share_dir: share_dir.to_owned(),
+                address: listen,
+                core: None,
+                record: None,
+                reactor,
+                instance,
+            }
+        });
     Ok(instances.collect())
 }
 
@@ -119,7 +125,9 @@ fn ports(count: usize, file: &Path) -> Result<Vec<u16>> {
         let ports = ports.with_context(|| format!("{} does not list ports", file.display()))?;
         if ports.len() != count {
             let nodes = ports.len() / 3;
-            bail!("the existing cluster has {nodes} nodes; restart it with --nodes {nodes}");
+            bail!(
+                "the existing cluster has {nodes} nodes; restart it with the same --nodes or --topology"
+            );
         }
         return Ok(ports);
     }
@@ -168,12 +176,18 @@ mod tests {
     #[test]
     fn a_restarted_cluster_keeps_its_ports_and_its_size() {
         let directory = tempfile::tempdir().unwrap();
+        let of_size = |count| {
+            let mut topology = Topology::default();
+            topology.add_tier("default", Default::default(), count, &[]);
+            topology
+        };
         let addresses = || {
-            let instances = instances(3, 3, directory.path(), Path::new("")).unwrap();
+            let instances = instances(&of_size(3), directory.path(), Path::new("")).unwrap();
             instances.into_iter().map(|options| options.instance.pg_address).collect::<Vec<_>>()
         };
         assert_eq!(addresses(), addresses());
-        let error = instances(2, 2, directory.path(), Path::new("")).unwrap_err().to_string();
+        let error =
+            instances(&of_size(2), directory.path(), Path::new("")).unwrap_err().to_string();
         assert!(error.contains("has 3 nodes"), "{error}");
     }
 }

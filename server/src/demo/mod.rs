@@ -4,26 +4,29 @@
 //! another thread, which is abandoned if an instance fails or a signal arrives first.
 
 mod cluster;
+mod instances;
+mod topology;
 
 use std::fmt::Write as _;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use basalt_net::BoundAddresses;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_blocking;
 
 use crate::arguments::DemoArguments;
-use crate::process::{Process, Signals, check_outcome, runtime};
+use crate::process::{Signals, runtime};
 use crate::settings::LogFormat;
 use crate::shell::{self, Connection, Shell, Target, TerminalGuard};
 use crate::{logging, print_stdout, secret};
 use cluster::Directory;
+use instances::Instances;
+use topology::{Member, Topology};
 
-const DEFAULT_REPLICATION_FACTOR: u8 = 3;
 const LOG_FILE: &str = "demo.log";
 
 const SAMPLE_DATA: &str = include_str!("sample.sql");
@@ -68,11 +71,7 @@ impl Mode {
 /// Runs `basalt demo`: starts a local cluster, runs the shell or waits for a signal, and stops the
 /// cluster. Returns the process's exit status. `statements` run once the cluster is ready.
 pub fn run(arguments: &DemoArguments, statements: Vec<String>) -> Result<ExitCode> {
-    let nodes = arguments.nodes;
-    let factor = arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
-    if factor > nodes {
-        bail!("--replication-factor {factor} requires at least --nodes {factor}");
-    }
+    let topology = Topology::of(arguments)?;
     let mode = Mode::of(arguments);
     let directory = Directory::open(arguments.data_dir.as_deref())?;
     if mode == Mode::Serve {
@@ -83,45 +82,43 @@ pub fn run(arguments: &DemoArguments, statements: Vec<String>) -> Result<ExitCod
     }
     let runtime = runtime()?;
     let signals = Signals::listen(&runtime)?;
-    let mut process = Process::start(
-        cluster::instances(nodes, factor, &directory.path, &arguments.share_dir)?,
-        None,
-    )?;
+    let options = cluster::instances(&topology, &directory.path, &arguments.share_dir)?;
+    let instances = Instances::start(topology.members, options)?;
     if mode == Mode::Interactive {
         print_stdout("Starting the cluster...\n");
     }
-    let bound = process.bound.clone();
     let status = runtime.block_on(async {
         tokio::select! {
             biased;
-            outcome = process.wait_for_exit() => outcome.map_or(Ok(()), check_outcome).map(|()| ExitCode::SUCCESS),
-            status = session(arguments, mode, bound, &directory, signals, statements) => status,
+            outcome = instances.watch() => outcome.map(|()| ExitCode::SUCCESS),
+            status = session(arguments, mode, &instances, &directory, signals, statements) => status,
         }
     });
     if mode != Mode::Commands {
         print_stdout("\nStopping the cluster.\n");
     }
-    let stopped = stop(process, &runtime);
+    let stopped = stop(instances, &runtime);
     // Setup or the shell may still be blocked, so do not wait for their thread.
     runtime.shutdown_background();
     status.and_then(|status| stopped.map(|()| status))
 }
 
-/// Waits for the instances listening on `bound` to be ready, loads the sample data if needed, and
+/// Waits for `instances` to be ready, loads the sample data if needed, and
 /// then runs the shell or serves clients according to `mode`. Returns the exit status once that
 /// ends or a signal arrives.
 async fn session(
     arguments: &DemoArguments,
     mode: Mode,
-    bound: Vec<BoundAddresses>,
+    instances: &Instances,
     directory: &Directory,
     mut signals: Signals,
     statements: Vec<String>,
 ) -> Result<ExitCode> {
     // A signal is the normal way to stop a server, but it leaves `--command` unfinished.
     let interrupted = if mode == Mode::Commands { ExitCode::FAILURE } else { ExitCode::SUCCESS };
-    let socket = PathBuf::from(bound[0].admin.clone().unwrap_or_default());
-    let http: Vec<_> = bound.iter().filter_map(|bound| bound.http.clone()).collect();
+    let running = instances.running();
+    let socket = PathBuf::from(running[0].1.admin.clone().unwrap_or_default());
+    let http: Vec<_> = running.iter().filter_map(|(_, bound)| bound.http.clone()).collect();
     let load_sample = directory.is_new && !arguments.empty;
     let setup = spawn_blocking(move || set_up(&http, &socket, load_sample, &statements));
     let setup = tokio::select! {
@@ -130,9 +127,9 @@ async fn session(
         setup = setup => setup??,
     };
     if mode != Mode::Commands {
-        print_stdout(&welcome(mode, &bound, directory, &setup)?);
+        print_stdout(&welcome(mode, &running, directory, &setup)?);
     }
-    let shell = Shell::new(setup.connection, &arguments.shell);
+    let shell = Shell::new(setup.connection, &arguments.shell).with_cluster(instances.clone());
     let _terminal = (mode == Mode::Interactive).then(TerminalGuard::new);
     let work = async {
         match mode {
@@ -170,14 +167,14 @@ async fn terminated() -> Result<()> {
     }
 }
 
-/// Stops the instances of `process` gracefully and blocks on `runtime` until they exit. A SIGINT or
+/// Stops `instances` gracefully and blocks on `runtime` until they exit. A SIGINT or
 /// SIGTERM ends the wait early without an error.
-fn stop(process: Process, runtime: &Runtime) -> Result<()> {
+fn stop(instances: Instances, runtime: &Runtime) -> Result<()> {
     let mut signals = Signals::listen(runtime)?;
     runtime.block_on(async {
         tokio::select! {
             biased;
-            stopped = process.stop() => stopped,
+            stopped = instances.stop() => stopped,
             () = signals.next() => Ok(()),
         }
     })
@@ -220,15 +217,16 @@ fn set_up(
 
 fn welcome(
     mode: Mode,
-    bound: &[BoundAddresses],
+    running: &[(Member, BoundAddresses)],
     directory: &Directory,
     setup: &Setup,
 ) -> Result<String> {
-    let (version, first) = (env!("CARGO_PKG_VERSION"), &bound[0]);
+    let (version, first) = (env!("CARGO_PKG_VERSION"), &running[0].1);
     let mut out = format!("\nWelcome to Basalt {version}. ");
-    writeln!(out, "A {}-instance cluster is running on this machine.\n", bound.len())?;
+    writeln!(out, "A {}-instance cluster is running on this machine.\n", running.len())?;
     writeln!(out, "Connect to any instance with basalt sql, psql or a PostgreSQL driver:")?;
-    for address in bound.iter().filter_map(|bound| bound.pg.as_ref()) {
+    let open = running.iter().filter(|(member, _)| !member.is_arbiter);
+    for address in open.filter_map(|(_, bound)| bound.pg.as_ref()) {
         writeln!(out, "  \"postgres://admin:{}@{address}/basalt\"", setup.password)?;
     }
     writeln!(out, "\nCluster page:  http://{}/", first.http.as_deref().unwrap_or_default())?;
@@ -244,6 +242,10 @@ fn welcome(
     }
     if setup.has_sample {
         out.push_str(SAMPLE_QUERIES);
+    }
+    if mode == Mode::Interactive && running.len() > 2 {
+        let name = running[0].0.data_center.unwrap_or(&running[0].0.name);
+        writeln!(out, "\nTo watch a failover, try \\instances, \\stop {name} and \\start {name}.")?;
     }
     out.push_str(match mode {
         Mode::Interactive => "\nType \\? for help, or \\q to quit and stop the cluster.\n\n",

@@ -71,6 +71,7 @@ fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
     let cluster = DemoArguments {
         nodes,
         replication_factor,
+        topology: None,
         data_dir,
         log_level,
         share_dir,

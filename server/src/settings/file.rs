@@ -4,7 +4,7 @@
 use anyhow::{Context, Result, bail};
 use serde_yaml_ng::Value;
 
-use super::{Setting, Values};
+use super::{Setting, Values, tiers};
 
 /// Parses the YAML `text` of the configuration file `name`. A `null` value leaves its setting
 /// unset, and an unknown key is an error.
@@ -39,6 +39,14 @@ fn flatten(
     value: &Value,
     visit: &mut impl FnMut(&str, &'static Setting, String),
 ) -> Result<()> {
+    let below_tiers =
+        path.strip_prefix(tiers::PATH).filter(|at| at.is_empty() || at.starts_with('.'));
+    if let Some((keys, setting)) = below_tiers.zip(Setting::from_file_path(tiers::PATH)) {
+        if !keys.is_empty() || !value.is_null() {
+            visit(path, setting, tiers::nest(keys, value)?);
+        }
+        return Ok(());
+    }
     if let Some(setting) = Setting::from_file_path(path) {
         if let Some(text) = flat_text(path, value)? {
             visit(path, setting, text);
@@ -47,7 +55,7 @@ fn flatten(
     }
     let Value::Mapping(mapping) = value else {
         // An empty section or an empty file parses as null.
-        if value.is_null() && matches!(path, "" | "cluster" | "instance" | "cluster.tier") {
+        if value.is_null() && matches!(path, "" | "cluster" | "instance") {
             return Ok(());
         }
         if path.is_empty() {
@@ -115,7 +123,7 @@ instance:
 ";
         let values = values("f.yaml", text).unwrap();
         let text = |name: &str| values.get(name).map(|given| given.text.as_str());
-        assert_eq!(text("init-replication-factor"), Some("3"));
+        assert_eq!(text("tiers"), Some("default:\n  replication_factor: 3\n"));
         assert_eq!(text("listen"), Some(":3301"));
         assert_eq!(text("data-dir"), Some("/data"));
         assert_eq!(text("peer"), Some("a:1,b:2"));

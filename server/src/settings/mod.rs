@@ -9,6 +9,7 @@ mod parse;
 #[cfg(test)]
 mod reference;
 mod resolve;
+mod tiers;
 
 use std::collections::BTreeMap;
 
@@ -52,7 +53,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting { default: Some("127.0.0.1:5327"), ..setting("http-listen", "HOST:PORT", "Address to listen on for HTTP: the web UI, /metrics and health checks") },
     Setting { path: Some("cluster.init_replication_factor"), default: Some("1"), ..setting("init-replication-factor", "N", "Number of replicas of each row, from 1 to 9. Used only by the instance that bootstraps the cluster") },
     setting("failure-domain", "JSON|K=V,...", "Location of this instance as KEY=VALUE pairs or a JSON object, for example dc=east,rack=r1. The members of a replica set are placed in different failure domains. Keys are case-insensitive. Empty by default"),
-    Setting { default: Some("default"), ..setting("tier", "NAME", "Tier (group of replica sets) that this instance belongs to") },
+    Setting { default: Some("default"), ..setting("tier", "NAME", "Tier (group of replica sets) that this instance belongs to. The tier of the instance that bootstraps the cluster becomes the default one for tables") },
+    Setting { path: Some("cluster.tier"), ..setting("tiers", "YAML", "Definitions of tiers, for example {cold: {replication_factor: 2, bucket_count: 1000}, compute: {bucket_count: 0, can_vote: false}, arbiter: {arbiter: true}}. Tiers that the cluster lacks are added, and an instance whose definitions contradict the cluster's does not start. None by default") },
     Setting { path: Some("cluster.name"), ..setting("cluster-name", "NAME", "Name of the cluster. A new cluster is named basalt by default. If this is set on a joining instance, a cluster with a different name rejects it") },
     Setting { path: Some("instance.name"), ..setting("instance-name", "NAME", "Name of this instance. With several --cores, instance k is named NAME_k. By default the cluster assigns a name") },
     setting("replicaset-name", "NAME", "Name of the replica set to join. By default the cluster chooses one"),
@@ -85,9 +87,6 @@ impl Setting {
 
     /// Returns the setting whose configuration file key or alias is `path`.
     fn from_file_path(path: &str) -> Option<&'static Setting> {
-        if path == "cluster.tier.default.replication_factor" {
-            return Setting::from_file_path("cluster.init_replication_factor");
-        }
         SETTINGS.iter().find(|setting| {
             let alias = setting.alias.map(|alias| format!("instance.{}", alias.replace('-', "_")));
             setting.file_path() == path || alias.as_deref() == Some(path)
@@ -115,10 +114,15 @@ impl Values {
         self.0.get(name)
     }
 
-    /// Merges two sources, using `weaker` only for settings that `self` does not set.
+    /// Merges two sources, using `weaker` only for settings, and keys of tiers, that `self` does not
+    /// set.
     fn or(mut self, weaker: Values) -> Values {
         for (name, raw) in weaker.0 {
-            self.0.entry(name).or_insert(raw);
+            match self.0.get_mut(name) {
+                Some(own) if name == "tiers" => *own = tiers::merge(own, &raw),
+                Some(_) => {}
+                None => drop(self.0.insert(name, raw)),
+            }
         }
         self
     }

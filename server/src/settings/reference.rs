@@ -32,10 +32,11 @@ const PARAMETERS_INTRODUCTION: &str = "
 ## Cluster parameters
 
 The superuser changes a parameter for the whole cluster with `ALTER SYSTEM SET name = value`. The
-table `_pico_db_config` shows the current values.
+table `_pico_db_config` shows the current values. A tier can have its own value of some parameters,
+which is set with `FOR TIER name`.
 
-| Parameter | Values | Default | Description |
-|---|---|---|---|
+| Parameter | Values | Default | Per tier | Description |
+|---|---|---|---|---|
 ";
 
 fn render() -> String {
@@ -59,8 +60,10 @@ fn render() -> String {
             ValueKind::Number(min, max) => format!("{min} to {max}"),
         };
         let (name, default) = (parameter.name, parameter.default);
+        let per_tier = if parameter.is_per_tier() { "Yes" } else { "No" };
         let description = parameter.description.replace('|', "\\|");
-        writeln!(out, "| `{name}` | {values} | `{default}` | {description} |").unwrap();
+        writeln!(out, "| `{name}` | {values} | `{default}` | {per_tier} | {description} |")
+            .unwrap();
     }
     out
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
+use basalt_core::cluster::tiers::TierDefinitions;
 
 use super::Values;
 use super::parse::{self, HostPort};
@@ -25,6 +26,7 @@ pub struct ServerOptions {
     /// The instance's location, with uppercase keys.
     pub failure_domain: BTreeMap<String, String>,
     pub tier: String,
+    pub tiers: TierDefinitions,
     pub cluster_name: Option<String>,
     pub instance_name: Option<String>,
     pub replicaset_name: Option<String>,
@@ -74,6 +76,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
             .ok_or_else(|| missing("init-replication-factor"))?,
         failure_domain: read(values, "failure-domain", parse::failure_domain)?.unwrap_or_default(),
         tier: text("tier")?.ok_or_else(|| missing("tier"))?,
+        tiers: read(values, "tiers", super::tiers::parse)?.unwrap_or_default(),
         cluster_name: text("cluster-name")?,
         instance_name: text("instance-name")?,
         replicaset_name: text("replicaset-name")?,

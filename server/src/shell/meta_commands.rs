@@ -15,6 +15,7 @@ pub const HELP: &str = r"End SQL statements with a semicolon. They may span seve
   \dt, \dv, \di      list tables, views or indexes
   \dn                list schemas
   \du                list users and roles
+  \instances         list the instances of the cluster
   \timing [on|off]   show how long each statement takes
   \x [on|off]        show each column on its own line
   \?                 show this help
@@ -23,6 +24,15 @@ pub const HELP: &str = r"End SQL statements with a semicolon. They may span seve
 Ctrl-C cancels the running statement or clears the input. Ctrl-R searches the history.
 The prompt shows * inside a transaction, and ! if the transaction has failed.
 ";
+
+pub const DEMO_HELP: &str = r"
+  \stop NAME         stop an instance, or all instances of a data center
+  \start NAME        start them again
+";
+
+const LIST_INSTANCES: &str = r#"SELECT i.name AS "Name", i.tier AS "Tier", i.failure_domain->>'DC' AS "Data center",
+  i.current_state->>0 AS "State", r.current_master_name AS "Leader of its replica set"
+FROM _pico_instance i JOIN _pico_replicaset r ON r.name = i.replicaset_name ORDER BY 1"#;
 
 const LIST_SCHEMAS: &str = r#"SELECT nspname AS "Name", pg_get_userbyid(nspowner) AS "Owner"
 FROM pg_catalog.pg_namespace WHERE nspname !~ '^pg_' AND nspname <> 'information_schema'
@@ -46,6 +56,15 @@ pub enum Meta {
     List(String),
     /// Describes the relation with this name, in SQL syntax.
     Describe(String),
+    /// Stops or starts the instance or the data center with this name.
+    Control(InstanceAction, String),
+}
+
+/// What `\stop` and `\start` do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum InstanceAction {
+    Stop,
+    Start,
 }
 
 impl Meta {
@@ -65,6 +84,9 @@ impl Meta {
             "\\x" => return Ok(Meta::Expanded(switch()?)),
             "\\d" if !argument.is_empty() => return Ok(Meta::Describe(argument.to_owned())),
             "\\restrict" | "\\unrestrict" => return Ok(Meta::Restrict),
+            "\\stop" => return Ok(Meta::Control(InstanceAction::Stop, argument.to_owned())),
+            "\\start" => return Ok(Meta::Control(InstanceAction::Start, argument.to_owned())),
+            "\\instances" => Meta::List(LIST_INSTANCES.to_owned()),
             "\\?" => Meta::Help,
             "\\q" => Meta::Quit,
             "\\d" => Meta::List(list_relations("'r', 'p', 'v', 'm', 'S'")),

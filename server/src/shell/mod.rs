@@ -19,6 +19,7 @@ mod transport;
 use basalt_core::base::SqlState;
 use std::io::{BufRead, Cursor, IsTerminal};
 use std::ops::ControlFlow;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +39,7 @@ pub use connection_settings::{Address, SslMode, Target};
 use format::Format;
 use input::{Buffer, Input, Item, Line, Terminal};
 pub use input::{TerminalGuard, is_foreground_terminal};
+pub use meta_commands::InstanceAction;
 use meta_commands::Meta;
 pub use transport::tls_config;
 
@@ -91,6 +93,15 @@ pub struct Shell {
     failed: bool,
     /// Set by SIGINT in an interactive session.
     interrupted: Arc<AtomicBool>,
+    /// The instances that run in this process, if any.
+    cluster: Option<Box<dyn ClusterControl>>,
+}
+
+/// A cluster whose instances a shell can stop and start.
+pub trait ClusterControl: Send {
+    /// Applies `action` to the instance or the data center `name`. Returns the admin sockets of the
+    /// instances that then accept clients, of which there is at least one.
+    fn apply(&self, action: InstanceAction, name: &str) -> Result<Vec<PathBuf>>;
 }
 
 impl Shell {
@@ -109,7 +120,13 @@ impl Shell {
             timing: false,
             failed: false,
             interrupted: Arc::default(),
+            cluster: None,
         }
+    }
+
+    /// Enables `\stop` and `\start` for the instances of `cluster`.
+    pub fn with_cluster(self, cluster: impl ClusterControl + 'static) -> Shell {
+        Shell { cluster: Some(Box::new(cluster)), ..self }
     }
 
     /// Runs the commands, the script on stdin or an interactive session, and returns the exit
@@ -284,13 +301,32 @@ impl Shell {
         Ok(())
     }
 
+    /// Stops or starts the instances called `name`, and leaves the session's instance if it stops.
+    fn control(&mut self, action: InstanceAction, name: &str) -> Result<()> {
+        let cluster =
+            self.cluster.as_ref().context("only basalt demo can stop and start instances")?;
+        let sockets = cluster.apply(action, name)?;
+        let verb = if action == InstanceAction::Stop { "Stopped" } else { "Started" };
+        print_stderr(&format!("{verb} {name}.\n"));
+        let mut targets = sockets.iter().map(|socket| Target::admin(socket));
+        if !targets.clone().any(|target| target.address == self.connection.target().address) {
+            self.connection = Connection::open(targets.next().context("no instance is running")?)?;
+            print_stderr("Connected to another instance in a new session.\n");
+        }
+        Ok(())
+    }
+
     fn run_meta(&mut self, meta: Meta) -> Result<()> {
         let set = |name: &str, setting: &mut bool, value: Option<bool>| {
             *setting = value.unwrap_or(!*setting);
             print_stdout(&format!("{name} is {}.\n", if *setting { "on" } else { "off" }));
         };
         match meta {
-            Meta::Help => print_stdout(meta_commands::HELP),
+            Meta::Help => {
+                let extra = if self.cluster.is_some() { meta_commands::DEMO_HELP } else { "" };
+                print_stdout(&format!("{}{extra}", meta_commands::HELP));
+            }
+            Meta::Control(action, name) => self.control(action, &name)?,
             Meta::Restrict => {}
             Meta::Timing(value) => set("Timing", &mut self.timing, value),
             Meta::Expanded(_) if self.format != Format::Table => {

@@ -108,7 +108,7 @@ fn the_demo_opens_a_shell_and_stops_with_it() {
     assert!(welcome.contains("Cluster page:") && !welcome.contains("INFO"), "{welcome}");
 
     // Every suggested query works as printed.
-    let queries = welcome.split_once("Try:").unwrap().1.split_once("Type \\?").unwrap().0;
+    let queries = welcome.split_once("Try:").unwrap().1.split_once("To watch").unwrap().0;
     let mut output = String::new();
     for line in queries.lines().filter(|line| !line.trim().is_empty()) {
         output +=

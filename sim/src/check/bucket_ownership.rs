@@ -4,7 +4,7 @@
 //! buckets a replica set owns. The source of a migration gives up a bucket before the destination
 //! takes it, so the owned sets must never overlap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_core::base::{BucketId, GroupId};
 
@@ -17,8 +17,8 @@ pub struct OwnershipCheck {
     versions: Vec<Option<u64>>,
     /// The buckets of each replica set, according to its replica with the highest applied index.
     newest: BTreeMap<GroupId, Ownership>,
-    /// The number of buckets, which the first replica set owns when the cluster starts.
-    buckets: usize,
+    /// The buckets that have had an owner. The first replica set of each tier starts with all.
+    buckets: BTreeSet<BucketId>,
     /// The simulated time at which a replica last applied a step of a migration.
     pub changed_ns: u64,
 }
@@ -28,7 +28,7 @@ impl OwnershipCheck {
         OwnershipCheck {
             versions: vec![None; hosts],
             newest: BTreeMap::new(),
-            buckets: 0,
+            buckets: BTreeSet::new(),
             changed_ns: 0,
         }
     }
@@ -50,12 +50,14 @@ impl OwnershipCheck {
         if self.newest.get(&seen.group).is_none_or(|known| known.applied < seen.applied) {
             self.changed_ns = now_ns;
         }
-        self.buckets = self.buckets.max(seen.buckets.len());
+        if seen.buckets.first().is_some_and(|first| !self.buckets.contains(first)) {
+            self.buckets.extend(&seen.buckets);
+        }
         self.record(seen)
     }
 
     pub fn has_unowned_buckets(&self) -> bool {
-        self.newest.values().map(|owned| owned.buckets.len()).sum::<usize>() < self.buckets
+        self.newest.values().map(|owned| owned.buckets.len()).sum::<usize>() < self.buckets.len()
     }
 
     pub fn owner(&self, bucket: BucketId) -> Option<GroupId> {

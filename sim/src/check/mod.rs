@@ -23,6 +23,7 @@ mod raft;
 mod read_committed;
 mod replicas;
 mod sequences_fk;
+pub mod site_outage;
 mod staleness;
 mod transactions;
 mod turn_duration;

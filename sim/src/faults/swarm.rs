@@ -341,6 +341,7 @@ mod tests {
             nodes: (0..nodes).map(|k| k as u8 % dcs).collect(),
             replication_factor: nodes as u8,
             latency_us: vec![vec![100; usize::from(dcs)]; usize::from(dcs)],
+            tiers: Vec::new(),
         }
     }
 

@@ -8,7 +8,7 @@ use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
     ENTRY_ROWS, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan,
-    SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    SITE_OUTAGE, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step, TableChange};
@@ -102,6 +102,20 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["CommitInOneTurn"],
     ),
     (ordinary("sql", |_| true), &["SkipGlobalIndexFill"]),
+    // Tiers and arbiters.
+    (ordinary("hot-tiers", |plan| plan.topology.storage_sets() > 2), &["EverySetFoundsTier"]),
+    (
+        ordinary("hot-arbiter", |plan| {
+            plan.limits.contains_key(SITE_OUTAGE)
+                && plan.faults[0].kind == DcCut
+                && plan.faults[0].nodes.contains(&0)
+        }),
+        &["WitnessBeforeReplica", "WitnessCampaigns"],
+    ),
+    (
+        ordinary("hot-arbiter", |plan| plan.faults.iter().any(|f| f.kind == DiskLoseUnsynced)),
+        &["WitnessBeforeSync"],
+    ),
     // Races at READ COMMITTED.
     (ordinary("clock", |plan| is_alone(plan) && races(plan)), &["SkipParentLock"]),
     (ordinary("txn", |plan| is_sharded(plan) && races(plan)), &["SkipStatementValidation"]),

@@ -53,6 +53,8 @@ impl Reference {
             address,
             dc: 0,
             replication_factor: 1,
+            tier: Default::default(),
+            has_arbiter: false,
             one_in_each_dc: true,
             may_bootstrap: true,
             // The default segment would take longer to allocate than the program takes to run.

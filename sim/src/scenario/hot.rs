@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 
 use basalt_core::runtime::Rng;
 
-use super::{BOOTSTRAP_WITHOUT_PEERS_EVERY, Capabilities, Scenario, small_files};
+use super::{BOOTSTRAP_WITHOUT_PEERS_EVERY, Capabilities, Scenario, arbiter, small_files};
 use crate::faults::steps::{self, ProtocolStep, StepSchedule};
 use crate::faults::{
     FaultArea, FaultBudget, FaultKind, cross_shard, leader_transfer, scripted, swarm,
 };
 use crate::plan::{
     BUCKETS, ClientPlan, DENSE, ENTRY_ROWS, FORMAT, Fault, GLOBAL_TABLES, IMPATIENT_MOVES,
-    IN_DOUBT_MS, KEYLESS, LEADER_WAIT_MS, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS,
+    IN_DOUBT_MS, KEYLESS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS,
     ServerTimeouts, Topology,
 };
 use crate::workload::{Contention, generate_contended, generate_probe};
@@ -41,6 +41,11 @@ pub(super) enum Stress {
     Outage,
     /// The loss of a disk at replication factor 2, from which an operator recovers.
     Recovery,
+    /// Migrations and faults at commit steps in a cluster with two storage tiers, and perhaps a compute
+    /// tier.
+    Tiers,
+    /// The loss of sites in two data centers with an arbiter.
+    Arbiter,
 }
 
 const TICK_MS: u64 = 10;
@@ -69,6 +74,8 @@ impl Stress {
             Stress::Commit => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
             Stress::Delays | Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
             Stress::Recovery => &[(2, 2), (4, 2)],
+            Stress::Tiers => &[(2, 1), (4, 1), (5, 1), (5, 1), (6, 3)],
+            Stress::Arbiter => &[(3, 2), (3, 2), (5, 2)],
             Stress::Outage => &[(3, 3), (2, 1), (3, 1), (6, 3)],
         }
     }
@@ -123,6 +130,11 @@ pub(super) fn plan(
         Stress::Moves => migration_faults(&plan, rng),
         Stress::Outage => vec![outage(&mut plan, rng)],
         Stress::Recovery => recovery_faults(&plan, rng),
+        Stress::Tiers => {
+            let moves = cross_shard::migrations(MIGRATION_GAP_MS, chaos_ms, rng);
+            [moves, step_faults(&plan, ProtocolStep::OF_TRANSACTIONS, rng)].concat()
+        }
+        Stress::Arbiter => arbiter::faults(&mut plan, rng),
     };
     plan
 }
@@ -139,7 +151,17 @@ fn generate_topology(stress: Stress, rng: &mut Rng) -> Topology {
         latency_us[from][to] = one_way_us;
         latency_us[to][from] = one_way_us;
     }
-    Topology { nodes: (0..count).map(|k| k % dcs as u8).collect(), replication_factor, latency_us }
+    let mut nodes: Vec<u8> = (0..count).map(|k| k % dcs as u8).collect();
+    let mut tiers = Vec::new();
+    if stress == Stress::Tiers {
+        let order = [NodeTier::Default, NodeTier::Cold, NodeTier::Cold, NodeTier::Default];
+        let of_set = |set: u8| order.get(usize::from(set)).copied().unwrap_or(NodeTier::Compute);
+        tiers = (0..count).map(|k| of_set(k / replication_factor)).collect();
+    } else if stress == Stress::Arbiter {
+        nodes = (0..count - 1).map(|k| k % 2).chain([2]).collect();
+        tiers = (1..count).map(|_| NodeTier::Default).chain([NodeTier::Arbiter]).collect();
+    }
+    Topology { nodes, replication_factor, latency_us, tiers }
 }
 
 fn generate_limits(

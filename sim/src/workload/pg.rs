@@ -497,7 +497,17 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     let steps: Vec<_> = always.chain(races).chain(some).collect();
     let global = steps.iter().filter_map(|(_, step)| as_global_table(step));
     let global: Vec<_> = global.map(|step| (Some(SetupOption::GlobalTables), step)).collect();
-    overrides.chain(global).chain(steps).collect()
+    let cold = steps.iter().filter_map(|(_, step)| as_cold_table(step));
+    let cold: Vec<_> = cold.map(|step| (Some(SetupOption::ColdTables), step)).collect();
+    overrides.chain(global).chain(cold).chain(steps).collect()
+}
+
+/// Returns the setup statement `step` in the tier `cold`, if it creates one of the tables that
+/// [`SetupOption::ColdTables`] affects. The foreign keys then cross tiers.
+fn as_cold_table(step: &str) -> Option<String> {
+    let name = step.strip_prefix("CREATE TABLE IF NOT EXISTS ")?.split(' ').next()?;
+    let is_affected = ["lists", "accounts", "batches", "parents", "claims", "bulk"].contains(&name);
+    is_affected.then(|| format!("{step} WITH (tier = 'cold')"))
 }
 
 /// Returns the setup statement `step` with a global distribution, if it creates one of the tables
@@ -768,6 +778,10 @@ fn classify_error(
     match request {
         // An earlier attempt at this setup step already inserted the rows.
         Request::Setup(_) if code == "23505" => Ok(Response::Done { rows: 0 }),
+        // The instances of the tier are still joining.
+        Request::Setup(_) if message.starts_with("tier \"cold\"") => {
+            Ok(Response::Failed { code, message, retry: true })
+        }
         Request::Op(Op::Schema { change: SchemaChange::KeyInserted })
             if code == DUPLICATE_PRIMARY_KEY =>
         {

@@ -18,6 +18,8 @@ pub enum SetupOption {
     ShardedItems,
     /// Makes the tables of the transactional workloads global.
     GlobalTables,
+    /// Puts some tables into the tier `cold`.
+    ColdTables,
     /// Makes the governor migrate buckets in small batches and balance leaders often.
     MovingBuckets,
     /// Makes bucket handovers abort the transactions that use their buckets.

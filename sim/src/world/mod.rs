@@ -227,6 +227,8 @@ pub struct SimOutput {
     pub sim_events: u64,
     pub events: u64,
     pub simulated_ns: u64,
+    /// The simulated time at which the fault phase began.
+    pub chaos_start_ns: u64,
     /// The simulated time of the last change of bucket ownership.
     pub last_migration_ns: u64,
     /// The periods in which faults and bucket migrations were in effect.
@@ -433,6 +435,7 @@ impl<'a, N: Node> World<'a, N> {
             sim_events: self.sim_events,
             events: trace.count(),
             simulated_ns: self.now_ns,
+            chaos_start_ns: self.chaos_start_ns,
             last_migration_ns: self.monitor.last_migration_ns(),
             disturbances: self.disturbances,
             coverage,
@@ -460,6 +463,8 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             peers: peers.clone(),
             dc: *dc,
             replication_factor: plan.topology.replication_factor,
+            tier: plan.topology.tier_of(node),
+            has_arbiter: plan.topology.has_arbiter(),
             one_in_each_dc: plan.topology.has_one_in_each_dc(),
             may_bootstrap: node == 0,
             limits: plan.limits.clone(),

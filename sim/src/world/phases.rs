@@ -210,25 +210,30 @@ impl<N: Node> World<'_, N> {
         let formed = |host: &Host<N>| {
             host.process.as_ref().is_some_and(|process| process.node.is_formed(size))
         };
-        initial().all(formed)
-            && are_replica_sets_complete(
-                initial().flat_map(|host| &host.views),
-                self.replica_set_size(size),
-                size,
-            )
+        initial().all(formed) && self.has_complete_replica_sets(initial(), size)
+    }
+
+    /// Returns whether `hosts` show the replica sets that a cluster of `size` instances should have.
+    fn has_complete_replica_sets<'a>(
+        &self,
+        hosts: impl Iterator<Item = &'a Host<N>>,
+        size: usize,
+    ) -> bool
+    where
+        N: 'a,
+    {
+        // With an arbiter, each instance checks its own replica set for its witness.
+        let copies = self.plan.topology.replica_set_size().min(size);
+        self.plan.topology.has_arbiter()
+            || are_replica_sets_complete(hosts.flat_map(|host| &host.views), copies, size)
     }
 
     /// Returns whether the initial rebalancing is over, which only a dense run waits for.
     fn is_balanced(&self) -> bool {
-        let sets = self.hosts.len() / self.plan.topology.replica_set_size();
+        let sets = self.plan.topology.storage_sets();
         !self.is_dense
             || sets == 1
             || (self.monitor.owner_count() == sets && self.is_placement_settled())
-    }
-
-    /// Returns the number of members in a full replica set, for a cluster of `size` instances.
-    fn replica_set_size(&self, size: usize) -> usize {
-        self.plan.topology.replica_set_size().min(size)
     }
 
     /// Returns the hosts that must be live after healing.
@@ -258,10 +263,7 @@ impl<N: Node> World<'_, N> {
             }
         };
         let expels = || self.plan.faults.iter().any(|fault| fault.kind == FaultKind::Expel);
-        let are_complete = || {
-            let views = self.core().flat_map(|host| &host.views);
-            are_replica_sets_complete(views, self.replica_set_size(size), size)
-        };
+        let are_complete = || self.has_complete_replica_sets(self.core(), size);
         self.all_expelled_stopped()
             && self.core().all(is_recovered)
             && (any_lost || self.plan.beyond_budget || expels() || are_complete())

@@ -26,7 +26,11 @@ impl Accounts {
         let mut row = Vec::new();
         self.layout.encode(&values(id), &mut row).expect("values match the column types");
         let key = key(id);
-        let bucket = bucket_of(&[(SqlType::Int8, &Datum::Int8(id))], BUCKETS).expect("an integer");
+        let bucket = bucket_of(
+            &[(SqlType::Int8, &Datum::Int8(id))],
+            basalt_core::base::TierBuckets::of_default_tier(BUCKETS),
+        )
+        .expect("an integer");
         RowWrite { table: self.table.id, bucket, key, row: Some(row.into()) }
     }
 }

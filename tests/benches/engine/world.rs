@@ -192,6 +192,7 @@ fn config() -> Config {
         instance_name: None,
         replicaset_name: None,
         tier: "default".into(),
+        tiers: Default::default(),
         replication_factor: 1,
         failure_domain: BTreeMap::new(),
         limits: Limits::default(),

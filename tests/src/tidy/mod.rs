@@ -103,6 +103,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "sql_scenario",
             "scenario",
             "run",
+            "scale",
             "shrink",
             "failure_report",
             "mutants",
@@ -148,7 +149,6 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
 const FOLDERS_WITH_CYCLES: &[&str] = &[
     "catalog",
     "catalog/ddl",
-    "cluster",
     "cluster/admin",
     "cluster/governor",
     "exec",

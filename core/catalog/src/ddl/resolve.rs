@@ -15,7 +15,7 @@ use basalt_expr::{Expr, function};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Constraints, Distribution, Engine, IndexColumn, IndexDef, IndexMethod,
-    RelationKind, TableDef, TableRef, default_distribution_key,
+    RelationKind, TableDef, TableRef, TierRef, default_distribution_key,
 };
 use basalt_types::{SqlType, memcomparable};
 
@@ -236,9 +236,9 @@ impl Resolver<'_> {
         Ok((primary_key, Distribution::Sharded { columns: distribution_key, tier }))
     }
 
-    /// Returns the name of the tier that will store a sharded table: `name`, or the default tier
-    /// for `None`. Fails if the tier does not exist or has no buckets.
-    pub(super) fn tier(&self, name: Option<&str>) -> SqlResult<String> {
+    /// Returns the tier that will store a sharded table: `name`, or the default tier for `None`.
+    /// Fails if the tier does not exist, or if no replica set owns its buckets.
+    pub(super) fn tier(&self, name: Option<&str>) -> SqlResult<TierRef> {
         let found = match name {
             Some(name) => self.tiers.get(name).ok_or_else(|| {
                 SqlError::new(SqlState::UndefinedObject, format!("tier \"{name}\" does not exist"))
@@ -248,7 +248,7 @@ impl Resolver<'_> {
                     .with_hint("Specify a tier with DISTRIBUTED BY (…) IN TIER name.")
             })?,
         };
-        if found.bucket_count == 0 {
+        if found.buckets.is_empty() {
             return Err(SqlError::new(
                 SqlState::InvalidTableDefinition,
                 format!(
@@ -257,7 +257,13 @@ impl Resolver<'_> {
                 ),
             ));
         }
-        Ok(found.name.clone())
+        if found.founder.is_none() {
+            let message = format!("tier \"{}\" has no ready replica set", found.name);
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+                "Start as many instances in it as its replication factor, and enable rebalancing.",
+            ));
+        }
+        Ok(TierRef { name: found.name.clone(), buckets: found.buckets })
     }
 
     pub(super) fn unique_constraint(

@@ -65,16 +65,19 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     let mut alerts = Vec::new();
     let ring = view.ring;
     if view.groups.get(&GroupId::RING).is_some_and(|facts| facts.leader.is_none()) {
-        let text = "the ring has no leader: schema, role and topology changes are unavailable";
+        let text = "the ring has no leader: schema, role and topology changes are unavailable; \
+                    see `basalt recover` if the data of most voters is lost";
         alerts.push(Alert::new(AlertSeverity::Outage, text.to_owned()));
     }
     ring.replicasets.values().for_each(|set| add_replicaset_alerts(view, set, &mut alerts));
-    let sets = ring.replicasets.values().filter(|set| set.weight > 0).count();
-    let buckets = usize::from(ring.default_bucket_count());
-    if sets > 1 && buckets / sets < BUCKETS_PER_SET_MIN {
-        let text =
-            format!("{sets} replica sets share {buckets} buckets: their load will be uneven");
-        alerts.push(Alert::new(AlertSeverity::Notice, text));
+    for tier in ring.tiers.values().filter(|tier| !tier.buckets.is_empty()) {
+        let sets = ring.replicasets.values().filter(|set| set.weight > 0 && set.tier == tier.name);
+        let (sets, buckets) = (sets.count(), usize::from(tier.buckets.count()));
+        if sets > 1 && buckets / sets < BUCKETS_PER_SET_MIN {
+            let text =
+                format!("{sets} replica sets share {buckets} buckets: their load will be uneven");
+            alerts.push(Alert::new(AlertSeverity::Notice, text));
+        }
     }
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
@@ -97,7 +100,8 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
     let online = members().filter(|instance| instance.is_online()).count();
     if buckets > 0 && online < usize::from(factor) {
         let voters = facts.map_or(members().count(), |facts| facts.voters.len());
-        let quorum_warning = if online == voters / 2 + 1 && factor > 1 {
+        let arbiters = view.ring.arbiter_of(set.id).filter(|arbiter| arbiter.is_online());
+        let quorum_warning = if online + arbiters.iter().count() == voters / 2 + 1 && factor > 1 {
             "; one more failure loses quorum"
         } else {
             ""
@@ -106,15 +110,17 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
             format!("replica set {name} has {online} of {factor} replicas online{quorum_warning}");
         alerts.push(Alert::new(AlertSeverity::Risk, text));
     }
-    let could_have_buckets = set.state == ReplicasetState::Ready && set.weight > 0;
-    if buckets == 0 && could_have_buckets && !view.ring.config_bool(parameters::MOVE_BUCKETS) {
+    alerts.extend(witness_alert(view, set));
+    let stores_rows = !view.ring.buckets_in_tier_of(set.id).is_empty();
+    let could_have_buckets = stores_rows && set.state == ReplicasetState::Ready && set.weight > 0;
+    if buckets == 0 && could_have_buckets && !view.ring.may_rebalance(set.id) {
         let text = format!(
             "replica set {name} has no buckets; ALTER SYSTEM SET {} = true enables rebalancing",
             parameters::MOVE_BUCKETS
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
-    if buckets == 0 && set.state == ReplicasetState::NotReady {
+    if stores_rows && buckets == 0 && set.state == ReplicasetState::NotReady {
         let present: Vec<&Instance> = members().collect();
         let missing = usize::from(factor).saturating_sub(present.len());
         if missing > 0 && !present.is_empty() {
@@ -130,6 +136,28 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
         );
         alerts.push(Alert::new(AlertSeverity::Notice, text));
     }
+}
+
+/// Returns the alert for a replica set that depends on its witness, or that lacks one although the
+/// cluster has arbiters.
+fn witness_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
+    let (ring, name) = (view.ring, &set.name);
+    let lacks_witness = set.state == ReplicasetState::Ready
+        && set.arbiter.is_none()
+        && ring.tier_of(set.id)?.needs_witnesses()
+        && ring.tiers.values().any(|tier| tier.is_arbiter);
+    let (severity, problem) = match view.is_degraded(set.id) {
+        true if ring.tier_bool(parameters::DEGRADED_WRITES, &set.tier) => {
+            (AlertSeverity::Risk, "is degraded: new writes are stored on too few replicas")
+        }
+        true => (AlertSeverity::Outage, "is degraded and rejects writes: degraded_writes is off"),
+        false if lacks_witness => (
+            AlertSeverity::Risk,
+            "has no witness: start an arbiter outside the failure domains of its members",
+        ),
+        false => return None,
+    };
+    Some(Alert::new(severity, format!("replica set {name} {problem}")))
 }
 
 /// Returns the alert text for the replica set `name`, which needs `missing` more instances before

@@ -46,14 +46,15 @@ fn tier(view: &ClusterView<'_>, tier: &Tier) -> Value {
         "name": tier.name,
         "replication_factor": tier.replication_factor,
         "can_vote": tier.can_vote,
-        "bucket_count": tier.bucket_count,
+        "bucket_count": tier.buckets.count(),
+        "is_arbiter": tier.is_arbiter,
         "is_default": tier.is_default,
         "replicasets": sets.map(|s| replicaset(view, s)).collect::<Vec<_>>(),
     })
 }
 
 fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
-    let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
+    let instances = view.ring.instances_of(set.id);
     json!({
         "id": set.id.0,
         "name": set.name,
@@ -61,6 +62,8 @@ fn replicaset(view: &ClusterView<'_>, set: &Replicaset) -> Value {
         "state": set.display_state(),
         "weight": set.weight,
         "leader": view.leader(set.id).map(|id| id.0),
+        "arbiter": view.ring.arbiter_of(set.id).map(|arbiter| &arbiter.name),
+        "is_degraded": view.is_degraded(set.id),
         "buckets": view.bucket_count(set.id),
         "buckets_wanted": view.target_bucket_count(set),
         "schema_version": view.groups.get(&set.id).map(|f| f.schema_version.0),

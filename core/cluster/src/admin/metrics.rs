@@ -89,6 +89,8 @@ pub struct GroupMetrics {
     pub committed_index: u64,
     pub applied_index: u64,
     pub is_leader: bool,
+    /// Whether this replica leads and commits with the vote of a witness instead of a replica.
+    pub is_degraded: bool,
     /// The number of times that this replica became leader.
     pub elections_won: u64,
 }
@@ -300,7 +302,7 @@ pub fn histogram(out: &mut String, name: &str, help: &str, histogram: &Histogram
 type LabeledMetric<T> = (&'static str, &'static str, &'static str, fn(&T) -> u64);
 
 fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
-    let columns: [LabeledMetric<GroupMetrics>; 5] = [
+    let columns: [LabeledMetric<GroupMetrics>; 6] = [
         ("gauge", "raft_term", "Current Raft term.", |g| g.term),
         ("gauge", "raft_committed_index", "Highest log index known to be committed.", |g| {
             g.committed_index
@@ -308,6 +310,9 @@ fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
         ("gauge", "raft_applied_index", "Highest applied log index.", |g| g.applied_index),
         ("gauge", "raft_is_leader", "1 if this replica is the leader, otherwise 0.", |g| {
             u64::from(g.is_leader)
+        }),
+        ("gauge", "raft_is_degraded", "1 if this leader depends on a witness to commit.", |g| {
+            u64::from(g.is_degraded)
         }),
         ("counter", "raft_elections_won_total", "Elections won by this replica.", |g| {
             g.elections_won

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 
 use basalt_base::{GroupId, InstanceId};
 
+use crate::RingState;
 use crate::governor::{ObservedGroup, ObservedInstance};
 use crate::topology::{Replicaset, ReplicasetState};
-use crate::{RingState, parameters};
 
 pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
@@ -98,13 +98,19 @@ impl ClusterView<'_> {
         let is_ready = |set: &&Replicaset| set.state == ReplicasetState::Ready;
         let sets = self.ring.replicasets.values().filter(|other| other.tier == set.tier);
         let weights: u64 = sets.filter(is_ready).map(|set| u64::from(set.weight)).sum();
-        let tier = self.ring.tiers.get(&set.tier).filter(|tier| tier.is_default);
-        match tier.filter(|_| weights > 0 && self.ring.config_bool(parameters::MOVE_BUCKETS)) {
-            Some(tier) if is_ready(&set) => {
-                u64::from(tier.bucket_count) * u64::from(set.weight) / weights
-            }
-            _ => self.bucket_count(set.id),
+        let all = u64::from(self.ring.buckets_in_tier_of(set.id).count());
+        let owned = self.bucket_count(set.id);
+        if weights == 0 || !is_ready(&set) || !self.ring.may_rebalance(set.id) {
+            return owned;
         }
+        // Some replica sets keep one of the buckets that cannot be divided evenly.
+        let share = all * u64::from(set.weight);
+        owned.clamp(share / weights, share.div_ceil(weights))
+    }
+
+    /// Returns whether a replica set has a leader that cannot store writes on a second replica.
+    fn is_degraded(&self, set: GroupId) -> bool {
+        self.groups.get(&set).is_some_and(|facts| facts.is_degraded && facts.leader.is_some())
     }
 }
 

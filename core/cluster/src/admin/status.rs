@@ -1,5 +1,7 @@
 //! The `basalt status` report: an overview of the cluster that fits on one screen.
 
+use std::collections::BTreeMap;
+
 use basalt_base::{GroupId, InstanceId};
 use basalt_runtime::memory::MemoryUse;
 
@@ -8,8 +10,13 @@ use super::alerts::{self, Alert};
 use super::text_table::Table;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
-/// Renders the report in four sections: summary, alerts, replica sets and instances. The text ends
-/// with a newline.
+/// The number of instances above which the report lists only what needs attention.
+const LISTED_INSTANCES_MAX: usize = 48;
+/// The maximum number of alerts, and of rows per table, in the report of a larger cluster.
+const ROWS_MAX: usize = 20;
+
+/// Renders the report: summary, alerts, tiers, replica sets and instances. The tiers are omitted for a
+/// small cluster with only one. The text ends with a newline.
 pub fn status_text(view: &ClusterView<'_>) -> String {
     let Some(cluster) = &view.ring.cluster else {
         return "no cluster yet\n".into();
@@ -26,7 +33,19 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
     line("ring", ring(view));
     line("schema", schema(view));
     let alerts = alerts::cluster_alerts(view);
-    format!("{out}\n{}\n{}\n{}", alerts_section(&alerts), replicasets(view), instance_table(view))
+    let is_large = total > LISTED_INSTANCES_MAX;
+    let mut sections = vec![out, alerts_section(&alerts)];
+    sections.extend((is_large || view.ring.tiers.len() > 1).then(|| tier_table(view)));
+    sections.extend(replicasets(view, is_large));
+    sections.extend(instance_table(view, is_large));
+    if is_large {
+        sections.push(
+            "Only unhealthy replica sets and instances are listed. The tables \
+            _pico_replicaset and _pico_instance have all.\n"
+                .to_owned(),
+        );
+    }
+    sections.join("\n")
 }
 
 fn alerts_section(alerts: &[Alert]) -> String {
@@ -34,7 +53,10 @@ fn alerts_section(alerts: &[Alert]) -> String {
         return "Nothing needs attention.\n".to_owned();
     }
     let line = |alert: &Alert| format!("  {:<7} {}\n", alert.severity.name(), alert.text);
-    let lines: String = alerts.iter().map(line).collect();
+    let mut lines: String = alerts.iter().take(ROWS_MAX).map(line).collect();
+    if alerts.len() > ROWS_MAX {
+        lines += &format!("  and {} more\n", alerts.len() - ROWS_MAX);
+    }
     format!("Needs attention:\n{lines}")
 }
 
@@ -66,24 +88,73 @@ fn name(view: &ClusterView<'_>, id: InstanceId) -> String {
     view.ring.instances.get(&id).map_or_else(|| format!("#{id}"), |i| i.name.clone())
 }
 
-fn replicasets(view: &ClusterView<'_>) -> String {
-    let mut table = Table::new(&["REPLICA SET", "TIER", "STATE", "LEADER", "ONLINE", "BUCKETS"]);
-    for set in view.ring.replicasets.values().filter(|set| set.state != ReplicasetState::Expelled) {
-        let factor = view.ring.tiers.get(&set.tier).map_or(0, |t| t.replication_factor);
-        let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
-        table.row(vec![
-            set.name.clone(),
-            set.tier.clone(),
-            set.display_state().to_owned(),
-            view.leader(set.id).map_or(String::new(), |id| name(view, id)),
-            format!("{online}/{factor}"),
-            buckets(view, set),
-        ]);
+/// Renders one row per tier and data center, which is the failure domain label `DC`.
+fn tier_table(view: &ClusterView<'_>) -> String {
+    let mut table = Table::new(&["TIER", "FACTOR", "BUCKETS", "DC", "ONLINE", "LEADERS"]);
+    for tier in view.ring.tiers.values() {
+        let mut by_dc: BTreeMap<&str, Vec<&Instance>> = BTreeMap::new();
+        for i in view.ring.instances.values().filter(|i| i.is_member() && i.tier == tier.name) {
+            by_dc
+                .entry(i.failure_domain.0.get("DC").map_or("", String::as_str))
+                .or_default()
+                .push(i);
+        }
+        if by_dc.is_empty() {
+            by_dc.insert("", Vec::new());
+        }
+        for (dc, instances) in by_dc {
+            let online = instances.iter().filter(|i| i.is_online()).count();
+            let leaders = instances.iter().filter(|i| view.leader(i.replicaset) == Some(i.id));
+            table.row(vec![
+                tier.name.clone(),
+                tier.replication_factor.to_string(),
+                if tier.is_arbiter {
+                    "arbiter".to_owned()
+                } else {
+                    tier.buckets.count().to_string()
+                },
+                dc.to_owned(),
+                format!("{online}/{}", instances.len()),
+                if tier.buckets.is_empty() { String::new() } else { leaders.count().to_string() },
+            ]);
+        }
     }
     table.render()
 }
 
-fn instance_table(view: &ClusterView<'_>) -> String {
+/// Renders the replica sets that store rows. If `is_large`, renders only unhealthy ones, and returns
+/// `None` if there are none.
+fn replicasets(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
+    let mut table = Table::new(&["REPLICA SET", "TIER", "STATE", "LEADER", "ONLINE", "BUCKETS"]);
+    let mut rows = 0;
+    for set in view.ring.replicasets.values().filter(|set| set.state != ReplicasetState::Expelled) {
+        let Some(tier) = view.ring.tier_of(set.id).filter(|tier| !tier.buckets.is_empty()) else {
+            continue;
+        };
+        let (factor, leader) = (usize::from(tier.replication_factor), view.leader(set.id));
+        let online = view.ring.members(set.id).filter(|i| i.is_online()).count();
+        let state = if view.is_degraded(set.id) { "degraded" } else { set.display_state() };
+        let is_healthy = state == "ready" && online == factor && leader.is_some();
+        if is_large && (is_healthy || rows == ROWS_MAX) {
+            continue;
+        }
+        rows += 1;
+        let arbiter = view.ring.arbiter_of(set.id).map(|arbiter| format!(" + {}", arbiter.name));
+        table.row(vec![
+            set.name.clone(),
+            set.tier.clone(),
+            state.to_owned(),
+            leader.map_or(String::new(), |id| name(view, id)),
+            format!("{online}/{factor}{}", arbiter.unwrap_or_default()),
+            buckets(view, set),
+        ]);
+    }
+    (rows > 0).then(|| table.render())
+}
+
+/// Renders the instances. If `is_large`, renders only unreachable ones, and returns `None` if there
+/// are none.
+fn instance_table(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
     let mut table = Table::new(&[
         "INSTANCE",
         "STATE",
@@ -96,10 +167,14 @@ fn instance_table(view: &ClusterView<'_>) -> String {
         "ADDRESS",
         "UUID",
     ]);
-    for instance in view.ring.instances.values().filter(|instance| instance.is_member()) {
-        table.row(instance_row(view, instance));
-    }
-    table.render()
+    let is_healthy =
+        |i: &Instance| i.is_online() && view.instances.get(&i.id).is_none_or(|own| own.reachable);
+    let listed =
+        view.ring.instances.values().filter(|i| i.is_member() && !(is_large && is_healthy(i)));
+    let listed: Vec<&Instance> =
+        listed.take(if is_large { ROWS_MAX } else { usize::MAX }).collect();
+    listed.iter().for_each(|instance| table.row(instance_row(view, instance)));
+    (!listed.is_empty()).then(|| table.render())
 }
 
 /// Formats allocated memory as a percentage of the limit. Returns an empty string if the limit is

@@ -63,11 +63,13 @@ pub struct ObservedGroup {
     /// Whether the replica set owns buckets or holds transaction state that other replica sets may
     /// ask for.
     pub is_needed: bool,
+    /// Whether the replicas alone cannot commit, so that the group depends on its witness.
+    pub is_degraded: bool,
 }
 
 impl GovernorView<'_> {
     pub(super) fn is_reachable(&self, id: InstanceId) -> bool {
-        self.instances.get(&id).is_some_and(|status| status.reachable)
+        self.instances.get(&id.host()).is_some_and(|status| status.reachable)
     }
 
     /// Returns whether the instance has been unreachable for longer than the auto-offline timeout.

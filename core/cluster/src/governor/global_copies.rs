@@ -6,29 +6,29 @@
 //! so the replica set that starts to leave last never drops its copy, however late a step arrives.
 
 use basalt_base::GroupId;
+use std::collections::BTreeSet;
 
 use super::Step;
 use super::cluster_view::GovernorView;
 use super::rebalance::is_nearly_full;
-use crate::parameters;
 use crate::topology::{Replicaset, ReplicasetState};
 
 /// Returns the next step that adds or drops a copy, if one is due.
 pub(super) fn plan(view: &GovernorView<'_>) -> Option<Step> {
     let ring = view.ring;
     let source = *ring.global_copies.first()?;
-    if !ring.config_bool(parameters::MOVE_BUCKETS) {
-        return None;
-    }
     let stays = |set: &&Replicaset| {
         set.state == ReplicasetState::Ready
             && set.weight > 0
-            && ring.tiers.get(&set.tier).is_some_and(|tier| tier.is_default)
+            && !ring.buckets_in_tier_of(set.id).is_empty()
     };
-    let has_copy = |set: &&Replicaset| ring.global_copies.contains(&set.id);
+    let copies: BTreeSet<GroupId> = ring.global_copies.iter().copied().collect();
+    let has_copy = |set: &&Replicaset| copies.contains(&set.id);
     let staying = || ring.replicasets.values().filter(stays);
-    let can_receive = |set: &&Replicaset| is_up(view, set.id) && !is_nearly_full(view, set.id);
-    if let Some(to) = staying().filter(can_receive).find(|set| !has_copy(set)) {
+    let can_receive = |set: &&Replicaset| {
+        ring.may_rebalance(set.id) && is_up(view, set.id) && !is_nearly_full(view, set.id)
+    };
+    if let Some(to) = staying().filter(|set| !has_copy(set)).find(can_receive) {
         return is_up(view, source).then_some(Step::CopyGlobalTables { from: source, to: to.id });
     }
     staying().find(has_copy)?;
@@ -36,6 +36,7 @@ pub(super) fn plan(view: &GovernorView<'_>) -> Option<Step> {
     let is_needed = |set: &Replicaset| set.id == source && !staying().all(|set| has_copy(&set));
     let is_drained = |set: &&Replicaset| {
         set.is_leaving()
+            && ring.may_rebalance(set.id)
             && !is_needed(set)
             && ring.buckets.values().all(|range| range.owner != set.id)
     };

@@ -8,8 +8,8 @@
 //!   leaders in domains a, b, c     3 │ 0 │ 0  ──►  2 │ 1 │ 0  ──►  1 │ 1 │ 1
 //! ```
 //! A leadership transfer aborts the replica set's open transactions (`40001`) and can fail. Unlike
-//! other governor steps, it is therefore planned only periodically, and for one replica set at a
-//! time.
+//! other governor steps, it is therefore planned only periodically, and for at most a tenth of the
+//! replica sets at a time.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -28,11 +28,13 @@ pub fn balancing_period(ring: &RingState) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// Returns the leadership transfer that most reduces the imbalance between failure domains, or
-/// `None` if no transfer helps. Never repeats the `last` transfer, because it must have failed if
-/// it is still needed.
-pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<Step> {
-    let period = balancing_period(view.ring)?;
+/// The transfers of one period affect one replica set, and one more per this many.
+const SETS_PER_TRANSFER: usize = 10;
+
+/// Returns the leadership transfers that most reduce the imbalance between failure domains. Never
+/// repeats one of the `last` transfers, because it must have failed if it is still needed.
+pub fn balance_leaders(view: &GovernorView<'_>, last: &[Step]) -> Vec<Step> {
+    let Some(period) = balancing_period(view.ring) else { return Vec::new() };
     let domain_of = |id: InstanceId| view.ring.instances.get(&id).map(|i| &i.failure_domain);
     let ready = view.ring.replicasets.values().filter(|set| set.state == ReplicasetState::Ready);
     let led = ready.filter_map(|set| {
@@ -55,7 +57,13 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: Option<&Step>) -> Option<S
         })
     });
     let step = |&(_, group, Reverse(to)): &(usize, _, _)| Step::TransferLeader { group, to };
-    transfers.filter(|transfer| Some(&step(transfer)) != last).max().as_ref().map(step)
+    let mut transfers: Vec<_> = transfers.filter(|one| !last.contains(&step(one))).collect();
+    transfers.sort_unstable_by_key(|transfer| Reverse(*transfer));
+    let largest = transfers.first().map_or(0, |(difference, ..)| *difference);
+    transfers.retain(|(difference, ..)| *difference == largest);
+    transfers.dedup_by_key(|(_, group, _)| *group);
+    let count = (largest / 2).min(1 + leaders.len() / SETS_PER_TRANSFER);
+    transfers.iter().take(count).map(step).collect()
 }
 
 /// Returns whether leader balancing may transfer the leadership of `group` to the voter `id`. The

@@ -8,7 +8,7 @@
 //!
 //! Every instance is a member of the ring, because it cannot serve clients without the catalog. Up
 //! to five instances are voters, and the rest are learners that replicate from the ring leader. In
-//! its own replica set, every instance is a voter.
+//! its own replica set, every instance is a voter, and so is the witness if the replica set has one.
 //!
 //! ```text
 //!   instances        1      2        3          4            5              6
@@ -48,10 +48,11 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
             continue;
         }
         let Some(status) = view.groups.get(&set.id) else { continue };
-        let voters: BTreeSet<InstanceId> = view.ring.members(set.id).map(|i| i.id).collect();
+        let mut voters: BTreeSet<InstanceId> = view.ring.members(set.id).map(|i| i.id).collect();
         // The last instance of a replica set is never removed from its group, which ceases to exist
         // along with it.
         if !voters.is_empty() {
+            voters.extend(set.arbiter.map(InstanceId::as_witness));
             let target = TargetMembership { voters, learners: BTreeSet::new() };
             plan_group(view, set.id, status, &target, steps);
         }
@@ -146,7 +147,8 @@ fn choose_change(
         target.voters.iter().all(|id| status.voters.contains(id) || change.promote.contains(id));
     // A voter that is replaced rather than expelled keeps its vote until its replacement is
     // promoted.
-    let expelled = |id: &InstanceId| view.ring.instances.get(id).is_none_or(|i| !i.is_member());
+    let expelled =
+        |id: &InstanceId| view.ring.instances.get(&id.host()).is_none_or(|i| !i.is_member());
     let outgoing = status.voters.union(&status.learners).filter(|id| !target.contains(**id));
     let can_leave_now = |id: &&InstanceId| complete || expelled(id);
     change.remove.extend(outgoing.filter(can_leave_now));
@@ -180,7 +182,7 @@ fn choose_successor(
     status
         .voters
         .iter()
-        .filter(|id| Some(**id) != status.leader && target.voters.contains(id))
+        .filter(|id| Some(**id) != status.leader && target.voters.contains(id) && !id.is_witness())
         .filter(|id| view.is_reachable(**id) && view.has_caught_up(status, **id))
         .min_by_key(|id| (lag(id), **id))
         .copied()

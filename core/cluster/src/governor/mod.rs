@@ -29,6 +29,7 @@ mod leader_balancing;
 mod membership;
 mod rebalance;
 mod state_transitions;
+mod witnesses;
 
 use basalt_base::{GroupId, InstanceId};
 
@@ -78,7 +79,7 @@ pub enum Step {
         group: GroupId,
         to: InstanceId,
     },
-    /// Asks the leader of `from` to move the buckets `first..=last` to `to`.
+    /// Asks the leader of `from` to move the buckets with the ids `first..=last` to `to`.
     MoveBuckets {
         from: GroupId,
         to: GroupId,
@@ -104,6 +105,8 @@ pub fn plan(view: &GovernorView<'_>) -> Vec<Step> {
     }
     state_transitions::plan(view, &mut steps);
     membership::plan(view, &mut steps);
+    witnesses::plan(view, &mut steps);
+    rebalance::plan_assignments(view.ring, &mut steps);
     match global_copies::plan(view) {
         // A replica set must have the global tables before it receives buckets.
         Some(copy @ Step::CopyGlobalTables { .. }) => steps.push(copy),

@@ -14,12 +14,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use basalt_base::GroupId;
+use basalt_catalog::tier::Tier;
 use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
 use super::cluster_view::GovernorView;
-use crate::parameters;
 use crate::topology::ReplicasetState;
+use crate::{RingEntry, RingState, parameters};
 
 /// The target number of bytes moved per rebalancing step, exceeded only if a single bucket is
 /// larger. Larger steps need fewer handovers, but more of the copy is repeated after a failure.
@@ -28,13 +29,29 @@ const STEP_BYTES_MAX: u64 = 128 << 20;
 /// number, because its memory use is checked only between steps.
 const STEP_MEMORY_DIVISOR: u64 = 16;
 
-pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
-    let ring = view.ring;
-    if !ring.config_bool(parameters::MOVE_BUCKETS) {
-        return;
+/// Plans giving the buckets of each new tier to its first replica set that has the global tables.
+pub(super) fn plan_assignments(ring: &RingState, steps: &mut Vec<Step>) {
+    for tier in
+        ring.tiers.values().filter(|tier| tier.founder.is_none() && !tier.buckets.is_empty())
+    {
+        let mut sets = ring.global_copies.iter().filter_map(|set| ring.replicasets.get(set));
+        let founder = sets.find(|set| set.tier == tier.name && set.weight > 0);
+        steps
+            .extend(founder.map(|set| Step::ProposeRing(RingEntry::AssignBuckets { set: set.id })));
     }
-    // The rows of all tiers are placed according to the default tier's bucket map.
-    let Some(tier) = ring.tiers.values().find(|tier| tier.is_default) else { return };
+}
+
+pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
+    for tier in view.ring.tiers.values().filter(|tier| tier.founder.is_some()) {
+        if view.ring.tier_bool(parameters::MOVE_BUCKETS, &tier.name) {
+            plan_tier(view, tier, steps);
+        }
+    }
+}
+
+fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
+    let ring = view.ring;
+    let at_once = ring.tier_number(parameters::BUCKETS_AT_ONCE, &tier.name) as u32;
     let mut shares = Shares::new();
     for set in ring.replicasets.values().filter(|set| set.tier == tier.name) {
         let is_ready = set.state == ReplicasetState::Ready
@@ -55,7 +72,7 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
     // Excluding a full replica set raises the others' quotas, which can make another full replica
     // set a destination. Repeat until no destination is full.
     loop {
-        assign_quotas(&mut shares, u32::from(tier.bucket_count));
+        assign_quotas(&mut shares, u32::from(tier.buckets.count()));
         let is_full_destination = |(set, share): &(&GroupId, &Share)| {
             share.owned < share.quota && is_nearly_full(view, **set)
         };
@@ -71,9 +88,11 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         let senders = transfers.iter().filter(|other| other.to == to).count() as u64;
         let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
         let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
-        let count = buckets.min(step_buckets(view, from, shares[&from].owned, bytes)) as u16;
+        let count = step_buckets(view, from, shares[&from].owned, bytes)
+            .clamp(1, buckets.min(at_once)) as u16;
         let first = (*first).max(range.last.saturating_sub(count - 1));
-        steps.push(Step::MoveBuckets { from, to, first, last: range.last });
+        let (first, last) = (tier.buckets.id(first).0, tier.buckets.id(range.last).0);
+        steps.push(Step::MoveBuckets { from, to, first, last });
     }
 }
 
@@ -148,12 +167,11 @@ pub(super) fn is_nearly_full(view: &GovernorView<'_>, set: GroupId) -> bool {
 }
 
 /// Returns how many buckets one rebalancing step should move out of the replica set `from`, which
-/// has `owned` buckets. The count targets `step_bytes` at the average bucket size, and is between 1
-/// and `governor_buckets_at_once`.
+/// has `owned` buckets. The count targets `step_bytes` at the average bucket size.
 fn step_buckets(view: &GovernorView<'_>, from: GroupId, owned: u32, step_bytes: u64) -> u32 {
     let bytes = leader_memory(view, from).map_or(0, |memory| memory.counted);
     let per_bucket = (bytes / u64::from(owned.max(1))).max(1);
-    (step_bytes / per_bucket).clamp(1, view.ring.config_number(parameters::BUCKETS_AT_ONCE)) as u32
+    u32::try_from(step_bytes / per_bucket).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use basalt_base::{GroupId, InstanceId};
 
 use super::Step;
-use super::cluster_view::{GovernorView, RESTART_GRACE};
+use super::cluster_view::{GovernorView, ObservedGroup, RESTART_GRACE};
 use crate::ring_entry::RingEntry;
 use crate::topology::{Instance, InstanceState, Replicaset, ReplicasetState};
 
@@ -77,7 +77,13 @@ fn has_left(view: &GovernorView<'_>, instance: &Instance) -> bool {
                 && !status.learners.contains(&instance.id)
         })
     };
+    let is_witness_in = |(group, status): (&GroupId, &ObservedGroup)| {
+        let witness = instance.id.as_witness();
+        (status.voters.contains(&witness) || status.learners.contains(&witness))
+            && !view.ring.is_replicaset_expelled(*group)
+    };
     absent(GroupId::RING)
+        && !(view.ring.is_arbiter(instance) && view.groups.iter().any(is_witness_in))
         && (view.ring.is_replicaset_expelled(instance.replicaset) || absent(instance.replicaset))
 }
 
@@ -121,14 +127,16 @@ fn expel_drained_member(view: &GovernorView<'_>, set: &Replicaset) -> Option<Rin
 /// recover.
 fn may_hold_needed_decisions(view: &GovernorView<'_>, set: &Replicaset) -> bool {
     let may_vote = |id: &&InstanceId| {
-        view.instances.get(id).is_some_and(|f| f.reachable || f.unchanged_for < RESTART_GRACE)
+        view.instances
+            .get(&id.host())
+            .is_some_and(|f| f.reachable || f.unchanged_for < RESTART_GRACE)
     };
     let may_elect =
         |voters: &BTreeSet<InstanceId>| voters.iter().filter(may_vote).count() > voters.len() / 2;
     match view.groups.get(&set.id) {
         Some(status) => status.is_needed && (status.leader.is_some() || may_elect(&status.voters)),
         None => {
-            let instances = view.ring.instances.values().filter(|i| i.replicaset == set.id);
+            let instances = view.ring.instances_of(set.id);
             let remaining = instances.filter(|i| i.current.state != InstanceState::Expelled);
             set.state == ReplicasetState::Ready && may_elect(&remaining.map(|i| i.id).collect())
         }

@@ -105,7 +105,7 @@ fn entry_encodings_match_golden_bytes() {
 #[test]
 fn bootstrap_entry_encoding_is_stable() {
     let entry = bootstrap(3, "dc=a");
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&entry.encode()), 8_761_358_975_395_101_396);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&entry.encode()), 15_501_503_364_341_894_794);
     assert_eq!(RingEntry::decode(entry.encode()), Ok(entry));
 }
 

@@ -253,7 +253,7 @@ impl ModelCluster {
             "rest" => self.settle(),
             "balance" => {
                 self.settle();
-                if let Some(step) = balance_leaders(&self.view(), None) {
+                for step in balance_leaders(&self.view(), &[]) {
                     writeln!(out, "  {step}").unwrap();
                     self.execute(step);
                 }
@@ -403,7 +403,8 @@ proptest! {
         let ObservedGroup { voters, learners, .. } = &world.groups[&GroupId::RING];
         let members: std::collections::BTreeSet<_> =
             ring.instances.values().filter(|i| i.is_member()).map(|i| i.id).collect();
-        prop_assert_eq!(voters.len(), crate::placement::voter_count(members.len()));
+        let most = crate::placement::voter_count(members.len());
+        prop_assert!([most, most.min(3)].contains(&voters.len()));
         prop_assert!(voters.union(learners).eq(&members), "{:?} {:?}", voters, learners);
     }
 }

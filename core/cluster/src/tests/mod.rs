@@ -7,7 +7,6 @@ mod placement;
 mod ring;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
-use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 
 use super::RingEntry;

@@ -6,7 +6,7 @@ use basalt_base::SqlState;
 use proptest::prelude::*;
 
 use super::*;
-use crate::placement::{VoterCandidate, check_tiers, choose_ring_voters, voter_count};
+use crate::placement::{VoterCandidate, choose_ring_voters, voter_count};
 use crate::topology::Instance;
 
 /// Runs a script of `join [tier=T] [domain=D] [name=N] [set=S]` and `expel NAME` commands, and
@@ -433,19 +433,6 @@ fn failure_domains_parse_from_json_and_key_value_lists() {
     assert!(show("{\"dc\"").starts_with("invalid failure domain: "));
 }
 
-#[test]
-fn tiers_are_checked_before_the_cluster_starts() {
-    let tier = |name: &str| Tier { name: name.into(), ..Tier::default_with_factor(1) };
-    let plain = |name: &str| Tier { is_default: false, ..tier(name) };
-    let mut two = [plain("hot"), plain("default")];
-    check_tiers(&mut two).unwrap();
-    assert_eq!(two.map(|t| t.is_default), [false, true]);
-    assert!(check_tiers(&mut [tier("a"), tier("b")]).is_err());
-    assert!(check_tiers(&mut [plain("a"), plain("a")]).is_err());
-    assert!(check_tiers(&mut [Tier { can_vote: false, ..tier("a") }]).is_err());
-    assert!(check_tiers(&mut [Tier { replication_factor: 0, ..tier("a") }]).is_err());
-}
-
 fn candidate(id: u64, dc: &str, online: bool, is_voter: bool) -> VoterCandidate {
     let failure_domain = parse_failure_domain(&format!("dc={dc}")).unwrap();
     VoterCandidate { id: InstanceId(id), failure_domain, online, is_voter }
@@ -541,7 +528,9 @@ proptest! {
     #[test]
     fn a_choice_of_voters_is_stable(mut all in candidates()) {
         let chosen = choose_ring_voters(&all);
-        prop_assert_eq!(chosen.len(), voter_count(all.len()));
+        // Three voters replace five if that keeps a failure domain from having a majority.
+        let most = voter_count(all.len());
+        prop_assert!([most, most.min(3)].contains(&chosen.len()));
         for candidate in &mut all {
             candidate.is_voter = chosen.contains(&candidate.id);
         }

@@ -274,20 +274,18 @@ fn access_checks_follow_grants_and_ownership() {
 fn parameters_are_checked_and_fall_back() {
     let mut state = cluster(1, "");
     let set = |tier: &str, value: Option<&str>| RingEntry::SetConfig {
-        key: "governor_auto_offline_timeout".into(),
+        key: "degraded_writes".into(),
         tier: tier.into(),
         value: value.map(str::to_owned),
     };
-    assert_eq!(state.config_number("governor_auto_offline_timeout"), 5);
-    apply(&mut state, set("", Some("30"))).unwrap();
-    apply(&mut state, set("default", Some("7"))).unwrap();
-    let value = |state: &RingState, tier| {
-        state.config_value("governor_auto_offline_timeout", tier).unwrap()
-    };
-    assert_eq!((value(&state, ""), value(&state, "default")), ("30".into(), "7".into()));
+    let value = |state: &RingState, tier| state.config_value("degraded_writes", tier).unwrap();
+    assert_eq!(value(&state, ""), "true");
+    apply(&mut state, set("", Some("false"))).unwrap();
+    apply(&mut state, set("default", Some("true"))).unwrap();
+    assert_eq!((value(&state, ""), value(&state, "default")), ("false".into(), "true".into()));
     apply(&mut state, set("default", None)).unwrap();
-    assert_eq!(value(&state, "default"), "30");
-    assert!(apply(&mut state, set("cold", Some("7"))).is_err());
+    assert_eq!(value(&state, "default"), "false");
+    assert!(apply(&mut state, set("cold", Some("true"))).is_err());
     assert!(apply(&mut state, set("", Some("soon"))).is_err());
 }
 

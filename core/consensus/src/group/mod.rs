@@ -20,6 +20,7 @@ pub mod commit_waiters;
 pub mod lease;
 #[cfg(test)]
 mod tests;
+mod witness;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -34,6 +35,7 @@ use crate::raft::{
     RecoveredLog, Role, SnapshotMeta,
 };
 use lease::{Lease, LeaseGaps};
+use witness::{Replication, WitnessGate};
 
 /// The timing parameters of a Raft group. Timeouts are multiples of `tick`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -92,7 +94,7 @@ pub struct Group {
     /// Whether an immediate campaign is deferred until log replay has nearly finished. Applies to
     /// the sole voter of a restarted group.
     campaign_after_replay: bool,
-    /// The time at which the leader last received a message from each other member.
+    /// The time at which a message was last received from each other member.
     last_contact: BTreeMap<InstanceId, Mono>,
     /// The term in which this member is the leader, and the time it became the leader.
     leader_since: Option<(Term, Mono)>,
@@ -103,6 +105,12 @@ pub struct Group {
     /// committed and locally durable, and the number of ticks for which that index has not advanced
     /// although later entries exist.
     apply_stall: (LogIndex, u64),
+    /// The time before which the leader leaves the learners out of its read-index rounds.
+    next_learner_heartbeat: Mono,
+    /// The messages held back from the witness, if this member has led in the given term with one.
+    witness_gate: Option<(Term, WitnessGate)>,
+    /// Whether a degraded group may commit new commands with the vote of its witness.
+    pub allows_degraded_writes: bool,
 }
 
 /// The maximum size of an append message in bytes. A single entry may exceed it.
@@ -171,6 +179,9 @@ impl Group {
             lead_transferee: None,
             lease_gaps: LeaseGaps::default(),
             apply_stall: (LogIndex(0), 0),
+            next_learner_heartbeat: now,
+            witness_gate: None,
+            allows_degraded_writes: true,
         }
     }
 
@@ -246,7 +257,7 @@ impl Group {
 
     /// Returns the other voters that are active and could therefore take over leadership.
     pub fn transfer_candidates(&self) -> impl Iterator<Item = Progress> {
-        let votes = |id: &InstanceId| self.membership().voters.contains(id);
+        let votes = |id: &InstanceId| self.membership().voters.contains(id) && !id.is_witness();
         self.progress()
             .into_iter()
             .filter(move |p| p.id != self.node.id() && votes(&p.id) && p.recent_active)
@@ -303,7 +314,7 @@ impl Group {
             return;
         }
         self.now = self.now.max(now);
-        if self.is_leader() && self.membership().contains(message.from()) {
+        if self.node.matched(message.from()).is_some() {
             self.last_contact.insert(message.from(), now);
         }
         self.tick_before_message(now);
@@ -474,8 +485,7 @@ impl Group {
             );
             tracing::info!(group = %self.id(), %term, "became leader");
             self.leader_since = Some((term, self.now));
-            let membership = self.node.membership();
-            self.last_contact.retain(|id, _| membership.contains(*id));
+            self.last_contact.retain(|id, _| self.node.matched(*id).is_some());
         }
     }
 
@@ -576,8 +586,22 @@ impl Group {
         }
     }
 
+    /// Records that the connection to the member `id` has failed.
+    ///
+    /// If that is the leader, it has probably crashed. The other replicas then campaign as soon as
+    /// its lease allows, one after another in a fixed order instead of after random delays.
     pub fn report_unreachable(&mut self, id: InstanceId) {
         self.node.report_unreachable(id);
+        if self.witness_gate.is_some() {
+            self.last_contact.remove(&id);
+        }
+        if self.role() == Role::Follower && self.node.leader() == Some(id) {
+            let own = self.node.id();
+            let precedes = |other: &&InstanceId| **other != id && **other < own;
+            let rank = self.membership().voters.iter().filter(precedes).count();
+            // The extra tick lets the other voters' timers expire, without which they do not vote.
+            self.node.hasten_election(1 + 2 * rank * self.times.heartbeat_ticks);
+        }
     }
 
     pub fn report_snapshot(&mut self, id: InstanceId, ok: bool) {
@@ -619,7 +643,9 @@ impl Group {
         let mut ready = self.node.ready();
         if self.read_index_reaches_followers() {
             ready.messages.retain(|message| !message.is_bare_heartbeat());
+            self.thin_learner_heartbeats(&mut ready.messages);
         }
+        self.hold_witness_messages(&mut ready.messages);
         for context in &ready.read_contexts {
             let Ok(sent_at) = <[u8; 8]>::try_from(context.as_ref()) else { continue };
             let timeout = self.times.election_timeout();
@@ -628,6 +654,80 @@ impl Group {
             self.lease.renew(self.node.term(), sent_at, timeout);
         }
         Some(ready)
+    }
+
+    /// Removes the heartbeats for learners from `messages`, except twice per election timeout. A
+    /// lease does not depend on learners, and the ring has thousands of them.
+    fn thin_learner_heartbeats(&mut self, messages: &mut Vec<Message>) {
+        if self.membership().learners.is_empty() {
+            return;
+        }
+        if self.now < self.next_learner_heartbeat {
+            let is_voter = |id| self.membership().is_voter(id);
+            messages.retain(|message| !message.is_read_index_heartbeat() || is_voter(message.to()));
+        } else if messages.iter().any(Message::is_read_index_heartbeat) {
+            self.next_learner_heartbeat = self.now + self.times.election_timeout() / 2;
+        }
+    }
+
+    /// Moves the appends and snapshots for the witness from `messages` to the [`witness`] gate.
+    fn hold_witness_messages(&mut self, messages: &mut Vec<Message>) {
+        let is_gated = |m: &mut Message| m.to().is_witness() && m.replicates_through().is_some();
+        for message in messages.extract_if(.., is_gated) {
+            let (term, through) =
+                (message.term(), message.replicates_through().unwrap_or_default());
+            self.witness_gate.take_if(|(gated, _)| *gated != term);
+            let new = || (term, WitnessGate::new(self.now));
+            self.witness_gate.get_or_insert_with(new).1.hold(message, through);
+        }
+    }
+
+    /// Returns the held messages that the witness may now get. A leader with a witness must call this
+    /// after each [`Group::take_ready`], whether or not that had output.
+    pub fn take_witness_messages(&mut self) -> Vec<Message> {
+        let Some((term, mut gate)) = self.witness_gate.take() else { return Vec::new() };
+        if self.term() != term
+            || !self.is_leader()
+            || !self.membership().members().any(InstanceId::is_witness)
+        {
+            return Vec::new();
+        }
+        let (log, was_degraded) = (self.replication(), gate.is_degraded());
+        gate.update(self.now, self.times.election_timeout(), log);
+        if gate.is_degraded() && !was_degraded {
+            basalt_runtime::sometimes!("group: degraded, commits with the witness");
+            tracing::warn!(group = %self.id(), "replica is unavailable: the group is degraded");
+        } else if was_degraded && !gate.is_degraded() {
+            tracing::info!(group = %self.id(), "replica has caught up: no longer degraded");
+        }
+        let released =
+            std::iter::from_fn(|| gate.release(log, self.allows_degraded_writes)).collect();
+        self.witness_gate = Some((term, gate));
+        released
+    }
+
+    /// Returns how far the leader's log is replicated without the help of the witness.
+    fn replication(&self) -> Replication {
+        let replicas = self.membership().voters.iter().filter(|id| !id.is_witness());
+        let others = replicas.clone().filter(|id| **id != self.node.id());
+        // The leader and this many others are a majority of the replicas and the witness.
+        let needed = replicas.count().div_ceil(2).max(1);
+        let matched = others.clone().filter_map(|id| self.node.matched(*id));
+        let is_on_enough =
+            |index: &LogIndex| matched.clone().filter(|at| at >= index).count() >= needed;
+        let is_recent = |at: &&Mono| self.now.since(**at) < self.times.election_timeout();
+        let contacts = others.filter_map(|id| self.last_contact.get(id)).filter(is_recent);
+        Replication {
+            replicated: matched.clone().filter(is_on_enough).max().unwrap_or_default(),
+            has_contact: contacts.count() >= needed,
+            last: self.last_index(),
+            durable: self.node.durable_index(),
+        }
+    }
+
+    /// Returns whether this member is a leader that needs its witness in order to commit.
+    pub fn is_degraded(&self) -> bool {
+        self.witness_gate.as_ref().is_some_and(|(_, gate)| gate.is_degraded())
     }
 
     /// Returns whether read-index rounds reach all followers in every period, which makes Raft's

@@ -74,6 +74,40 @@ impl Message {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && self.0.context.is_empty()
     }
 
+    /// Returns whether this is a heartbeat of a read-index round.
+    pub fn is_read_index_heartbeat(&self) -> bool {
+        self.0.get_msg_type() == MessageType::MsgHeartbeat && !self.0.context.is_empty()
+    }
+
+    /// Returns the index at which the recipient's log ends at least if it accepts this append or
+    /// snapshot. Returns `None` for any other message.
+    pub fn replicates_through(&self) -> Option<LogIndex> {
+        match self.0.get_msg_type() {
+            MessageType::MsgAppend => Some(LogIndex(self.0.index + self.0.entries.len() as u64)),
+            MessageType::MsgSnapshot => Some(LogIndex(self.0.get_snapshot().get_metadata().index)),
+            _ => None,
+        }
+    }
+
+    /// Removes the commands from the message's entries, and keeps their positions and membership
+    /// changes. Returns whether a command of the message's own term was removed.
+    pub fn strip_commands(&mut self) -> bool {
+        let (term, mut had_own_command) = (self.0.term, false);
+        for entry in self.0.entries.iter_mut() {
+            if entry.get_entry_type() == EntryType::EntryNormal {
+                had_own_command |=
+                    !std::mem::take(&mut entry.data).is_empty() && entry.term == term;
+            }
+        }
+        had_own_command
+    }
+
+    /// Returns whether the sender has been through a recovery from the loss of a quorum that a member
+    /// in `term` has not.
+    pub fn is_of_later_era(&self, term: Term) -> bool {
+        super::forced_membership::is_fenced(term.0, self.0.term)
+    }
+
     /// Returns the commit index carried by the message.
     pub fn commit(&self) -> LogIndex {
         LogIndex(self.0.commit)

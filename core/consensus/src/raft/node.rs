@@ -190,6 +190,31 @@ impl Node {
         span + extra as usize
     }
 
+    /// Replaces the random election timeout with one that is `extra_ticks` above the minimum, until
+    /// the next election.
+    pub fn hasten_election(&mut self, extra_ticks: usize) {
+        let span = self.config.election_ticks;
+        let (term, attempt) = (self.raw.raft.term, self.attempt);
+        self.timeout =
+            Some(ElectionTimeout { term, attempt, ticks: span + extra_ticks.min(span - 1) });
+        self.set_seeded_timeout();
+    }
+
+    /// Returns the highest index that `id` is known to have, or `None` if it is not a member.
+    pub fn matched(&self, id: InstanceId) -> Option<LogIndex> {
+        self.raw.raft.prs().get(id.0).map(|progress| LogIndex(progress.matched))
+    }
+
+    /// Returns the index up to which the local log is durable.
+    pub fn durable_index(&self) -> LogIndex {
+        LogIndex(self.raw.raft.raft_log.persisted)
+    }
+
+    /// Returns whether this member may ever lead, which a witness must not because it has no data.
+    fn may_campaign(&self) -> bool {
+        !self.config.id.is_witness() || basalt_runtime::canary!(WitnessCampaigns)
+    }
+
     pub fn role(&self) -> Role {
         match self.raw.raft.state {
             StateRole::Follower => Role::Follower,
@@ -354,7 +379,7 @@ impl Node {
     pub fn tick(&mut self) {
         let previous_role = self.raw.raft.state;
         let waits = self.is_only_voter() && !self.log_is_durable() || self.is_replaying();
-        if previous_role != StateRole::Leader && waits {
+        if previous_role != StateRole::Leader && (waits || !self.may_campaign()) {
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
             return;
@@ -395,7 +420,7 @@ impl Node {
                 let quorum = raft.election_timeout().saturating_sub(raft.election_elapsed);
                 Some(beat.min(quorum).max(1))
             }
-            _ if !raft.promotable() => None,
+            _ if !raft.promotable() || !self.may_campaign() => None,
             _ => {
                 let left = raft.randomized_election_timeout().saturating_sub(raft.election_elapsed);
                 Some(left.max(1))
@@ -407,7 +432,9 @@ impl Node {
     /// example), malformed appends, and messages that reveal lost entries, on which raft-rs would
     /// panic or wrongly assume that the logs match.
     pub fn step(&mut self, message: Message) {
+        let is_transfer = message.0.get_msg_type() == eraftpb::MessageType::MsgTimeoutNow;
         if forced_membership::is_fenced(message.0.term, self.raw.raft.term)
+            || is_transfer && !self.may_campaign()
             || has_decreasing_terms(&message.0)
             || self.reveals_lost_entries(&message.0)
             || self.conflicts_with_committed(&message.0)

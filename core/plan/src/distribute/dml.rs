@@ -5,6 +5,7 @@
 //! distribution key, and that foreign keys link co-located rows or reference a global table.
 //! Otherwise the source rows are gathered, and the coordinator computes and routes the writes.
 
+use basalt_base::TierBuckets;
 use basalt_expr::Expr;
 use basalt_types::schema::{ColumnIndex, Deferral, IndexDef, TableDef};
 
@@ -70,6 +71,17 @@ impl<'p> Modification<'p> {
             && are_mobile(self.checks)
             && Mobility::of_exprs(assigned.chain(self.exprs.iter().copied()))
                 <= Mobility::OncePerRow
+    }
+}
+
+impl Prepared {
+    /// Returns whether the target table, and all tables that its foreign keys involve, are global or
+    /// are stored in `tier`.
+    pub(super) fn writes_within(&self, tier: TierBuckets) -> bool {
+        let target = Modification::of(&self.plan).map(|modification| modification.table);
+        let related = self.foreign_keys.iter().flat_map(|plan| &plan.tables);
+        let mut tables = target.into_iter().chain(related.map(|related| &*related.table));
+        tables.all(|table| table.is_global() || table.buckets() == tier)
     }
 }
 

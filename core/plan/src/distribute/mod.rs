@@ -34,6 +34,7 @@ pub use partitioning::hashes_alike;
 pub use planner::ClusterLayout;
 pub use shipping::is_closed;
 
+use basalt_base::TierBuckets;
 use basalt_types::schema::Distribution;
 
 use crate::fragment::PLAN_DEPTH_MAX;
@@ -45,13 +46,14 @@ impl Prepared {
     /// Returns a copy of the statement with the motions that it needs in a cluster of this `layout`,
     /// or `None` if the coordinator should execute it as it is.
     pub fn distributed(&self, layout: ClusterLayout<'_>) -> Option<Prepared> {
-        let mut survey = Survey::default();
-        let plans = self.subqueries.iter().map(|subquery| &subquery.plan).chain([&self.plan]);
-        plans.filter_map(Plan::source).for_each(|source| survey.add(source, 0));
+        let survey = self.survey();
         // A locking clause needs the keys of the scanned rows on the coordinator.
         if !survey.spans_replica_sets || survey.is_unsuitable || self.access.locks_any_rows() {
             return None;
         }
+        let allows_remote_writes =
+            layout.allows_remote_writes && survey.tier.is_some_and(|tier| self.writes_within(tier));
+        let layout = ClusterLayout { allows_remote_writes, ..layout };
         let (planner, mut prepared) = (Planner::new(layout), self.clone());
         for subquery in &mut prepared.subqueries {
             let demand = match subquery.kind {
@@ -66,26 +68,39 @@ impl Prepared {
         planner.place_statement(&mut prepared);
         Some(prepared)
     }
+
+    /// Returns the buckets of the tier in which the statement's fragments would run, or `None` if it
+    /// reads no sharded table.
+    pub fn fragment_tier(&self) -> Option<TierBuckets> {
+        self.survey().tier
+    }
+
+    fn survey(&self) -> Survey {
+        let mut survey = Survey::default();
+        let plans = self.subqueries.iter().map(|subquery| &subquery.plan).chain([&self.plan]);
+        plans.filter_map(Plan::source).for_each(|source| survey.add(source, 0));
+        survey
+    }
 }
 
 /// The properties of a statement's plans that decide whether it is worth distributing.
 #[derive(Default)]
-struct Survey<'p> {
+struct Survey {
     spans_replica_sets: bool,
     /// Whether a plan is too deep for a fragment, or reads tables of several tiers.
     is_unsuitable: bool,
-    tier: Option<&'p str>,
+    tier: Option<TierBuckets>,
 }
 
-impl<'p> Survey<'p> {
-    fn add(&mut self, plan: &'p Physical, depth: usize) {
+impl Survey {
+    fn add(&mut self, plan: &Physical, depth: usize) {
         // Planning adds at most three nodes per level.
         self.is_unsuitable |= depth >= PLAN_DEPTH_MAX / 4;
         if let Physical::Scan(scan) = plan
             && let Distribution::Sharded { tier, .. } = &scan.table.distribution
         {
             self.spans_replica_sets |= scan.spans_replica_sets();
-            self.is_unsuitable |= *self.tier.get_or_insert(tier) != tier;
+            self.is_unsuitable |= *self.tier.get_or_insert(tier.buckets) != tier.buckets;
         }
         if let Physical::DependentJoin(_) | Physical::Mark(_) = plan
             && let [outer, subplan] = plan.inputs()[..]

@@ -43,10 +43,14 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{BucketId, GroupId, LogIndex, TableId, TransactionId, Wire, wire_struct};
+use basalt_base::{
+    BucketId, GroupId, LogIndex, TableId, TierBuckets, TransactionId, Wire, wire_struct,
+};
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
 use xxhash_rust::xxh3::xxh3_64;
+
+use super::commit_history::CommitHistory;
 
 /// The number of recent bucket ownership changes that are remembered for read validation.
 const CHANGE_HISTORY_MAX: usize = 100_000;
@@ -112,6 +116,9 @@ pub enum BucketChange {
     Copied { listed_at: LogIndex },
     /// Drops this replica set's copy of the global tables.
     DropCopy,
+    /// On the first replica set of a tier other than the default one: starts serving all buckets of
+    /// the tier, which have no rows yet.
+    Found(TierBuckets),
 }
 
 /// One part of the rows of migrating buckets. Parts are numbered from 0, and the final one has
@@ -142,12 +149,16 @@ pub struct Ledger {
     /// The transactions that are prepared and await a decision. They are also in `transactions`,
     /// but are indexed separately to avoid scanning its long-lived decision records.
     prepared: BTreeMap<TransactionId, Rc<PreparedTransaction>>,
+    pub history: CommitHistory,
     /// The keys written by prepared transactions.
     writers: BTreeMap<PreparedKey, TransactionId>,
     /// The prepared transaction that owns the store's intents, if any.
     large: Option<(TransactionId, Rc<PreparedTransaction>)>,
-    /// The replica set's Raft group. The first replica set of a cluster initially owns all buckets.
+    /// The replica set's Raft group. The first replica set of a cluster starts with the global
+    /// tables.
     group: GroupId,
+    /// The buckets that the replica set has owned without receiving them from another.
+    initial: TierBuckets,
     /// The buckets whose state has changed since the replica set was created.
     buckets: BTreeMap<BucketId, BucketOwnership>,
     /// Whether each bucket in `buckets` is owned, by bucket number. Every read consults this.
@@ -178,13 +189,20 @@ pub struct Ledger {
 
 impl Ledger {
     /// Creates the ledger of a replica set with an empty log. The first one of a cluster owns all
-    /// buckets.
+    /// buckets of the default tier.
     pub fn new(group: GroupId) -> Ledger {
-        Ledger { group, ..Ledger::default() }
+        let initial =
+            if group == GroupId::FIRST { TierBuckets::RESERVED } else { TierBuckets::default() };
+        Ledger { group, initial, ..Ledger::default() }
     }
 
-    fn is_initial_owner(&self) -> bool {
-        self.group == GroupId::FIRST
+    fn is_initial_owner(&self, bucket: BucketId) -> bool {
+        self.initial.contains(bucket) || bucket == BucketId::GLOBAL && self.group == GroupId::FIRST
+    }
+
+    /// Returns whether this replica set has started with all buckets of its tier.
+    pub fn is_founder(&self) -> bool {
+        !self.initial.is_empty()
     }
 
     // Transactions
@@ -216,6 +234,10 @@ impl Ledger {
         let keeps_decision = commit && prepared.primary == self.group;
         let record = keeps_decision.then(|| TwoPhaseRecord::Committed { others: others.to_vec() });
         self.record(index, transaction, record);
+        if commit {
+            let primary = std::slice::from_ref(&prepared.primary);
+            self.history.add(index, transaction, if keeps_decision { others } else { primary });
+        }
         Some(prepared)
     }
 
@@ -348,7 +370,7 @@ impl Ledger {
     /// Returns whether this replica set owns and serves `bucket`.
     pub fn owns(&self, bucket: BucketId) -> bool {
         let logged = self.is_owned.get(usize::from(bucket.0)).copied().flatten();
-        logged.unwrap_or_else(|| self.is_initial_owner())
+        logged.unwrap_or_else(|| self.is_initial_owner(bucket))
             && (!self.frozen.contains(&bucket) || basalt_runtime::canary!(ServeLeavingBucket))
     }
 
@@ -394,14 +416,28 @@ impl Ledger {
         self.copied_at
     }
 
-    /// Returns whether this replica set owns every bucket.
+    /// Returns whether this replica set has always been the only one with data. Another can get
+    /// buckets, in any tier, only after it has copied the global tables.
     pub fn owns_all(&self) -> bool {
-        self.is_initial_owner() && self.not_owned == 0 && self.frozen.is_empty()
+        self.group == GroupId::FIRST
+            && self.not_owned == 0
+            && self.frozen.is_empty()
+            && self.copied_at == LogIndex(0)
     }
 
-    /// Returns how many of the cluster's `all` buckets this replica set owns, excluding the bucket
-    /// of global tables.
-    pub fn owned_count(&self, all: u16) -> usize {
+    /// Returns whether this replica set owns every bucket of `tier`.
+    pub fn owns_tier(&self, tier: TierBuckets) -> bool {
+        self.owned_count(tier) == usize::from(tier.count())
+    }
+
+    /// Returns how many buckets of `tier` this replica set owns.
+    pub fn owned_count(&self, tier: TierBuckets) -> usize {
+        // All sharded buckets of a replica set are in one tier, so any of them identifies it.
+        let is_founder = self.initial.contains(tier.first());
+        let has_received = self.buckets.last_key_value().is_some_and(|(at, _)| tier.contains(*at));
+        if !is_founder && !has_received {
+            return 0;
+        }
         let global = self.buckets.get(&BucketId::GLOBAL);
         let (known, not_owned) =
             match global.map(|ownership| ownership.state == OwnershipState::Owned) {
@@ -409,15 +445,15 @@ impl Ledger {
                 Some(true) => (self.buckets.len() - 1, self.not_owned),
                 Some(false) => (self.buckets.len() - 1, self.not_owned - 1),
             };
-        let began_with = if self.is_initial_owner() { usize::from(all) } else { known };
-        // Saturate, because `all` is 0 until the ring's state is known.
+        let began_with = if is_founder { usize::from(tier.count()) } else { known };
+        // Saturate, because `tier` is empty until the ring's state is known.
         let frozen = self.frozen.len() - usize::from(self.frozen.contains(&BucketId::GLOBAL));
         began_with.saturating_sub(not_owned + frozen)
     }
 
     pub fn ownership(&self, bucket: BucketId) -> Option<BucketOwnership> {
         let first = BucketOwnership { epoch: 1, state: OwnershipState::Owned };
-        self.buckets.get(&bucket).copied().or(self.is_initial_owner().then_some(first))
+        self.buckets.get(&bucket).copied().or(self.is_initial_owner(bucket).then_some(first))
     }
 
     /// Returns the buckets that have taken part in a migration, with their ownership state.
@@ -477,6 +513,13 @@ impl Ledger {
                         BucketId::GLOBAL,
                         BucketOwnership { state: Owned, ..ownership },
                     );
+                }
+            }
+            BucketChange::Found(tier) => {
+                if !self.is_founder() {
+                    self.initial = *tier;
+                    self.revision += 1;
+                    tier.ids().for_each(|bucket| self.record_change(bucket));
                 }
             }
             BucketChange::DropCopy => {
@@ -601,6 +644,7 @@ impl Ledger {
 
     /// Records that the entries up to `index` are committed, and drops their undo information.
     pub fn committed(&mut self, index: LogIndex) {
+        self.history.committed(index);
         while self.undo.front().is_some_and(|(at, ..)| *at <= index) {
             self.undo.pop_front();
         }
@@ -609,6 +653,7 @@ impl Ledger {
     /// Rolls back the transaction records of the entries after `index`, which must not precede the
     /// commit index.
     pub fn undo_above(&mut self, index: LogIndex) {
+        self.history.undo_above(index);
         while self.undo.back().is_some_and(|(at, ..)| *at > index) {
             let Some((_, id, before)) = self.undo.pop_back() else { break };
             self.put_record(id, before);
@@ -667,20 +712,23 @@ impl MigrationPart {
     }
 }
 
-/// Encodes the transaction records, the group id, the ownership of the migrated buckets, and
-/// [`Ledger::copied_at`].
+/// Encodes the transaction records, the group id, the ownership of the migrated buckets,
+/// [`Ledger::copied_at`], the initial buckets and the history.
 impl Wire for Ledger {
     fn write(&self, w: &mut Writer) {
         self.transactions.write(w);
         self.group.write(w);
         self.buckets.write(w);
         self.copied_at.write(w);
+        self.initial.write(w);
+        self.history.write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<Ledger> {
         let transactions: BTreeMap<TransactionId, TwoPhaseRecord> = Wire::read(r)?;
         let (group, buckets): (GroupId, BTreeMap<BucketId, BucketOwnership>) = Wire::read(r)?;
-        let mut ledger = Ledger { copied_at: Wire::read(r)?, ..Ledger::new(group) };
+        let ((copied_at, initial), history) = Wire::read(r)?;
+        let mut ledger = Ledger { copied_at, initial, history, ..Ledger::new(group) };
         for (id, record) in transactions {
             ledger.put_record(id, Some(record));
         }
@@ -768,6 +816,10 @@ impl Wire for BucketChange {
                 listed_at.write(w);
             }
             BucketChange::DropCopy => w.u8(21),
+            BucketChange::Found(tier) => {
+                w.u8(22);
+                tier.write(w);
+            }
             BucketChange::Arrive(arrival) => {
                 w.u8(3);
                 arrival.write(w);
@@ -792,6 +844,7 @@ impl Wire for BucketChange {
             1 => BucketChange::Discard { from: Wire::read(r)?, attempt: Wire::read(r)? },
             20 => BucketChange::Copied { listed_at: Wire::read(r)? },
             21 => BucketChange::DropCopy,
+            22 => BucketChange::Found(Wire::read(r)?),
             3 => BucketChange::Arrive(Wire::read(r)?),
             4 => BucketChange::Given {
                 buckets: Wire::read(r)?,
@@ -847,9 +900,13 @@ mod tests {
         let (mut source, mut destination) = (Ledger::new(GroupId(1)), Ledger::new(GroupId(2)));
         let (bucket, to) = (BucketId(7), GroupId(2));
         let own = |attempt| BucketChange::Own { buckets: vec![bucket], from: GroupId(1), attempt };
-        assert!(source.owns_all() && source.owns(bucket) && destination.owned_count(3000) == 0);
+        assert!(
+            source.owns_all()
+                && source.owns(bucket)
+                && destination.owned_count(TierBuckets::of_default_tier(3000)) == 0
+        );
         source.freeze(&[bucket].into());
-        assert_eq!(source.owned_count(3000), 2999);
+        assert_eq!(source.owned_count(TierBuckets::of_default_tier(3000)), 2999);
         assert!(!source.owns(bucket) && !source.owns_all() && source.owns(BucketId(8)));
         destination.change_buckets(&arrival(2, 1, 0, false));
         destination.change_buckets(&arrival(2, 1, 2, true));
@@ -873,7 +930,7 @@ mod tests {
         destination.change_buckets(&own(2));
         assert!(
             destination.owns(bucket)
-                && destination.owned_count(3000) == 1
+                && destination.owned_count(TierBuckets::of_default_tier(3000)) == 1
                 && !destination.owns_all()
         );
         // A stale part must not drop the rows of an owned bucket.

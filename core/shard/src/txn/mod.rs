@@ -1,6 +1,7 @@
 //! Transaction building blocks: the hybrid logical clock, log entries, two-phase commit records,
 //! read sets and the receipts of forwarded writes.
 
+pub mod commit_history;
 pub mod entry;
 pub mod hlc;
 pub mod ledger;

@@ -355,6 +355,9 @@ async fn run_once(
     cache.locks_rows = touches.locks_rows.is_some();
     cache.skips_locked = touches.skips_locked;
     let distributed = instance.borrow().distribute(statement.prepared, statement.context);
+    if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
+        cache.run_fragments_in(tier);
+    }
     // An autocommit statement uses the default constraint modes.
     let constraint_modes = statement
         .context

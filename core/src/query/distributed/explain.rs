@@ -85,18 +85,18 @@ impl State {
         &self,
         statement: &Statement<'_>,
     ) -> SqlResult<BTreeMap<GroupId, BucketAccess>> {
-        let (buckets, is_everywhere) = self.predict_buckets(statement)?;
+        let access = self.predict_buckets(statement)?;
         let mut accessed: BTreeMap<GroupId, BucketAccess> = BTreeMap::new();
-        for (bucket, group) in self.readers_of(&buckets, statement) {
-            accessed.entry(group).or_default().buckets.insert(bucket);
+        for (bucket, group) in self.readers_of(&access, statement) {
+            accessed.entry(group).or_default().buckets.insert(self.bucket_map.number(bucket));
         }
         if self.needs_all_copies(&statement.prepared.access) {
             for group in self.bucket_map.global_copies() {
-                accessed.entry(*group).or_default().buckets.insert(BucketId::GLOBAL);
+                accessed.entry(*group).or_default().buckets.insert(BucketId::GLOBAL.0);
             }
         }
-        if is_everywhere {
-            for (group, count) in self.bucket_map.bucket_counts() {
+        for tier in access.tiers {
+            for (group, count) in self.bucket_map.bucket_counts(tier) {
                 accessed.entry(group).or_default().all = Some(count);
             }
         }
@@ -107,18 +107,19 @@ impl State {
 /// The buckets that a statement accesses on one replica set.
 #[derive(Debug, Default)]
 struct BucketAccess {
-    buckets: BTreeSet<BucketId>,
+    /// The numbers of single buckets within their tier, and 0 for the global tables.
+    buckets: BTreeSet<u16>,
     /// The replica set's bucket count, if the statement accesses all of its buckets.
     all: Option<usize>,
 }
 
 impl BucketAccess {
     fn describe(&self) -> String {
-        let numbers = |buckets: &mut dyn Iterator<Item = &BucketId>| {
+        let numbers = |buckets: &mut dyn Iterator<Item = &u16>| {
             buckets.map(|bucket| bucket.to_string()).collect::<Vec<_>>().join(", ")
         };
-        let of_tables = self.buckets.iter().filter(|bucket| **bucket != BucketId::GLOBAL);
-        let is_global = self.buckets.contains(&BucketId::GLOBAL);
+        let of_tables = self.buckets.iter().filter(|bucket| **bucket != BucketId::GLOBAL.0);
+        let is_global = self.buckets.contains(&BucketId::GLOBAL.0);
         let count = self.all.unwrap_or_else(|| of_tables.clone().count());
         let buckets = match count {
             0 => None,

@@ -148,7 +148,7 @@ impl RemoteExecutor<'_> {
             };
             list.push((table, (bucket, Bytes::from(key))));
         }
-        for group in &cache.groups {
+        for group in cache.owners.groups() {
             self.lock_on(*group, &removed, RowLock::KeyShare).await?;
         }
         self.wait_for_locks(cache, parents, RowLock::KeyShare).await

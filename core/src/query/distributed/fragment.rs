@@ -356,9 +356,8 @@ impl State {
     }
 
     fn covered_buckets(&self, snapshot: &FragmentSnapshot) -> SqlResult<u16> {
-        let all = self.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count());
-        let owned = self.checked_shard(snapshot)?.ledger.owned_count(all);
-        Ok(u16::try_from(owned).unwrap_or(u16::MAX))
+        self.checked_shard(snapshot)?;
+        Ok(u16::try_from(self.owned_bucket_count()).unwrap_or(u16::MAX))
     }
 
     /// Returns a prepared transaction that may change the rows of `reads` or of the transaction's

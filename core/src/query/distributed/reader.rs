@@ -15,7 +15,6 @@ use bytes::Bytes;
 use super::fetch::RemoteExecutor;
 use super::row_cache::{PageKey, RemoteRowCache, RowKey, RowLocator, Urgency};
 use super::stages::{StageRunner, receivers};
-use crate::ddl::ring_view::RingView;
 use crate::query::fiber::StatementFiber;
 use crate::query::statement::Statement;
 
@@ -51,15 +50,6 @@ impl DistributedReader<'_> {
 }
 
 impl Reader for DistributedReader<'_> {
-    fn bucket_count(&self, table: &TableDef) -> u16 {
-        let state = self.executor.instance.borrow();
-        let ring = match self.statement {
-            Some((statement, _)) => state.ring_for(statement.context).ok(),
-            None => RingView::new(state.ring.as_ref(), Some(self.executor.transaction)).ok(),
-        };
-        ring.map_or(1, |ring| ring.bucket_count(table))
-    }
-
     fn get(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<Option<Bytes>> {
         self.read_row(table, &RowKey::checked(table.id, bucket, key))
     }

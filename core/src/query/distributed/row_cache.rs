@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId};
+use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableId, TierBuckets};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
 use basalt_plan::explain::Traffic;
@@ -38,6 +38,9 @@ const ROW_OVERHEAD_BYTES: usize = size_of::<Bytes>();
 
 /// The remote rows that a distributed statement has fetched or is about to fetch.
 pub struct RemoteRowCache {
+    /// The buckets of the tier in which the statement's fragments run, if it has any.
+    pub tier: TierBuckets,
+    /// The replica sets of `tier`, in ascending order.
     pub groups: Vec<GroupId>,
     pub owners: Rc<BucketMap>,
     /// The replica set whose copy of the global tables the statement reads.
@@ -69,11 +72,9 @@ pub struct RemoteRowCache {
     pub fetched: Cell<Traffic>,
     /// The definition version of each table that has had a read queued.
     versions: RefCell<BTreeMap<TableId, CatalogVersion>>,
-    /// The number of buckets in the cluster. A full scan is complete only if the bucket counts that
-    /// the replica sets report add up to this number.
-    total_buckets: u16,
-    /// The bucket count that each replica set last reported in a full scan.
-    served: RefCell<BTreeMap<GroupId, u16>>,
+    /// The bucket count that each replica set last reported in a full scan, by tier. The scan is
+    /// complete only if the counts add up to that of the tier.
+    served: RefCell<BTreeMap<TierBuckets, BTreeMap<GroupId, u16>>>,
 }
 
 /// The progress of one read.
@@ -180,7 +181,8 @@ pub struct ReadBatch {
 impl RemoteRowCache {
     pub fn new(state: &State, transaction: &Transaction) -> RemoteRowCache {
         RemoteRowCache {
-            groups: state.bucket_map.groups().iter().copied().collect(),
+            tier: TierBuckets::default(),
+            groups: Vec::new(),
             owners: state.bucket_map.clone(),
             global_copy: state.global_copy_for(Some(transaction)),
             may_write_globally: Cell::new(false),
@@ -198,9 +200,13 @@ impl RemoteRowCache {
             held_writes: RefCell::default(),
             fetched: Cell::default(),
             versions: RefCell::default(),
-            total_buckets: state.ring.as_ref().map_or(0, |ring| ring.state.default_bucket_count()),
             served: RefCell::default(),
         }
+    }
+
+    /// Makes the replica sets of `tier` the ones that run the statement's fragments.
+    pub fn run_fragments_in(&mut self, tier: TierBuckets) {
+        (self.tier, self.groups) = (tier, self.owners.groups_in(tier).iter().copied().collect());
     }
 
     /// Returns the replica set from which the statement reads `bucket`.
@@ -211,7 +217,7 @@ impl RemoteRowCache {
     /// Returns whether buckets have changed owners during a full scan. The scan may then have read
     /// some rows twice and missed others, even if the bucket counts add up.
     pub fn is_invalidated_by_migration(&self, bucket_map: &BucketMap) -> bool {
-        !self.served.borrow().is_empty() && !self.owners.has_same_owners(bucket_map)
+        self.served.borrow().keys().any(|tier| !self.owners.has_same_owners(bucket_map, *tier))
     }
 
     /// Frees up to `count` cached rows and pages. Returns whether any are left.
@@ -420,14 +426,16 @@ impl RemoteRowCache {
     /// Returns the replica sets that a scan reads, in scan order.
     fn groups_of(&self, page: &PageKey) -> Vec<GroupId> {
         match page.source {
-            _ if page.is_global => vec![self.owner(BucketId::GLOBAL)],
+            _ if page.tier.is_empty() => vec![self.owner(BucketId::GLOBAL)],
             ScanSource::Bucket(bucket) | ScanSource::IndexInBucket(_, bucket) => {
                 vec![self.owner(bucket)]
             }
             ScanSource::Index(_) if basalt_runtime::canary!(LocalIndexOnly) => {
-                vec![self.owner(BucketId(1))]
+                vec![self.owner(page.tier.first())]
             }
-            ScanSource::AllBuckets | ScanSource::Index(_) => self.groups.clone(),
+            ScanSource::AllBuckets | ScanSource::Index(_) => {
+                self.owners.groups_in(page.tier).iter().copied().collect()
+            }
         }
     }
 
@@ -445,13 +453,14 @@ impl RemoteRowCache {
         let next = self.next_position(page, found);
         let is_of_one_set = match page.source {
             ScanSource::Bucket(_) | ScanSource::IndexInBucket(..) => true,
-            ScanSource::Index(_) => page.is_global || basalt_runtime::canary!(LocalIndexOnly),
-            ScanSource::AllBuckets => page.is_global,
+            ScanSource::Index(_) => page.tier.is_empty() || basalt_runtime::canary!(LocalIndexOnly),
+            ScanSource::AllBuckets => page.tier.is_empty(),
         };
         if !is_of_one_set {
             let mut served = self.served.borrow_mut();
-            served.insert(self.groups[page.position.set], found.buckets);
-            if next.is_none() && !self.covers_all_buckets(served.values().copied()) {
+            let served = served.entry(page.tier).or_default();
+            served.insert(self.groups_of(page)[page.position.set], found.buckets);
+            if next.is_none() && !covers_all_buckets(page.tier, served.values().copied()) {
                 basalt_runtime::sometimes!("statement: scan missed a migrating bucket");
                 return Err(SqlError::bucket_not_owned());
             }
@@ -461,13 +470,6 @@ impl RemoteRowCache {
             None => position.done = true,
         }
         Ok(())
-    }
-
-    /// Returns whether a scan has covered every bucket. `served` has the bucket count that each
-    /// replica set reported.
-    pub fn covers_all_buckets(&self, served: impl Iterator<Item = u16>) -> bool {
-        let buckets: u32 = served.map(u32::from).sum();
-        buckets == u32::from(self.total_buckets) || basalt_runtime::canary!(ScanMissesBuckets)
     }
 
     /// Returns the position at which a scan continues after the fetched page `found`, in the same
@@ -484,6 +486,13 @@ impl RemoteRowCache {
         let next = DistributedScanPosition { set: set + 1, after: None };
         (next.set < self.groups_of(page).len()).then_some(next)
     }
+}
+
+/// Returns whether a scan has covered every bucket of `tier`. `served` has the bucket count that each
+/// replica set reported.
+pub fn covers_all_buckets(tier: TierBuckets, served: impl Iterator<Item = u16>) -> bool {
+    let buckets: u32 = served.map(u32::from).sum();
+    buckets == u32::from(tier.count()) || basalt_runtime::canary!(ScanMissesBuckets)
 }
 
 impl QueuedRead {
@@ -524,7 +533,8 @@ pub type RowLocator = (TableId, (BucketId, Bytes));
 pub struct PageKey {
     table: TableId,
     source: ScanSource,
-    is_global: bool,
+    /// The table's buckets, which are empty for a global table.
+    tier: TierBuckets,
     range: KeyRange,
     filter: Option<Bytes>,
     first_rows: Option<FirstRows>,
@@ -544,7 +554,7 @@ impl PageKey {
         PageKey {
             table: request.table.id,
             source: request.source,
-            is_global: request.table.is_global(),
+            tier: request.table.buckets(),
             range: request.range.clone(),
             filter: request.filter.clone(),
             first_rows: position.first_rows,

@@ -23,7 +23,7 @@ use basalt_session::SessionContext;
 use basalt_types::schema::TableDef;
 
 use super::fetch::RemoteExecutor;
-use super::row_cache::RemoteRowCache;
+use super::row_cache::{RemoteRowCache, covers_all_buckets};
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::stream_message::Shipment;
 use crate::rpc::stream_reader::{StreamGuard, StreamReader};
@@ -40,7 +40,8 @@ impl State {
         if basalt_runtime::canary!(LocalIndexOnly) {
             return None;
         }
-        let (groups, copies) = (self.bucket_map.groups(), self.bucket_map.global_copies());
+        let groups = self.bucket_map.groups_in(prepared.fragment_tier()?);
+        let copies = self.bucket_map.global_copies();
         // Buckets are spread evenly, so the local replica is a sample of each sharded table.
         let table_bytes = |table: &TableDef| {
             let local = self.shard.as_ref().map_or(0, |shard| shard.store.table_bytes(table.id));
@@ -59,10 +60,10 @@ impl State {
 /// Returns the receivers of a motion, which are the replica sets of `cache` in their order.
 pub fn receivers(cache: &RemoteRowCache, has_ranges: bool) -> Receivers {
     let position = |owner| cache.groups.binary_search(&owner).map_or(u16::MAX, |at| at as u16);
-    let ranges = cache.owners.ranges().filter(|_| has_ranges);
+    let ranges = cache.owners.ranges(cache.tier).filter(|_| has_ranges);
     let ranges: Vec<(BucketId, u16)> =
         ranges.map(|(last, owner)| (last, position(owner))).collect();
-    Receivers { count: cache.groups.len() as u16, ranges }
+    Receivers { count: cache.groups.len() as u16, buckets: cache.tier, ranges }
 }
 
 /// The runner of one statement's stages.
@@ -186,7 +187,7 @@ impl StageRunner<'_> {
         stage: &Stage<'_>,
         responses: Vec<FragmentResponse>,
     ) -> SqlResult<StageOutput> {
-        if !self.cache.covers_all_buckets(responses.iter().map(|response| response.buckets)) {
+        if !covers_all_buckets(self.cache.tier, responses.iter().map(|response| response.buckets)) {
             return Err(SqlError::bucket_not_owned());
         }
         basalt_runtime::sometimes!("statement: fragment executed on every replica set");

@@ -352,8 +352,8 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
                 let names: Vec<_> = key.map(|column| quote_identifier(&column.name)).collect();
                 parameters.push(format!("distributed_by={}", names.join(", ")));
             }
-            if view.ring.tiers.get(tier).is_some_and(|tier| !tier.is_default) {
-                parameters.push(format!("tier={tier}"));
+            if view.ring.tiers.get(&tier.name).is_some_and(|tier| !tier.is_default) {
+                parameters.push(format!("tier={}", tier.name));
             }
         }
     }

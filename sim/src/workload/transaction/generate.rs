@@ -255,8 +255,12 @@ mod tests {
     use super::*;
 
     fn generated(seed: u64) -> Vec<Transaction> {
-        let topology =
-            Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
+        let topology = Topology {
+            nodes: vec![0],
+            replication_factor: 1,
+            latency_us: vec![vec![100]],
+            tiers: Vec::new(),
+        };
         let clients = generate_transactions(
             seed.is_multiple_of(4),
             10_000,

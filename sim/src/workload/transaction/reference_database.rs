@@ -300,7 +300,12 @@ impl EngineClient {
 ///
 /// Fails if a client received a reply that a correct database cannot send.
 pub fn run_in_memory(seed: u64, bug: EngineBug) -> Result<History, String> {
-    let topology = Topology { nodes: vec![0], replication_factor: 1, latency_us: vec![vec![100]] };
+    let topology = Topology {
+        nodes: vec![0],
+        replication_factor: 1,
+        latency_us: vec![vec![100]],
+        tiers: Vec::new(),
+    };
     let mut rng = Rng::from_u64(seed);
     let plans = generate_transactions(false, 10_000, &topology, &mut rng);
     let client = |(id, plan)| EngineClient {

@@ -1,0 +1,155 @@
+//! Two replicas and a witness: failover, degraded operation, and the replacement of each of them.
+
+use super::*;
+
+const CONN: ConnId = ConnId(1);
+const SET: GroupId = GroupId::FIRST;
+const ARBITER: usize = 2;
+const TIERS: &str = r#"{"hot": {"replication_factor": 2}, "arbiter": {"arbiter": true}}"#;
+const SECRET: &str = "a value that only the replicas may store";
+
+/// Returns a replica set that node 0 leads, with one row in the table `t`, and a client on each node.
+fn two_replicas_and_a_witness() -> World {
+    let mut world = World::new();
+    for (tier, dc) in [("hot", "a"), ("hot", "b"), ("arbiter", "c")] {
+        world.add_in_tier(tier, TIERS, dc);
+    }
+    (0..3).for_each(|at| world.connect(at, CONN));
+    assert_eq!(world.voters(0, SET), [1, 2, InstanceId(3).as_witness().0]);
+    let setup =
+        format!("CREATE TABLE t (k int PRIMARY KEY, v text); INSERT INTO t VALUES (1, '{SECRET}')");
+    world.expect(0, CONN, &[(&setup, "INSERT 0 1")]);
+    world
+}
+
+fn status(world: &World) -> String {
+    let leader = world.leaders(GroupId::RING)[0];
+    world.state(leader, |s| s.render_description(message::DescribeFormat::Status))
+}
+
+fn disk_contains(world: &mut World, at: usize, text: &str) -> bool {
+    let disk = &mut world.nodes[at].disk;
+    disk.paths()
+        .iter()
+        .any(|path| disk.file(path).windows(text.len()).any(|at| at == text.as_bytes()))
+}
+
+#[test]
+fn any_one_instance_may_fail_and_the_arbiter_stores_no_rows() {
+    let mut world = two_replicas_and_a_witness();
+    for (round, failed) in [0, 1, ARBITER].into_iter().enumerate() {
+        let at = (failed + 1) % 2;
+        world.kill(failed);
+        world.run(Duration::from_millis(500));
+        world.expect(
+            at,
+            CONN,
+            &[(&format!("INSERT INTO t VALUES ({}, '{SECRET}')", round + 2), "INSERT")],
+        );
+        assert_eq!(
+            status(&world).contains("hot_1 is degraded"),
+            failed != ARBITER,
+            "{}",
+            status(&world)
+        );
+        world.start(failed);
+        world.run(Duration::from_secs(1));
+        world.connect(failed, CONN);
+        assert!(!status(&world).contains("degraded"), "{}", status(&world));
+    }
+    world.expect(1, CONN, &[("SELECT 'rows ' || count(*) FROM t", "rows 4")]);
+    assert_eq!(
+        [0, 1, ARBITER].map(|at| disk_contains(&mut world, at, SECRET)),
+        [true, true, false]
+    );
+    let kind = ConnKind::Postgres;
+    let accepted = Event::Accepted { conn: ConnId(2), kind, remote: "x".into() };
+    world.push(ARBITER, 0, NodeInput::Event(Box::new(accepted)));
+    world.run(Duration::from_secs(6));
+    assert!(world.received(ARBITER, ConnId(2), "is an arbiter and accepts no clients"));
+}
+
+#[test]
+fn stale_replica_is_neither_elected_nor_given_a_new_peer() {
+    let mut world = two_replicas_and_a_witness();
+    world.kill(1);
+    world.expect(0, CONN, &[("INSERT INTO t VALUES (2)", "INSERT")]);
+    world.kill(0);
+    let disk = std::mem::take(&mut world.nodes[0].disk);
+    world.nodes[0].config.peers = vec!["i2:3301".into()];
+    world.start(0);
+    world.start(1);
+    world.run(Duration::from_secs(8));
+    assert_eq!((world.leaders(SET), world.state(0, |s| s.phase)), (vec![], Phase::Joining));
+    world.kill(0);
+    world.nodes[0].disk = disk;
+    world.start(0);
+    world.run(Duration::from_secs(1));
+    world.connect(1, CONN);
+    world.expect(1, CONN, &[("SELECT 'rows ' || count(*) FROM t", "rows 2")]);
+}
+
+#[test]
+fn degraded_writes_can_be_refused() {
+    let mut world = two_replicas_and_a_witness();
+    world.expect(0, CONN, &[("ALTER SYSTEM SET degraded_writes = off FOR TIER hot", "ALTER")]);
+    world.kill(1);
+    assert!(!world.returns(0, CONN, "INSERT INTO t VALUES (2)", "INSERT"), "it has only one copy");
+    world.start(1);
+    world.run(Duration::from_secs(1));
+    assert!(world.received(0, CONN, "INSERT 0 1"));
+
+    world.connect(1, CONN);
+    world.kill(0);
+    world.run(Duration::from_secs(1));
+    assert!(status(&world).contains("rejects writes"), "{}", status(&world));
+    world.expect(
+        1,
+        CONN,
+        &[
+            ("SELECT 'rows ' || count(*) FROM t", "rows 2"),
+            ("INSERT INTO t VALUES (3)", "25006"),
+            ("BEGIN; DELETE FROM t; COMMIT", "25006"),
+            ("ROLLBACK", "ROLLBACK"),
+        ],
+    );
+    // ALTER SYSTEM waits for the lost instance until it is offline.
+    world.query(1, CONN, "ALTER SYSTEM RESET degraded_writes FOR TIER hot");
+    world.run(Duration::from_secs(6));
+    world.expect(1, CONN, &[("INSERT INTO t VALUES (3)", "INSERT 0 1")]);
+}
+
+#[test]
+fn replica_and_arbiter_are_replaced_after_losing_their_disks() {
+    let mut world = two_replicas_and_a_witness();
+    for at in [0, ARBITER] {
+        world.kill(at);
+        world.nodes[at].disk = ModelDisk::default();
+        world.nodes[at].config.peers = vec!["i2:3301".into()];
+        world.start(at);
+        world.run(Duration::from_secs(6));
+    }
+    assert_eq!(world.voters(1, SET), [2, 4, InstanceId(5).as_witness().0], "{}", status(&world));
+    world.connect(0, CONN);
+    world.kill(1);
+    world.run(Duration::from_millis(500));
+    world.expect(0, CONN, &[("UPDATE t SET v = 'new' RETURNING 'key ' || k", "key 1")]);
+}
+
+#[test]
+fn witness_bounds_its_wal_and_restarts_from_a_snapshot_mark() {
+    let mut world = two_replicas_and_a_witness();
+    let witness =
+        |s: &State| (s.witnesses[&SET].group.node().snapshot().index, s.witnesses[&SET].applied.0);
+    for round in 0..1_100 {
+        world.query(0, CONN, &format!("UPDATE t SET v = '{round}'"));
+        world.run(Duration::from_millis(4));
+    }
+    world.run(Duration::from_millis(100));
+    let before = world.state(ARBITER, witness);
+    assert!(before.0 > LogIndex(1_000), "{before:?}");
+    world.kill(ARBITER);
+    world.start(ARBITER);
+    world.run(Duration::from_secs(1));
+    assert_eq!(world.state(ARBITER, witness), before);
+}

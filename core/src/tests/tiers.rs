@@ -1,0 +1,224 @@
+//! Tiers: their definition, the placement of tables, statements across them, and their independence.
+
+use basalt_base::{BucketId, Timestamp};
+use basalt_storage::ALL_KEYS;
+
+use super::*;
+
+const CONN: ConnId = ConnId(1);
+const COLD: &str = r#"{"cold": {"bucket_count": 50}}"#;
+const COMPUTE: usize = 4;
+
+/// Returns a cluster with the replica sets hot (nodes 0 and 1), cold (2 and 3) and compute (4), and a
+/// client on the last.
+fn three_tiers() -> World {
+    let mut world = World::new();
+    for (tier, definitions) in [("hot", "{}"), ("hot", "{}"), ("cold", COLD), ("cold", "{}")] {
+        world.add_in_tier(tier, definitions, "a");
+    }
+    world.add_in_tier("compute", r#"{"compute": {"bucket_count": 0, "can_vote": false}}"#, "a");
+    world.run(Duration::from_secs(4));
+    world.connect(COMPUTE, CONN);
+    world.expect(
+        COMPUTE,
+        CONN,
+        &[(
+            "CREATE TABLE kinds (kind int PRIMARY KEY, label text) DISTRIBUTED GLOBALLY;
+             CREATE TABLE users (id int PRIMARY KEY, kind int REFERENCES kinds);
+             CREATE TABLE events (id int PRIMARY KEY REFERENCES users ON DELETE CASCADE,
+                 code text UNIQUE, amount int) DISTRIBUTED BY (id) IN TIER cold;
+             INSERT INTO kinds VALUES (0, 'even'), (1, 'odd');
+             INSERT INTO users SELECT n, n % 2 FROM generate_series(1, 100) n;
+             INSERT INTO events SELECT id, 'c' || id, id FROM users",
+            "INSERT 0 100",
+        )],
+    );
+    world
+}
+
+/// Returns the number of rows of `table` that each node stores.
+fn stored_rows(world: &World, table: &str) -> Vec<usize> {
+    let count = |state: &State| {
+        let catalog = &state.ring.as_ref().unwrap().state.catalog;
+        let table = catalog.tables.iter().find(|known| known.name == table).unwrap();
+        let store = &state.shard.as_ref().unwrap().store;
+        let rows = |bucket| store.scan(table.id, bucket, ALL_KEYS, Timestamp::MAX).count();
+        table.buckets().ids().chain([BucketId::GLOBAL]).map(rows).sum()
+    };
+    (0..world.nodes.len()).map(|at| world.state(at, count)).collect()
+}
+
+#[test]
+fn rows_are_stored_only_in_their_tier_and_can_move_to_another() {
+    let mut world = three_tiers();
+    let owned: Vec<_> = (0..5).map(|at| world.state(at, State::owned_bucket_count)).collect();
+    assert_eq!(owned, [30, 30, 25, 25, 0]);
+    let in_tiers = |world: &World, table| {
+        let rows = stored_rows(world, table);
+        [rows[0] + rows[1], rows[2] + rows[3], rows[4]]
+    };
+    assert_eq!(
+        ["users", "events", "kinds"].map(|t| in_tiers(&world, t)),
+        [[100, 0, 0], [0, 100, 0], [4, 4, 0]]
+    );
+    let buckets = "SELECT 'buckets ' || min(b) || '-' || max(b) \
+                   FROM (SELECT bucket_id('events', n) b FROM generate_series(1, 999) n) s";
+    world.expect(
+        COMPUTE,
+        CONN,
+        &[
+            (buckets, "buckets 1-50"),
+            ("BEGIN; ALTER TABLE users SET (tier = 'cold'); ROLLBACK", "ROLLBACK"),
+            ("ALTER TABLE events DISTRIBUTED BY (id) IN TIER hot", "ALTER TABLE"),
+            ("SELECT 'amount ' || amount FROM events WHERE code = 'c42'", "amount 42"),
+            ("INSERT INTO users VALUES (101, 1); INSERT INTO events VALUES (101, 'c42')", "23505"),
+        ],
+    );
+    assert_eq!(["users", "events"].map(|table| in_tiers(&world, table)), [[100, 0, 0]; 2]);
+    world.check_stores();
+}
+
+#[test]
+fn joins_constraints_and_transactions_work_across_tiers() {
+    let mut world = three_tiers();
+    let join = "SELECT label || ' ' || sum(amount) FROM events JOIN users USING (id) \
+                JOIN kinds USING (kind) WHERE kind = 1 GROUP BY label";
+    for at in [0, 2] {
+        world.connect(at, CONN);
+    }
+    for at in [0, 2, COMPUTE] {
+        world.expect(
+            at,
+            CONN,
+            &[
+                (join, "odd 2500"),
+                (
+                    "SELECT 'n ' || count(*) FROM events a JOIN events b ON a.amount = b.id + 1",
+                    "n 99",
+                ),
+                ("INSERT INTO events VALUES (500, 'x', 0)", "23503"),
+                (
+                    "BEGIN; DELETE FROM users WHERE kind = 0; SELECT 'n ' || count(*) FROM events",
+                    "n 50",
+                ),
+                ("UPDATE events e SET amount = kind FROM users u WHERE u.id = e.id", "UPDATE 50"),
+                (
+                    "ROLLBACK; BEGIN READ ONLY; SELECT 'sum ' || sum(amount) FROM events; END",
+                    "sum 5050",
+                ),
+            ],
+        );
+    }
+}
+
+#[test]
+fn tier_keeps_serving_while_another_is_down() {
+    let mut world = three_tiers();
+    world.kill(3);
+    world.run(Duration::from_secs(1));
+    world.expect(
+        COMPUTE,
+        CONN,
+        &[
+            ("UPDATE users SET kind = 0", "UPDATE 100"),
+            (
+                "SELECT label || ' ' || count(*) FROM users JOIN kinds USING (kind) GROUP BY label",
+                "even 100",
+            ),
+        ],
+    );
+    world.query(
+        COMPUTE,
+        CONN,
+        "CREATE TABLE notes (id int PRIMARY KEY); CREATE INDEX ON notes (id)",
+    );
+    world.run(Duration::from_secs(4));
+    assert!(world.received(COMPUTE, CONN, "CREATE INDEX"), "{:?}", world.response(COMPUTE, CONN));
+    assert!(!world.returns(COMPUTE, CONN, "SELECT count(*) FROM events", "SELECT 1"));
+}
+
+#[test]
+fn unusable_tiers_and_contradictory_definitions_are_refused() {
+    let mut world = World::new();
+    let tiers = r#"{"cold": {"replication_factor": 2}, "compute": {"bucket_count": 0}}"#;
+    world.add_in_tier("hot", tiers, "a");
+    world.connect(0, CONN);
+    let create = |tier| format!("CREATE TABLE t (id int PRIMARY KEY) WITH (tier = '{tier}')");
+    world.expect(
+        0,
+        CONN,
+        &[
+            (&create("cold"), "has no ready replica set"),
+            (&create("compute"), "has no buckets"),
+            (&create("warm"), "does not exist"),
+            ("ALTER SYSTEM SET auth_password_length_min = 9 FOR TIER cold", "for a single tier"),
+        ],
+    );
+    let refusal = |world: &World, at: usize| match &world.nodes[at].stopped {
+        Some(StopReason::Rejected(reason)) => reason.clone(),
+        other => panic!("{other:?}"),
+    };
+    let at = world.add_in_tier("cold", r#"{"cold": {"replication_factor": 3}}"#, "b");
+    assert!(refusal(&world, at).contains("but has replication_factor 2 in the cluster"));
+    let at = world.add_in_tier("warm", "{}", "b");
+    assert!(refusal(&world, at).contains("does not exist. Use one of cold, compute, hot"));
+
+    let restart = |world: &mut World, tier: &str, definitions: &str| {
+        world.kill(0);
+        world.nodes[0].config.tier = tier.into();
+        world.nodes[0].config.tiers = serde_json::from_str(definitions).unwrap();
+        world.start(0);
+        world.run(Duration::from_secs(1));
+    };
+    restart(&mut world, "cold", tiers);
+    assert!(refusal(&world, 0).contains("cannot move to tier"));
+    restart(&mut world, "hot", r#"{"hot": {"bucket_count": 61}}"#);
+    assert!(refusal(&world, 0).contains("but has bucket_count 60"));
+    restart(&mut world, "hot", r#"{"warm": {}}"#);
+    assert_eq!(world.state(0, |s| s.ring.as_ref().unwrap().state.tiers.len()), 4);
+}
+
+#[test]
+fn rebalancing_is_paused_for_one_tier() {
+    let mut world = World::new();
+    world.add_in_tier("hot", COLD, "a");
+    world.add_in_tier("cold", "{}", "a");
+    world.connect(0, CONN);
+    world.expect(
+        0,
+        CONN,
+        &[("ALTER SYSTEM SET governor_move_buckets = off FOR TIER cold", "ALTER")],
+    );
+    world.add_in_tier("cold", "{}", "a");
+    world.add_in_tier("hot", "{}", "a");
+    let owned = |world: &mut World| {
+        world.run(Duration::from_secs(3));
+        [0, 1, 2, 3].map(|at| world.state(at, State::owned_bucket_count))
+    };
+    assert_eq!(owned(&mut world), [30, 50, 0, 30]);
+    world.expect(
+        0,
+        CONN,
+        &[("ALTER SYSTEM SET governor_move_buckets = on FOR ALL TIERS", "ALTER")],
+    );
+    assert_eq!(owned(&mut world), [30, 25, 25, 30]);
+}
+
+/// A statement without tables must not count as sent to the only replica set that owns buckets.
+#[test]
+fn transaction_on_a_compute_instance_continues_after_a_statement_without_tables() {
+    let mut world = World::new();
+    world.add_in_tier("hot", "{}", "a");
+    world.add_in_tier("compute", r#"{"compute": {"bucket_count": 0}}"#, "a");
+    world.run(Duration::from_secs(2));
+    world.connect(1, CONN);
+    let statements = [
+        ("CREATE TABLE t (k int)", "CREATE TABLE"),
+        ("BEGIN", "BEGIN"),
+        ("INSERT INTO t VALUES (7)", "INSERT 0 1"),
+        ("SELECT 1", "SELECT 1"),
+        ("SELECT 'n', k FROM t", "n7"),
+        ("COMMIT", "COMMIT"),
+    ];
+    world.expect(1, CONN, &statements);
+}

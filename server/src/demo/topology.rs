@@ -1,0 +1,85 @@
+//! The tiers, replica sets and data centers of a demo cluster.
+
+use anyhow::{Result, bail};
+use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
+
+use crate::arguments::{DemoArguments, DemoTopology};
+
+const DEFAULT_REPLICATION_FACTOR: u8 = 3;
+const DATA_CENTERS: [&str; 3] = ["dc1", "dc2", "dc3"];
+
+/// The instances of a demo cluster. The first belongs to the default tier.
+#[derive(Default, Debug)]
+pub struct Topology {
+    pub tiers: TierDefinitions,
+    pub members: Vec<Member>,
+}
+
+/// The position of one instance in a [`Topology`].
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub name: String,
+    pub replica_set: String,
+    pub tier: &'static str,
+    pub data_center: Option<&'static str>,
+    pub is_arbiter: bool,
+}
+
+impl Topology {
+    /// Returns the topology that `arguments` describe. Fails if it has too few instances.
+    pub fn of(arguments: &DemoArguments) -> Result<Topology> {
+        let storage =
+            |factor| TierDefinition { replication_factor: Some(factor), ..Default::default() };
+        let mut topology = Topology::default();
+        match arguments.topology {
+            None => {
+                let nodes = arguments.nodes;
+                let factor =
+                    arguments.replication_factor.unwrap_or(nodes.min(DEFAULT_REPLICATION_FACTOR));
+                if factor > nodes {
+                    bail!("--replication-factor {factor} requires at least --nodes {factor}");
+                }
+                topology.add_tier("default", storage(factor), nodes, &[]);
+            }
+            Some(DemoTopology::ThreeDc) => {
+                topology.add_tier("default", storage(3), 6, &DATA_CENTERS)
+            }
+            Some(DemoTopology::Arbiter) => {
+                let arbiter = TierDefinition { arbiter: Some(true), ..storage(1) };
+                topology.add_tier("default", storage(2), 4, &DATA_CENTERS[..2]);
+                topology.add_tier("arbiter", arbiter, 1, &DATA_CENTERS[2..]);
+            }
+            Some(DemoTopology::Tiers) => {
+                let follows = |definition| TierDefinition { can_vote: Some(false), ..definition };
+                let compute = TierDefinition { bucket_count: Some(0), ..storage(1) };
+                topology.add_tier("hot", storage(3), 3, &DATA_CENTERS);
+                topology.add_tier("cold", follows(storage(3)), 3, &DATA_CENTERS);
+                topology.add_tier("compute", follows(compute), 2, &DATA_CENTERS);
+            }
+        }
+        Ok(topology)
+    }
+
+    /// Adds `count` instances of a tier, which take turns among `data_centers`.
+    pub fn add_tier(
+        &mut self,
+        tier: &'static str,
+        definition: TierDefinition,
+        count: u8,
+        data_centers: &[&'static str],
+    ) {
+        let factor = definition.replication_factor.unwrap_or(1);
+        let mut data_centers = data_centers.iter().copied().cycle();
+        self.members.extend((0..count).map(|k| {
+            let replica_set = format!("{tier}_{}", k / factor + 1);
+            Member {
+                name: format!("{replica_set}_{}", k % factor + 1),
+                replica_set,
+                tier,
+                data_center: data_centers.next(),
+                is_arbiter: definition.arbiter == Some(true),
+            }
+        }));
+        self.tiers.insert(tier.to_owned(), definition);
+    }
+}

@@ -1,0 +1,80 @@
+//! The faults of the scenario `hot-arbiter`: two data centers, and an arbiter in a third.
+
+use basalt_core::runtime::Rng;
+
+use crate::faults::FaultKind;
+use crate::plan::{ClientPlan, Fault, Plan, SITE_OUTAGE, SLICE_ROWS};
+use crate::workload::generate_probe;
+
+/// The number of clients that measure an outage, and their average pause between requests.
+const PROBES: u16 = 4;
+const PROBE_THINK_US: u64 = 20_000;
+/// The ways in which a whole site fails at once.
+const SITE_FAULTS: [FaultKind; 5] = [
+    FaultKind::DcCut,
+    FaultKind::DcPowerLoss,
+    FaultKind::ProcessKill,
+    FaultKind::ProcessPause,
+    FaultKind::DiskStall,
+];
+
+/// Generates the faults of `plan`, which has no others.
+pub(super) fn faults(plan: &mut Plan, rng: &mut Rng) -> Vec<Fault> {
+    match rng.below(8) {
+        0..5 => vec![site_outage(plan, rng)],
+        5 => crash_while_degraded(plan, rng),
+        6 => {
+            let nodes = vec![rng.below(plan.topology.nodes.len() as u64) as u16];
+            vec![Fault { nodes, ..site_fault(plan, FaultKind::ProcessWiped, 0, 500..800) }]
+        }
+        _ => (0..4).map(|_| any_site_fault(plan, rng)).collect(),
+    }
+}
+
+/// Generates the failure of one site until the end of the fault phase. Adds probes in the other data
+/// centers, which must soon be served again.
+fn site_outage(plan: &mut Plan, rng: &mut Rng) -> Fault {
+    let (site, kind) = (rng.below(3) as u8, *rng.choose(&SITE_FAULTS).expect("not empty"));
+    let spared = (0..2).filter(|dc| *dc != site).flat_map(|dc| plan.topology.in_dc(dc));
+    let spared: Vec<u16> = spared.collect();
+    for k in 0..PROBES {
+        let node = spared[usize::from(k) % spared.len()];
+        let probe = generate_probe(plan.clients.len() as u16, rng.below(8));
+        let dc = plan.topology.nodes[usize::from(node)];
+        plan.clients.push(ClientPlan {
+            dc,
+            think_us: PROBE_THINK_US,
+            stays_on: Some(node),
+            ..probe
+        });
+    }
+    // These would slow statements down regardless of the fault.
+    plan.buggify = false;
+    plan.limits.remove(SLICE_ROWS);
+    plan.limits.insert(SITE_OUTAGE.to_owned(), 1);
+    site_fault(plan, kind, site, rng.range(200, 1_000)..plan.chaos_ms + 1_000)
+}
+
+/// Generates the loss of one data center, and then a power failure of the other after its disks have
+/// stalled. Both return, and one of them must still be able to lead.
+fn crash_while_degraded(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    let (first, stalled_at) = (rng.below(2) as u8, rng.range(1_000, 1_500));
+    vec![
+        site_fault(plan, FaultKind::ProcessKill, first, 200..2_500),
+        site_fault(plan, FaultKind::DiskStall, 1 - first, stalled_at..stalled_at + 800),
+        site_fault(plan, FaultKind::DiskLoseUnsynced, 1 - first, stalled_at + 100..2_500),
+    ]
+}
+
+/// Generates a short fault of any site, which may overlap with that of another.
+fn any_site_fault(plan: &Plan, rng: &mut Rng) -> Fault {
+    let (kind, at_ms) = (*rng.choose(&SITE_FAULTS).expect("not empty"), rng.below(plan.chaos_ms));
+    let fault = site_fault(plan, kind, rng.below(3) as u8, at_ms..at_ms + rng.range(50, 900));
+    Fault { amount: rng.range(1, 9), ..fault }
+}
+
+fn site_fault(plan: &Plan, kind: FaultKind, site: u8, period_ms: std::ops::Range<u64>) -> Fault {
+    let (at_ms, for_ms) = (period_ms.start, Some(period_ms.end - period_ms.start));
+    let nodes = plan.topology.in_dc(site).collect();
+    Fault { kind, at_ms, for_ms, nodes, peers: Vec::new(), amount: 1 }
+}
