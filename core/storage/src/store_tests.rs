@@ -616,7 +616,7 @@ fn renamed_index_is_not_rebuilt() {
     let epoch = store.definition_epoch(TableId(1));
     let mut renamed = TableDef::clone(&table(1, true));
     renamed.indexes[0].name = "another".into();
-    renamed.version += 1;
+    renamed.version.0 += 1;
     store.alter_table(Arc::new(renamed));
     assert_ne!(store.definition_epoch(TableId(1)), epoch);
     assert_eq!(store.pending_free(), 0, "the existing index is reused");
