@@ -70,7 +70,7 @@ impl Run {
     /// Spawns `count` clients that run until [`Run::end`]. Each connects to one node, assigned
     /// round-robin.
     pub fn start_clients(self: &Rc<Run>, count: usize, cluster: &Cluster) {
-        let nodes = cluster.nodes.iter().map(|node| node.pg).cycle();
+        let nodes = cluster.servers().map(|node| node.pg).cycle();
         let clients = nodes.take(count).map(|node| spawn_local(self.clone().run_client(node)));
         self.clients.borrow_mut().extend(clients);
     }
@@ -155,7 +155,7 @@ impl Run {
             let _ = client.await;
         }
         let mut failures: Vec<String> = healed.err().into_iter().collect();
-        for node in &cluster.nodes {
+        for node in cluster.servers() {
             if let Err(last_error) = self.read_all(node.pg).await {
                 let seconds = RECOVERY_TIMEOUT.as_secs();
                 failures.push(format!(

@@ -24,6 +24,8 @@ pub struct ClusterConfig {
     pub nodes: usize,
     /// Number of replicas of each row.
     pub replication_factor: u8,
+    /// Whether the nodes of the third data center are arbiters.
+    pub has_arbiters: bool,
     /// Whether each node gets its own small file system, which the disk fault can fill.
     pub has_disks: bool,
 }
@@ -43,7 +45,8 @@ pub struct Cluster {
 impl Cluster {
     /// Starts the nodes and waits until all are online. Bucket rebalancing is initially disabled.
     pub async fn start(config: ClusterConfig) -> Result<Cluster, String> {
-        let ClusterConfig { basalt, nodes: count, replication_factor, has_disks } = config;
+        let ClusterConfig { basalt, nodes: count, replication_factor, has_arbiters, has_disks } =
+            config;
         let folder = tempfile::Builder::new().prefix("basalt-jepsen-").tempdir();
         let folder =
             folder.map_err(|error| format!("cannot create a temporary directory: {error}"))?;
@@ -51,12 +54,21 @@ impl Cluster {
         let network = Network::start(ports.iter().step_by(3).copied().collect())?;
         let nodes = ports.as_chunks().0.iter().zip(&network.advertised).enumerate();
         let nodes = nodes.map(|(number, (ports, advertised))| {
-            let flags = vec![
+            let mut flags = vec![
                 format!("--advertise={advertised}"),
                 format!("--init-replication-factor={replication_factor}"),
                 format!("--failure-domain=dc=dc{}", data_center(number) + 1),
             ];
-            Node::new(format!("n{}", number + 1), &basalt, folder.path(), *ports, flags)
+            let is_arbiter = has_arbiters && data_center(number) == 2;
+            if is_arbiter {
+                flags.extend(
+                    ["--tier=arbiter", "--tiers={arbiter: {arbiter: true}}"].map(String::from),
+                );
+            }
+            let mut node =
+                Node::new(format!("n{}", number + 1), &basalt, folder.path(), *ports, flags);
+            node.accepts_clients = !is_arbiter;
+            node
         });
         let nodes = nodes.collect();
         let disks = Disks::default();
@@ -158,6 +170,11 @@ impl Cluster {
              FROM _pico_bucket GROUP BY current_replicaset_name ORDER BY 1";
         let session = Session::open_admin(&self.nodes[0].folder).await?;
         Ok(session.query_texts(BUCKETS).await?.join(", "))
+    }
+
+    /// Returns the nodes that accept PostgreSQL clients.
+    pub fn servers(&self) -> impl Iterator<Item = &Node> + Clone {
+        self.nodes.iter().filter(|node| node.accepts_clients)
     }
 
     pub fn folder(&self) -> &Path {

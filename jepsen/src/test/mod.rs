@@ -61,6 +61,11 @@ pub struct Arguments {
     /// smaller.
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..=9))]
     replication_factor: Option<u8>,
+    /// Make the nodes of the third data center arbiters, and keep one replica in each of the
+    /// others.
+    /// --nodes must be a multiple of 3.
+    #[arg(long, conflicts_with = "replication_factor")]
+    arbiter: bool,
     /// Comma-separated faults to inject: kill, pause, partition, dc (isolate a data center), disk
     /// (fill a node's disk and restart it) or member (replace a node; requires a replication factor
     /// of at least 3). By default no faults are injected.
@@ -136,6 +141,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
             basalt: basalt.clone(),
             nodes: arguments.nodes.into(),
             replication_factor: replicas,
+            has_arbiters: arguments.arbiter,
             has_disks: arguments.nemesis.contains(&FaultKind::Disk),
         };
         let report = LocalSet::new().block_on(&runtime, run_once(arguments, plan, seed))?;
@@ -155,7 +161,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
 /// the `member` fault.
 fn replication_factor(arguments: &Arguments) -> Result<u8, String> {
     let nodes = arguments.nodes;
-    let replicas = arguments.replication_factor.unwrap_or(nodes.min(3));
+    if arguments.arbiter && !nodes.is_multiple_of(3) {
+        return Err(format!("--arbiter requires a multiple of 3 nodes, but --nodes is {nodes}"));
+    }
+    let default = if arguments.arbiter { 2 } else { nodes.min(3) };
+    let replicas = arguments.replication_factor.unwrap_or(default);
     if replicas > nodes {
         return Err(format!(
             "replication factor {replicas} requires at least {replicas} nodes, but --nodes is {nodes}"
@@ -277,6 +287,9 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     }
     if arguments.global_tables {
         command += " --global-tables";
+    }
+    if arguments.arbiter {
+        command += " --arbiter";
     }
     if let Some(replicas) = replication_factor {
         command += &format!(" --replication-factor {replicas}");

@@ -14,6 +14,8 @@ pub struct Node {
     pub name: String,
     /// The address for PostgreSQL clients.
     pub pg: SocketAddr,
+    /// Whether the node serves `pg`, which an arbiter does not.
+    pub accepts_clients: bool,
     /// The address of the web UI.
     pub http: SocketAddr,
     /// The directory that holds the node's data directory and admin socket.
@@ -73,6 +75,7 @@ impl Node {
         Node {
             name,
             pg,
+            accepts_clients: true,
             http,
             folder,
             log,
