@@ -97,8 +97,8 @@ impl State {
     /// pressure.
     ///
     /// # Errors
-    /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`]. Every write passes this
-    /// check, so it also fails as [`State::check_redundancy`] does.
+    /// `53200`. A retry may succeed soon if [`State::is_reclaiming_memory`]. Every write passes
+    /// this check, so it also fails as [`State::check_redundancy`] does.
     pub fn admit(&mut self, wanted: MemoryRequest) -> SqlResult<()> {
         self.check_redundancy()?;
         self.memory_use().admit(wanted).inspect_err(|_| {

@@ -163,14 +163,13 @@ impl State {
         let now = self.now.mono;
         let soon = now + self.config.times.group.election_timeout();
         let later = now + self.config.times.leader_wait_timeout / PROPOSAL_GRACE_DIVISOR;
-        let before = self.bucket_map.ring_index();
-        if let Some(ring) = &self.ring {
-            BucketMap::refresh(&mut self.bucket_map, &ring.state);
-        }
-        let routes = self.bucket_map.clone();
         // The leaders of other replica sets are known only from the ring.
-        let others = (routes.ring_index() != before).then(|| routes.groups()).into_iter().flatten();
-        for group in [GroupId::RING, self.own_group()].into_iter().chain(others.copied()) {
+        let mut others = Vec::new();
+        if let Some(ring) = &mut self.ring {
+            BucketMap::refresh(&mut self.bucket_map, &ring.state);
+            others = std::mem::take(&mut ring.changed_leaders);
+        }
+        for group in [GroupId::RING, self.own_group()].into_iter().chain(others) {
             let leader = self.leader_of(group);
             if let Some(leader) = leader
                 && self.rpc.leaders.insert(group, leader) != Some(leader)

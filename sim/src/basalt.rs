@@ -415,8 +415,8 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
     }
 }
 
-/// Returns the name and the definition of the instance's tier. No instance knows of the others, so each
-/// tier is added to the running cluster.
+/// Returns the name and the definition of the instance's tier. No instance knows of the others, so
+/// each tier is added to the running cluster.
 fn tier(identity: &NodeConfig) -> (&'static str, TierDefinition) {
     let with_buckets = |count| TierDefinition {
         replication_factor: Some(identity.replication_factor),

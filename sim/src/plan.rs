@@ -76,8 +76,8 @@ pub const CLIENT_TIMEOUT_MS: &str = "client_timeout_ms";
 /// start, its stores and disks are verified often, and its clients stop when the faults heal.
 pub const DENSE: &str = "dense";
 
-/// The [`Plan::limits`] key for a run in which one site fails, and the clients that stay on an instance
-/// measure the outage.
+/// The [`Plan::limits`] key for a run in which one site fails, and the clients that stay on an
+/// instance measure the outage.
 pub const SITE_OUTAGE: &str = "site_outage";
 
 /// The timeouts of the instances in a run.

@@ -40,6 +40,7 @@
 
 pub mod activity;
 pub mod admin;
+pub mod bucket_owners;
 pub mod draft;
 pub mod draft_registry;
 pub mod governor;

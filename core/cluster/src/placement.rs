@@ -371,7 +371,7 @@ pub fn parse_failure_domain(text: &str) -> SqlResult<FailureDomain> {
         }
         domain.insert(key, value);
     }
-    Ok(FailureDomain(domain))
+    Ok(FailureDomain(domain.into()))
 }
 
 fn json_pairs(text: &str) -> SqlResult<Vec<(String, String)>> {
@@ -451,7 +451,7 @@ pub fn choose_ring_voters(candidates: &[VoterCandidate]) -> BTreeSet<InstanceId>
 
 /// Returns whether more than half of `voters` have one failure domain label in common.
 fn has_dominant_domain(voters: &[&VoterCandidate]) -> bool {
-    voters.iter().flat_map(|voter| &voter.failure_domain.0).any(|(key, value)| {
+    voters.iter().flat_map(|voter| voter.failure_domain.0.iter()).any(|(key, value)| {
         let sharing = voters.iter().filter(|other| other.failure_domain.0.get(key) == Some(value));
         2 * sharing.count() > voters.len()
     })

@@ -12,7 +12,6 @@
 //! See [`RingState::encode_snapshot`] for the snapshot format.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
@@ -25,12 +24,14 @@ use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
+use crate::bucket_owners::{BucketOwners, BucketRange};
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
 use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::topology::{
-    BucketRange, Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState,
-    Replicaset, ReplicasetSeed, ReplicasetState,
+    Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset,
+    ReplicasetSeed, ReplicasetState,
 };
 use crate::{parameters, tiers};
 
@@ -57,9 +58,11 @@ pub struct RingState {
     /// All instances. Expelled ones are kept, so that their IDs are not reused and their data
     /// directories cannot rejoin.
     pub instances: BTreeMap<InstanceId, Instance>,
-    /// The bucket map, keyed by tier and the first bucket of each range. A tier's ranges have no
-    /// overlaps or gaps.
-    pub buckets: BTreeMap<(String, u16), BucketRange>,
+    /// The instances that may have undelivered notifications, each with the ring index at which it
+    /// last registered as a sender.
+    pub notifiers: BTreeMap<InstanceId, LogIndex>,
+    /// The bucket map, which can lag a migration.
+    pub buckets: BucketOwners,
     /// The replica sets that store a copy of the global tables, in the order in which they got it.
     pub global_copies: Vec<GroupId>,
     /// For each source replica set, the `order` of its latest
@@ -77,6 +80,23 @@ pub struct RingState {
     pub config: BTreeMap<(String, String), String>,
     /// The cluster secret, or `None` if the cluster was bootstrapped with format version 1.
     pub secret: Option<Secret>,
+    /// Derived from `instances` and `replicasets`, and therefore not part of a snapshot.
+    pub(crate) used_names: NameFilter,
+}
+
+/// The hashes of all names and UUIDs that instances and replica sets have had. It spares a joining
+/// instance the comparison with every other one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NameFilter(BTreeSet<u64>);
+
+impl NameFilter {
+    fn insert(&mut self, name: impl AsRef<[u8]>) {
+        self.0.insert(xxh3_64(name.as_ref()));
+    }
+
+    fn may_contain(&self, name: impl AsRef<[u8]>) -> bool {
+        self.0.contains(&xxh3_64(name.as_ref()))
+    }
 }
 
 impl RingState {
@@ -153,12 +173,9 @@ impl RingState {
     /// Returns the replica set that owns a bucket according to the ring's bucket map, which can lag
     /// a migration. Returns `None` if the tier has no such bucket.
     pub fn bucket_owner(&self, tier: &str, bucket: u16) -> Option<GroupId> {
-        let (_, range) = self
-            .buckets
-            .range((tier.to_owned(), 0)..=(tier.to_owned(), bucket))
-            .next_back()
-            .filter(|((name, _), range)| name == tier && range.last >= bucket)?;
-        Some(range.owner)
+        let tier = self.tiers.get(tier)?.buckets;
+        let id = (1..=tier.count()).contains(&bucket).then(|| tier.id(bucket))?;
+        Some(self.buckets.range_of(id)?.owner)
     }
 
     /// Returns all buckets of the tier of a replica set, which are empty if it is unknown.
@@ -171,14 +188,6 @@ impl RingState {
         self.tiers.values().filter(|tier| tier.founder.is_some()).map(|tier| tier.buckets)
     }
 
-    /// Returns the ranges of bucket ids of all tiers, each with its owner.
-    pub fn bucket_ranges(&self) -> impl Iterator<Item = (RangeInclusive<BucketId>, GroupId)> {
-        self.sharded_buckets().filter_map(|(tier, first, range)| {
-            let buckets = self.tiers.get(tier)?.buckets;
-            Some((buckets.id(first)..=buckets.id(range.last), range.owner))
-        })
-    }
-
     /// Returns whether automatic rebalancing is enabled in the tier of a replica set.
     pub fn may_rebalance(&self, set: GroupId) -> bool {
         self.tier_of(set).is_some_and(|tier| self.tier_bool(parameters::MOVE_BUCKETS, &tier.name))
@@ -188,7 +197,7 @@ impl RingState {
     /// the bucket map is updated only after buckets have moved.
     pub fn owns_buckets(&self, set: GroupId) -> bool {
         self.global_copies.contains(&set)
-            || self.buckets.values().any(|range| range.owner == set)
+            || self.buckets.ranges().iter().any(|range| range.owner == set)
             || self
                 .migration_destinations
                 .values()
@@ -225,11 +234,6 @@ impl RingState {
     /// Returns the replica sets to which `source` may be migrating buckets.
     pub fn migration_destinations_of(&self, source: GroupId) -> &[GroupId] {
         self.migration_destinations.get(&source).map_or(&[], |(_, destinations)| destinations)
-    }
-
-    /// Returns the bucket ranges of all tiers as (tier, first bucket, range).
-    pub fn sharded_buckets(&self) -> impl Iterator<Item = (&str, u16, BucketRange)> {
-        self.buckets.iter().map(|((tier, first), range)| (tier.as_str(), *first, *range))
     }
 
     /// Returns a parameter's value for `tier`, falling back to the cluster-wide value and then to
@@ -306,12 +310,13 @@ impl RingState {
                 Ok(done_if(before != (*state, *weight)))
             }
             RingEntry::AddNotifier { id } => {
-                self.instance_mut(*id)?.notifies_since = Some(self.applied);
+                self.instance_mut(*id)?;
+                self.notifiers.insert(*id, self.applied);
                 Ok(Applied::Done)
             }
             RingEntry::RemoveNotifier { id, since } => {
-                let added = &mut self.instance_mut(*id)?.notifies_since;
-                Ok(done_if(added.take_if(|added| *added <= *since).is_some()))
+                let is_current = self.notifiers.get(id).is_some_and(|added| added <= since);
+                Ok(done_if(is_current && self.notifiers.remove(id).is_some()))
             }
             RingEntry::SetFailingServices { instance, plugin, services } => {
                 let key = (*instance, plugin.clone());
@@ -387,32 +392,13 @@ impl RingState {
     /// `first..=last`, and merges adjacent ranges that have the same owner. Fails with 40001 unless
     /// the range is in the tier of `owner`.
     fn set_bucket_owner(&mut self, first: u16, last: u16, owner: GroupId) -> ApplyOutcome {
-        let name = self.replicaset_mut(owner)?.tier.clone();
-        let number = |id| self.buckets_in_tier_of(owner).number(BucketId(id));
-        let numbers = number(first).zip(number(last)).filter(|(first, last)| first <= last);
-        let Some((first, last)) = numbers else {
+        self.replicaset_mut(owner)?;
+        let range = BucketRange { first: BucketId(first), last: BucketId(last), owner };
+        let tier = self.buckets_in_tier_of(owner);
+        if !tier.contains(range.first) || !tier.contains(range.last) || first > last {
             return Err(conflict(format!("invalid bucket range {first}..={last}")));
-        };
-        let old: Vec<(u16, BucketRange)> = self
-            .buckets
-            .iter()
-            .filter(|((tier, _), _)| *tier == name)
-            .map(|((_, first), range)| (*first, *range))
-            .collect();
-        let before = old.iter().map(|(from, r)| (*from, r.last.min(first - 1), r.owner));
-        let after = old.iter().map(|(from, r)| ((*from).max(last + 1), r.last, r.owner));
-        let runs = before.chain([(first, last, owner)]).chain(after);
-        let mut new: Vec<(u16, BucketRange)> = Vec::new();
-        for (first, last, owner) in runs.filter(|(first, last, _)| first <= last) {
-            match new.last_mut() {
-                Some((_, range)) if range.owner == owner => range.last = last,
-                _ => new.push((first, BucketRange { last, owner })),
-            }
         }
-        let is_new = old != new;
-        self.buckets.retain(|(tier, _), _| *tier != name);
-        self.buckets.extend(new.into_iter().map(|(first, range)| ((name.clone(), first), range)));
-        Ok(done_if(is_new))
+        Ok(done_if(self.buckets.assign(range)))
     }
 
     /// Lists `set` as storing a copy of the global tables. A delayed duplicate of the entry can list
@@ -454,7 +440,8 @@ impl RingState {
         if seed.id < self.next_group_id() || seed.id == GroupId::RING {
             return Err(conflict(format!("replica set id {} is taken", seed.id)));
         }
-        if self.replicaset_by_name(&seed.name).is_some() {
+        if self.used_names.may_contain(&seed.name) && self.replicaset_by_name(&seed.name).is_some()
+        {
             return Err(conflict(format!("replica set \"{}\" already exists", seed.name)));
         }
         let Some(tier) = self.tiers.get_mut(&seed.tier) else {
@@ -463,6 +450,7 @@ impl RingState {
         if tier.is_default && tier.founder.is_none() {
             tiers::assign_buckets(tier, seed.id, &mut self.buckets);
         }
+        self.used_names.insert(&seed.name);
         self.replicasets.insert(seed.id, Replicaset::new(seed.clone()));
         Ok(Applied::Done)
     }
@@ -473,7 +461,9 @@ impl RingState {
         }
         let duplicate =
             |i: &&Instance| i.uuid == seed.uuid || (i.is_member() && i.name == seed.name);
-        if let Some(duplicate) = self.instances.values().find(duplicate) {
+        if (self.used_names.may_contain(seed.uuid) || self.used_names.may_contain(&seed.name))
+            && let Some(duplicate) = self.instances.values().find(duplicate)
+        {
             return Err(conflict(format!(
                 "instance {} ({}) already exists",
                 duplicate.name, duplicate.uuid
@@ -495,7 +485,14 @@ impl RingState {
         set.founder.get_or_insert(seed.id);
         set.instances.push(seed.id);
         let tier = set.tier.clone();
-        self.instances.insert(seed.id, Instance::new(seed.clone(), tier, at));
+        let mut instance = Instance::new(seed.clone(), tier, at);
+        let mut domains = self.instances.values().rev().map(|other| &other.failure_domain);
+        if let Some(equal) = domains.find(|other| **other == seed.failure_domain) {
+            instance.failure_domain = equal.clone();
+        }
+        self.used_names.insert(seed.uuid);
+        self.used_names.insert(&seed.name);
+        self.instances.insert(seed.id, instance);
         Ok(Applied::Done)
     }
 
@@ -568,7 +565,10 @@ impl RingState {
                         "instance {name} is the last instance of a replica set that owns buckets"
                     ),
                 )
-                .with_hint("Add another instance to the replica set first."));
+                .with_hint(match online {
+                    true => "Add another instance to the replica set first.",
+                    false => "Start it with its data directory. If that is lost, restore a backup into a new cluster.",
+                }));
             }
             self.replicaset_mut(set)?.weight = 0;
             return Ok(Applied::NoChange(format!(
@@ -581,7 +581,10 @@ impl RingState {
                     "Stop it and wait until `basalt status` shows it Offline, or use --force.",
                 ));
         }
-        if !force && self.owns_buckets(set) && self.has_lost_quorum(set) {
+        // A witness keeps a replica that has missed commits from being elected.
+        let lacks_successor = self.arbiter_of(set).is_some()
+            && self.replicasets.get(&set).is_some_and(|set| set.current_master == Some(id));
+        if !force && self.owns_buckets(set) && (self.has_lost_quorum(set) || lacks_successor) {
             let message = format!(
                 "the replica set of instance {name} has lost its quorum and cannot change its membership"
             );
@@ -842,6 +845,7 @@ impl RingState {
         self.tiers.write(&mut w);
         self.replicasets.write(&mut w);
         self.instances.write(&mut w);
+        self.notifiers.write(&mut w);
         self.buckets.write(&mut w);
         self.global_copies.write(&mut w);
         self.catalog.write(&mut w);
@@ -886,10 +890,12 @@ impl RingState {
             tiers: Wire::read(&mut r)?,
             replicasets: Wire::read(&mut r)?,
             instances: Wire::read(&mut r)?,
+            notifiers: Wire::read(&mut r)?,
             buckets: Wire::read(&mut r)?,
             global_copies: Wire::read(&mut r)?,
             migration_destinations: BTreeMap::new(),
             failing_services: BTreeMap::new(),
+            used_names: NameFilter::default(),
             catalog: Wire::read(&mut r)?,
             drafts: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
@@ -916,13 +922,18 @@ impl RingState {
             state.failing_services = Wire::read(&mut r)?;
         }
         r.finish()?;
+        state.replicasets.values().for_each(|set| state.used_names.insert(&set.name));
+        for instance in state.instances.values() {
+            state.used_names.insert(instance.uuid);
+            state.used_names.insert(&instance.name);
+        }
         Ok(state)
     }
 
     /// Returns a hash of the whole state, which is equal on all replicas that have applied the same
     /// entries.
     pub fn hash(&self) -> u64 {
-        xxhash_rust::xxh3::xxh3_64(&self.encode_snapshot())
+        xxh3_64(&self.encode_snapshot())
     }
 }
 

@@ -34,7 +34,7 @@ pub struct Bootstrap {
     pub cluster_uuid: Uuid,
     pub cluster_name: String,
     pub version: FormatVersion,
-    /// The tiers to create. That of `replicaset` becomes the default one.
+    /// The tiers to create. The tier of `replicaset` becomes the default tier.
     pub tiers: TierDefinitions,
     pub replicaset: ReplicasetSeed,
     pub instance: InstanceSeed,
@@ -48,7 +48,8 @@ pub struct Bootstrap {
 pub enum RingEntry {
     /// Creates the cluster. Clusters created with format version 1 have no secret.
     Bootstrap(Box<Bootstrap>, Option<Secret>),
-    /// Adds the tiers that the cluster lacks. Rejected if a definition contradicts an existing tier.
+    /// Adds the tiers that the cluster lacks. Rejected if a definition contradicts an existing
+    /// tier.
     DefineTiers(TierDefinitions),
     /// Gives all buckets of its tier to a replica set, unless they have an owner.
     AssignBuckets {
@@ -59,7 +60,8 @@ pub enum RingEntry {
         set: GroupId,
         arbiter: Option<InstanceId>,
     },
-    /// Records that these transactions have committed, whatever their primary participants remember.
+    /// Records that these transactions have committed, even if their primary participants have lost
+    /// the decision.
     RecoverCommits(Vec<TransactionId>),
     AddReplicaset(ReplicasetSeed),
     /// Adds an instance to the existing replica set that placement chose for it.

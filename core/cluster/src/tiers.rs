@@ -9,7 +9,7 @@ use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TierBuckets, wire_stru
 use basalt_catalog::tier::{DEFAULT_BUCKET_COUNT, Tier};
 use serde::{Deserialize, Serialize};
 
-use crate::topology::BucketRange;
+use crate::bucket_owners::{BucketOwners, BucketRange};
 
 /// The maximum replication factor.
 pub const REPLICATION_FACTOR_MAX: u8 = 31;
@@ -19,15 +19,15 @@ const TIERS_MAX: usize = 64;
 /// The keys under `cluster.tier.NAME` in the configuration. An omitted key has its default in a new
 /// tier, and matches any value of an existing one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "the settings of a tier, such as {arbiter: true}")]
 pub struct TierDefinition {
-    /// Defaults to that of the default tier, or to 1 for a tier without buckets.
+    /// Defaults to the replication factor of the default tier, or to 1 for a tier without buckets.
     pub replication_factor: Option<u8>,
     /// Defaults to 3,000, or to 0 for arbiters. A tier with 0 buckets stores no rows.
     pub bucket_count: Option<u16>,
-    /// Whether the instances may vote in the ring, which they may by default.
+    /// Whether the instances may vote in the ring. Defaults to true.
     pub can_vote: Option<bool>,
-    /// Whether the instances are witnesses for other tiers, which they are not by default.
+    /// Whether the instances are witnesses for other tiers. Defaults to false.
     pub arbiter: Option<bool>,
 }
 
@@ -54,10 +54,13 @@ impl TierDefinition {
             return reject(&format!(
                 "needs a replication_factor from 1 to {REPLICATION_FACTOR_MAX}"
             ));
-        } else if is_arbiter && (count > 0 || replication_factor > 1) {
+        } else if is_arbiter && !is_default && (count > 0 || replication_factor > 1) {
             return reject("is for arbiters, so it needs bucket_count 0 and replication_factor 1");
-        } else if is_default && (count == 0 || !can_vote) {
-            return reject("must have buckets and can_vote, because the first instance is in it");
+        } else if is_default && (count == 0 || !can_vote || is_arbiter) {
+            return reject(
+                "must have buckets and be able to vote, because this is the first instance of a \
+                 new cluster; to join an existing cluster, use --peer",
+            );
         } else if tiers.len() >= TIERS_MAX {
             return reject(&format!("exceeds the maximum of {TIERS_MAX} tiers"));
         }
@@ -132,8 +135,8 @@ pub fn define(
     Ok(std::mem::replace(tiers, all).len() < tiers.len())
 }
 
-/// Returns the tiers of a new cluster whose first instance is in the tier `default`, which need not be
-/// among `definitions`.
+/// Returns the tiers of a new cluster whose first instance is in the tier `default`, which need not
+/// be among `definitions`.
 ///
 /// # Errors
 /// `22023` if a definition is invalid.
@@ -149,15 +152,10 @@ pub fn bootstrap(
 }
 
 /// Makes `founder` the owner of all buckets of `tier` in the bucket map `buckets`.
-pub(crate) fn assign_buckets(
-    tier: &mut Tier,
-    founder: GroupId,
-    buckets: &mut BTreeMap<(String, u16), BucketRange>,
-) {
+pub(crate) fn assign_buckets(tier: &mut Tier, founder: GroupId, buckets: &mut BucketOwners) {
     assert!(tier.founder.is_none(), "the buckets of tier {} are assigned twice", tier.name);
     tier.founder = Some(founder);
-    buckets
-        .insert((tier.name.clone(), 1), BucketRange { last: tier.buckets.count(), owner: founder });
+    buckets.assign(BucketRange::whole(tier.buckets, founder));
 }
 
 fn invalid(message: String) -> SqlError {

@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct, wire_tags};
+use basalt_base::{GroupId, InstanceId, TransactionId, Wire, wire_struct, wire_tags};
 use basalt_runtime::Wall;
 use uuid::Uuid;
 
@@ -154,9 +155,9 @@ impl fmt::Display for IncarnationState {
 }
 
 /// The labels that describe an instance's physical location, such as `DC=msk RACK=7`. Keys are
-/// uppercase.
+/// uppercase. The instances of a ring share equal labels to save memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FailureDomain(pub BTreeMap<String, String>);
+pub struct FailureDomain(pub Arc<BTreeMap<String, String>>);
 
 impl FailureDomain {
     /// Returns whether two failure domains have the same value for any key, so that their instances
@@ -207,9 +208,6 @@ pub struct Instance {
     /// `expel`.
     pub target_reason: String,
     pub target_changed: Wall,
-    /// The ring index at which the instance last registered as a sender of notifications, unless it
-    /// has delivered them all and withdrawn.
-    pub notifies_since: Option<LogIndex>,
 }
 
 impl Instance {
@@ -229,7 +227,6 @@ impl Instance {
             target: offline,
             target_reason: "join".into(),
             target_changed: at,
-            notifies_since: None,
         }
     }
 
@@ -249,21 +246,12 @@ impl Instance {
     }
 }
 
-/// A contiguous range of buckets, numbered within their tier, and its owner. The first bucket is part of the key under which the
-/// range is stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BucketRange {
-    /// The last bucket of the range, inclusive.
-    pub last: u16,
-    pub owner: GroupId,
-}
-
 impl Wire for FailureDomain {
     fn write(&self, w: &mut Writer) {
-        self.0.write(w);
+        self.0.as_ref().write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        Ok(FailureDomain(Wire::read(r)?))
+        Ok(FailureDomain(Arc::new(Wire::read(r)?)))
     }
 }
 
@@ -310,6 +298,4 @@ wire_struct!(Instance {
     target,
     target_reason,
     target_changed,
-    notifies_since,
 });
-wire_struct!(BucketRange { last, owner });

@@ -40,6 +40,8 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
         }
         if cursor.consume_keyword("DISTRIBUTED") {
             ddl.distribution = Some(distributed(cursor)?);
+        } else if cursor.peek_keywords_at(0, &["IN", "TIER"]) {
+            return Err(cursor.unexpected().with_hint("IN TIER must follow DISTRIBUTED BY (…)."));
         }
     }
     ddl.options = options(cursor)?;

@@ -69,8 +69,8 @@ canaries! {
     WitnessBeforeReplica => "answers liveness",
     /// In a degraded group, a witness gets entries before they are durable on the leader.
     WitnessBeforeSync => "answers liveness",
-    /// A witness campaigns like any other voter.
-    WitnessCampaigns => "answers liveness",
+    /// A recovery continues from the survivor with the shortest log.
+    RecoverShortestLog => "raft",
     /// Every replica set of a new tier starts with all of its buckets.
     EverySetFoundsTier => "ownership",
     /// A lease lasts for two election timeouts.

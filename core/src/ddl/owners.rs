@@ -30,7 +30,7 @@ use crate::state::InstanceHandle;
 use crate::txn::table_admission::lock_timeout;
 use crate::wait::{self, unless_interrupted};
 
-/// The replica sets that the rows of some tables can be on.
+/// The replica sets that can store rows of a given set of tables.
 #[derive(Default)]
 pub struct Placement {
     /// Whether these include all replica sets with a copy of the global tables.

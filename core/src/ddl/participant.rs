@@ -63,6 +63,9 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
 
 impl State {
     fn attempt_draft_request(&mut self, request: &DraftRequest) -> SqlResult<DraftStatus> {
+        if !matches!(request, DraftRequest::WaitForSchema { .. } | DraftRequest::Lock { .. }) {
+            self.check_redundancy()?;
+        }
         let mut status = DraftStatus::default();
         status.is_ready = match request {
             DraftRequest::WaitForSchema { version } => {

@@ -53,7 +53,7 @@ impl State {
             members.filter(|member| is_candidate(member.id)).collect();
         let offset = policy.backend_pid.cast_unsigned() as usize % members.len().max(1);
         members.rotate_left(offset);
-        let labels = ring.instances.get(&own_id).map(|own| &own.failure_domain.0);
+        let labels = ring.instances.get(&own_id).map(|own| &*own.failure_domain.0);
         let shared_labels = |member: &Instance| {
             let theirs = &member.failure_domain.0;
             labels.into_iter().flatten().filter(|(key, own)| theirs.get(*key) == Some(own)).count()

@@ -27,7 +27,8 @@ pub async fn handle_join(instance: InstanceHandle, from: PeerAddr, join: Join) {
             return;
         }
     }
-    // Go round the addresses, so that an instance that keeps retrying cannot starve the others.
+    // Serve the addresses round-robin, so that an instance that keeps retrying cannot starve the
+    // others.
     loop {
         let waiting = std::mem::take(&mut instance.borrow_mut().membership.waiting_joins);
         if waiting.is_empty() {
@@ -141,7 +142,9 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
         replaces: join.replaces,
         tier: join.tier,
         tiers: join.tiers,
-        failure_domain: FailureDomain(join.failure_domain.into_iter().collect()),
+        failure_domain: FailureDomain(std::sync::Arc::new(
+            join.failure_domain.into_iter().collect(),
+        )),
         instance_name: join.name,
         replicaset_name: join.replicaset,
         endpoints: Endpoints { peer: join.address, pg: join.pg_address, http: join.http_address },

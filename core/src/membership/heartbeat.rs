@@ -143,8 +143,8 @@ impl State {
         lagging.any(|id| membership.learners.contains(&id) && !is_offline(id))
     }
 
-    /// Returns the addresses at which the ring's leader, or an instance that knows it, is most likely
-    /// found. Their number is bounded, because all instances use them during an election.
+    /// Returns the addresses at which the ring's leader, or an instance that knows it, is most
+    /// likely found. Their number is bounded, because all instances use them during an election.
     fn known_addresses(&self) -> BTreeSet<PeerAddr> {
         let voters = self.ring.iter().flat_map(|ring| &ring.group.membership().voters);
         let mut all: BTreeSet<PeerAddr> = voters.filter_map(|id| self.address_of(*id)).collect();
@@ -161,7 +161,8 @@ impl State {
 }
 
 /// Returns whether this instance leads `group` and can make progress. A stalled leader does not
-/// report itself as the leader, because the governor would keep sending it requests.
+/// report itself as the leader, because the governor would keep sending it requests. The exception
+/// is one that waits for a second replica on purpose, since it still serves reads.
 fn is_active_leader(group: &Group) -> bool {
-    group.is_leader() && !group.is_stalled()
+    group.is_leader() && (!group.is_stalled() || group.refuses_writes())
 }

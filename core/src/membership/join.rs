@@ -89,7 +89,9 @@ pub async fn join(
                 JoinReply::Redirect(leader) => {
                     let reason = match &leader {
                         Some(leader) => format!("redirects to {leader}"),
-                        None => "belongs to a cluster without a majority".to_owned(),
+                        None => "belongs to a cluster without a majority (see `basalt recover` if \
+                                 the data of its other instances is lost)"
+                            .to_owned(),
                     };
                     progress.0.insert(address.clone(), reason);
                     redirect = leader;

@@ -142,8 +142,8 @@ async fn start_recovered(
     Ok(())
 }
 
-/// Starts a witness in each of `groups`, which the WAL has besides the instance's own. Returns their
-/// hard states.
+/// Starts a witness in each of `groups`, which the WAL has besides the instance's own. Returns
+/// their hard states.
 async fn start_witnesses(
     instance: &InstanceHandle,
     identity: &Identity,

@@ -86,7 +86,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
             name: identity.name.clone(),
             uuid: identity.uuid,
             replicaset: identity.group,
-            failure_domain: FailureDomain(state.config.failure_domain.clone()),
+            failure_domain: FailureDomain(state.config.failure_domain.clone().into()),
             endpoints: endpoints(&state.config),
             version: env!("CARGO_PKG_VERSION").into(),
             format_version: FORMAT_VERSION,
@@ -117,7 +117,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     // Without a configured failure domain, keep the recorded one.
     let failure_domain = match &state.config.failure_domain {
         configured if configured.is_empty() => own.failure_domain.clone(),
-        configured => FailureDomain(configured.clone()),
+        configured => FailureDomain(configured.clone().into()),
     };
     let has_new_tiers = match has_new_tiers(&state.config, &ring.state, &own.tier) {
         Ok(has_new_tiers) => has_new_tiers,
@@ -164,8 +164,8 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     });
 }
 
-/// Returns whether `config` defines a tier that `ring` lacks. `actual` is the tier that the instance
-/// joined.
+/// Returns whether `config` defines a tier that `ring` lacks. `actual` is the tier that the
+/// instance joined.
 ///
 /// # Errors
 /// A message for the operator if the configuration contradicts the cluster.

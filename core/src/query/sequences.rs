@@ -103,6 +103,7 @@ impl CallContext<'_> {
     /// Returns the local shard's definition of a sequence. Fails with a retryable error if the
     /// shard does not own the sequence or has a different version of it.
     fn local_sequence<'s>(&self, state: &'s State, table: &TableDef) -> SqlResult<SequenceRef<'s>> {
+        state.check_redundancy()?;
         let shard = state
             .shard
             .as_ref()

@@ -43,8 +43,8 @@ pub struct InstanceFacts {
     pub buckets: Vec<BucketId>,
     /// The name of a stored table that lacks a change that the catalog has, if there is one.
     pub outdated_table: Option<String>,
-    /// The distributed transactions that are prepared as of the applied index or later, each with its
-    /// primary participant.
+    /// The distributed transactions that are prepared as of the applied index or later, each with
+    /// its primary participant.
     pub prepared: BTreeMap<TransactionId, GroupId>,
     /// The latest distributed transactions that the replica set knows to have committed.
     pub commits: RecentCommits,

@@ -96,7 +96,8 @@ impl RecoveryPlan {
             let others = survey.values().filter_map(|facts| facts.commits.get(&request.group));
             let committed = others.clone().chain(own.commits.values()).flatten();
             self.commits.extend(committed.filter(|id| prepared.contains(id)));
-            // The survivor's history may have dropped the older half, which it has in another order.
+            // The survivor's history may have dropped the older half, which it has in another
+            // order.
             let newest = others.flat_map(|history| history.iter().rev().take(HISTORY_MAX / 2));
             let known: BTreeSet<_> =
                 own.commits.values().flatten().chain(own.prepared.keys()).collect();
@@ -214,6 +215,9 @@ fn replicas(survey: &Survey, group: GroupId) -> impl Iterator<Item = (InstanceId
 
 /// Returns the surviving replica of `group` with the most up-to-date log.
 fn best_replica(survey: &Survey, group: GroupId) -> Option<(InstanceId, &ReplicaFacts)> {
+    if basalt_runtime::canary!(RecoverShortestLog) {
+        return replicas(survey, group).min_by_key(|(_, replica)| replica.end);
+    }
     replicas(survey, group).max_by_key(|(_, replica)| replica.end)
 }
 

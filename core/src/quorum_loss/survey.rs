@@ -51,8 +51,8 @@ impl State {
         let mut outdated = outdated.filter_map(|stored| {
             catalog.by_id(stored.id).filter(|table| table.version > shard_schema)
         });
-        let owners = metadata.bucket_ranges().flat_map(|(range, owner)| {
-            (range.start().0..=range.end().0).map(move |bucket| (BucketId(bucket), owner))
+        let owners = metadata.buckets.ranges().iter().flat_map(|range| {
+            (range.first.0..=range.last.0).map(|bucket| (BucketId(bucket), range.owner))
         });
         let all = metadata.buckets_in_tier_of(shard.group.id()).ids();
         Ok(InstanceFacts {

@@ -5,14 +5,13 @@ use std::rc::Rc;
 
 use basalt_base::{BucketId, GroupId, LogIndex, TierBuckets};
 use basalt_cluster::RingState;
+use basalt_cluster::bucket_owners::BucketOwners;
 
 /// The replica set that owns each bucket, according to the local ring replica. It may lag behind a
 /// migration.
 #[derive(Clone, Debug)]
 pub struct BucketMap {
-    /// The owner of each bucket range, keyed by the range's last bucket. The ranges of each tier
-    /// are contiguous.
-    ranges: BTreeMap<u16, GroupId>,
+    ranges: BucketOwners,
     /// The replica sets that store the global tables, oldest copy first. Never empty.
     global: Vec<GroupId>,
     groups: BTreeSet<GroupId>,
@@ -38,31 +37,32 @@ impl BucketMap {
         }
         let map = Rc::make_mut(map);
         map.ring_index = ring.applied;
-        let ranges = || ring.bucket_ranges().map(|(range, owner)| (range.end().0, owner));
         // Most ring entries change no bucket.
-        let is_unchanged = map.global == ring.global_copies
-            && ranges().count() == map.ranges.len()
-            && ranges().all(|(last, owner)| map.ranges.get(&last) == Some(&owner));
+        let is_unchanged = map.global == ring.global_copies && map.ranges == ring.buckets;
         if is_unchanged || ring.global_copies.is_empty() {
             return;
         }
-        (map.ranges, map.global) = (ranges().collect(), ring.global_copies.clone());
-        map.groups = map.ranges.values().chain(&map.global).copied().collect();
-        map.tiers = ring.assigned_buckets().map(|tier| (tier, BTreeSet::new())).collect();
-        for group in &map.groups {
-            if let Some(groups) = map.tiers.get_mut(&ring.buckets_in_tier_of(*group)) {
-                groups.insert(*group);
+        (map.ranges, map.global) = (ring.buckets.clone(), ring.global_copies.clone());
+        let owners = map.ranges.ranges().iter().map(|range| range.owner);
+        let groups: BTreeSet<GroupId> = owners.chain(map.global.iter().copied()).collect();
+        for group in groups.symmetric_difference(&map.groups) {
+            if let Some(of_tier) = map.tiers.get_mut(&ring.buckets_in_tier_of(*group))
+                && !of_tier.remove(group)
+            {
+                of_tier.insert(*group);
             }
         }
+        for tier in ring.assigned_buckets() {
+            let of_tier = groups.iter().filter(|group| ring.buckets_in_tier_of(**group) == tier);
+            map.tiers.entry(tier).or_insert_with(|| of_tier.copied().collect());
+        }
+        map.groups = groups;
     }
 
     /// Returns the owner of `bucket`. For the global tables, this is the replica set with the oldest
     /// copy, from which new copies are made.
     pub fn owner(&self, bucket: BucketId) -> GroupId {
-        if bucket == BucketId::GLOBAL {
-            return self.global[0];
-        }
-        self.ranges.range(bucket.0..).next().map_or(GroupId::FIRST, |(_, owner)| *owner)
+        self.owners(bucket)[0]
     }
 
     /// Returns the replica sets that a write to `bucket` must reach.
@@ -70,15 +70,13 @@ impl BucketMap {
         if bucket == BucketId::GLOBAL {
             return &self.global;
         }
-        let range = self.ranges.range(bucket.0..).next();
-        range.map_or(&[GroupId::FIRST], |(_, owner)| std::slice::from_ref(owner))
+        let range = self.ranges.range_of(bucket);
+        range.map_or(&[GroupId::FIRST], |range| std::slice::from_ref(&range.owner))
     }
 
     /// Returns the last bucket and the owner of each range of `tier`, in order.
     pub fn ranges(&self, tier: TierBuckets) -> impl Iterator<Item = (BucketId, GroupId)> {
-        let ranges = self.ranges.range(tier.first().0..);
-        let ranges = ranges.map(|(last, owner)| (BucketId(*last), *owner));
-        ranges.take_while(move |(last, _)| tier.contains(*last))
+        self.ranges.ranges_in(tier).iter().map(|range| (range.last, range.owner))
     }
 
     /// Returns the tiers whose buckets are assigned.
@@ -86,8 +84,8 @@ impl BucketMap {
         self.tiers.keys().copied()
     }
 
-    /// Returns the replica sets of `tier` that own buckets or global tables. If the map is too old to
-    /// have the tier, returns those of all tiers, which reject the request.
+    /// Returns the replica sets of `tier` that own buckets or global tables. If the map is too old
+    /// to have the tier, returns those of all tiers, which reject the request.
     pub fn groups_in(&self, tier: TierBuckets) -> &BTreeSet<GroupId> {
         self.tiers.get(&tier).unwrap_or(&self.groups)
     }
@@ -119,10 +117,9 @@ impl BucketMap {
 
     /// Returns the number of buckets of `tier` that each of their owners has.
     pub fn bucket_counts(&self, tier: TierBuckets) -> BTreeMap<GroupId, usize> {
-        let (mut counts, mut before) = (BTreeMap::new(), tier.id(0));
-        for (last, owner) in self.ranges(tier) {
-            *counts.entry(owner).or_default() += usize::from(last.0 - before.0);
-            before = last;
+        let mut counts = BTreeMap::new();
+        for range in self.ranges.ranges_in(tier) {
+            *counts.entry(range.owner).or_default() += usize::from(range.count());
         }
         counts
     }
@@ -137,13 +134,24 @@ impl BucketMap {
 
 #[cfg(test)]
 mod tests {
+    use basalt_cluster::bucket_owners::BucketRange;
+
     use super::*;
+
+    /// Returns ranges of ten buckets each, with the given owners.
+    fn tens(owners: [GroupId; 3]) -> BucketOwners {
+        let mut all = BucketOwners::default();
+        for (last, owner) in [10, 20, 30].into_iter().zip(owners) {
+            all.assign(BucketRange { first: BucketId(last - 9), last: BucketId(last), owner });
+        }
+        all
+    }
 
     #[test]
     fn ranges_map_buckets_to_owners() {
         let (second, ring_index) = (GroupId(2), LogIndex(0));
         let (first, tier) = (GroupId::FIRST, TierBuckets::of_default_tier(30));
-        let ranges = BTreeMap::from([(10, first), (20, second), (30, first)]);
+        let ranges = tens([first, second, first]);
         let map = BucketMap {
             ranges,
             global: vec![first],
@@ -156,7 +164,7 @@ mod tests {
         assert_eq!(map.bucket_counts(tier), [(first, 20), (second, 10)].into());
         assert_eq!((map.sole_owner(), BucketMap::default().sole_owner()), (None, Some(first)));
         let later = BucketMap { ring_index: LogIndex(9), ..map.clone() };
-        let swapped = BTreeMap::from([(10, second), (20, first), (30, first)]);
+        let swapped = tens([second, first, first]);
         let swapped = BucketMap { ranges: swapped, ..map.clone() };
         assert_eq!(swapped.bucket_counts(tier), map.bucket_counts(tier));
         assert!(map.has_same_owners(&later, tier) && !map.has_same_owners(&swapped, tier));

@@ -1,8 +1,8 @@
-//! The first ownership of a tier's buckets.
+//! The initial assignment of a tier's buckets.
 //!
-//! The ring chooses one replica set per tier, its *founder*. That replica set's log is authoritative
-//! for its buckets as any other's is, so its leader repeats the decision there. Until then, requests
-//! for the buckets are retried as they are during a handover.
+//! The ring chooses one replica set per tier, its *founder*. That replica set's log is
+//! authoritative for its buckets as any other's is, so its leader repeats the decision there. Until
+//! then, requests for the buckets are retried as they are during a handover.
 
 use basalt_base::TierBuckets;
 use basalt_shard::txn::ledger::BucketChange;

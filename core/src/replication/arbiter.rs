@@ -1,7 +1,7 @@
 //! An arbiter's work for its [witnesses](super::witness): starting them, passing their messages and
 //! persisting their logs. Also the leader's rule for writes that only a witness would confirm.
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_cluster::parameters::DEGRADED_WRITES;
 use basalt_cluster::topology::InstanceState;
 use basalt_consensus::group::Group;
@@ -33,7 +33,7 @@ impl State {
         if !self.witnesses.contains_key(&group) {
             self.start_witness(group);
         }
-        // The leader has done this already, but no user data may reach this disk in any case.
+        // The leader strips commands too. Repeating it guarantees that no rows reach this disk.
         message.strip_commands();
         if let Some(witness) = self.witnesses.get_mut(&group) {
             witness.group.step(self.now.mono, message);
@@ -86,8 +86,8 @@ impl State {
         has_progressed
     }
 
-    /// Compacts the logs of the witnesses, and removes those of expelled replica sets. `pinning_wal`
-    /// has the groups whose old entries prevent truncating the WAL.
+    /// Compacts the logs of the witnesses, and removes those of expelled replica sets.
+    /// `pinning_wal` has the groups whose old entries prevent truncating the WAL.
     pub fn maintain_witnesses(&mut self, pinning_wal: &[GroupId]) {
         for (group, witness) in &mut self.witnesses {
             if let Some(meta) = witness.compact(pinning_wal) {
@@ -102,10 +102,11 @@ impl State {
     /// Passes the parameter `degraded_writes` to this instance's replica, if it has a witness.
     pub fn sync_degraded_writes(&mut self) {
         let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };
-        let set = ring.state.replicasets.get(&shard.group.id());
-        let set = set.filter(|set| set.arbiter.is_some());
+        // A witness can still vote after the ring has expelled its arbiter.
+        let has_witness = shard.group.membership().members().any(InstanceId::is_witness);
+        let tier = ring.state.tier_of(shard.group.id()).filter(|_| has_witness);
         shard.group.allows_degraded_writes =
-            set.is_none_or(|set| ring.state.tier_bool(DEGRADED_WRITES, &set.tier));
+            tier.is_none_or(|tier| ring.state.tier_bool(DEGRADED_WRITES, &tier.name));
     }
 
     /// Checks that this replica set may accept a write.
@@ -114,7 +115,7 @@ impl State {
     /// `25006` if it is degraded and `degraded_writes` is off.
     pub fn check_redundancy(&self) -> SqlResult<()> {
         let group = self.shard.as_ref().map(|shard| &shard.group);
-        if !group.is_some_and(|group| group.is_degraded() && !group.allows_degraded_writes) {
+        if !group.is_some_and(Group::refuses_writes) {
             return Ok(());
         }
         let message = "cannot write to a degraded replica set while degraded_writes is off";

@@ -19,7 +19,8 @@ use bytes::Bytes;
 /// The index of every group's implicit initial snapshot.
 pub const ORIGIN: LogIndex = LogIndex(1);
 
-/// Returns the initial snapshot of a group, which has an empty state and `founder` as its only voter.
+/// Returns the initial snapshot of a group, which has an empty state and `founder` as its only
+/// voter.
 pub fn origin(founder: InstanceId) -> SnapshotMeta {
     SnapshotMeta { index: ORIGIN, term: Term(1), membership: Membership::single(founder) }
 }

@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{LogIndex, Term};
+use basalt_base::{GroupId, LogIndex, Term};
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
@@ -69,11 +69,14 @@ pub struct RingReplica {
     /// The tasks waiting for `applied` to reach an index.
     readers: BTreeMap<(LogIndex, u64), Resolver<()>>,
     next_reader: u64,
+    /// The replica sets whose recorded leader may have changed since this was last emptied.
+    pub changed_leaders: Vec<GroupId>,
 }
 
 impl RingReplica {
     pub fn new(group: Group, state: RingState, applied: LogIndex) -> RingReplica {
         RingReplica {
+            changed_leaders: state.replicasets.keys().copied().collect(),
             group,
             state,
             applied,
@@ -145,7 +148,12 @@ impl RingReplica {
             },
             EntryKind::Normal if entry.data.is_empty() => Ok(Applied::Done),
             EntryKind::Normal => match RingEntry::decode(entry.data.clone()) {
-                Ok(decoded) => self.state.apply(entry.index, &decoded),
+                Ok(decoded) => {
+                    if let RingEntry::SetReplicasetMaster { id, .. } = decoded {
+                        self.changed_leaders.push(id);
+                    }
+                    self.state.apply(entry.index, &decoded)
+                }
                 Err(error) => {
                     let index = entry.index;
                     return Err(format!("entry {index} of the ring cannot be read: {error}"));
@@ -163,6 +171,7 @@ impl RingReplica {
 
     /// Replaces the state with that of a snapshot taken at `index`.
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
+        self.changed_leaders = state.replicasets.keys().copied().collect();
         self.state = state;
         self.advance_applied(index);
         self.proposers.snapshot_installed(index);

@@ -1,8 +1,8 @@
 //! The witnesses that an arbiter hosts for the replica sets of other tiers.
 //!
 //! A witness is a Raft voter whose log has the index and term of each entry, and the membership
-//! changes, but no commands. It shares the instance's WAL. Its snapshot is only a mark in that WAL, and
-//! it needs no timer, because it never campaigns.
+//! changes, but no commands. It shares the instance's WAL. Its snapshot is only a mark in that WAL,
+//! and it needs no timer, because it never campaigns.
 
 use basalt_base::{GroupId, LogIndex, Term};
 use basalt_consensus::group::Group;
@@ -34,8 +34,8 @@ impl Witness {
         self.applied = (entry.index, entry.term);
     }
 
-    /// Discards the applied entries if there are many, or if the group is among `pinning_wal`. Returns
-    /// the snapshot that replaces them, which the caller must mark in the WAL.
+    /// Discards the applied entries if there are many, or if the group is among `pinning_wal`.
+    /// Returns the snapshot that replaces them, which the caller must mark in the WAL.
     pub fn compact(&mut self, pinning_wal: &[GroupId]) -> Option<SnapshotMeta> {
         let (index, term) = self.applied;
         let entries = index.0 - self.group.node().snapshot().index.0;

@@ -25,7 +25,7 @@ impl AddressBook {
         self.addresses.values()
     }
 
-    /// Records that `id` is at `address`, and forgets what was known of either.
+    /// Records that `id` is at `address`, and removes any earlier mapping of either.
     pub fn insert(&mut self, id: InstanceId, address: PeerAddr) {
         if let Some(previous) = self.addresses.remove(&id) {
             self.instances.remove(&previous);

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
-use basalt_cluster::topology::Instance;
 use basalt_runtime::Mono;
 use basalt_session::{Channels, Interrupt, Notification};
 
@@ -178,7 +177,7 @@ impl State {
 
     /// Returns the index of the ring entry that made this instance a notifier, if it is one.
     fn notifies_since(&self) -> Option<LogIndex> {
-        self.ring.as_ref()?.state.instances.get(&self.instance_id())?.notifies_since
+        self.ring.as_ref()?.state.notifiers.get(&self.instance_id()).copied()
     }
 
     /// Returns whether no notification or loss report is pending or can become pending.
@@ -231,10 +230,13 @@ impl State {
             }
             delivery.newest_peer = id;
         }
-        let is_lost = |peer: &&Instance| peer.notifies_since.is_some() && !peer.is_online();
-        delivery.offline_notifiers.retain(|id, _| instances.get(id).filter(is_lost).is_some());
-        for peer in instances.values().filter(is_lost).filter(|peer| peer.id != own_id) {
-            delivery.offline_notifiers.entry(peer.id).or_insert(grace_end);
+        let notifiers = &ring.state.notifiers;
+        let is_lost = |id: &&InstanceId| {
+            notifiers.contains_key(id) && instances.get(id).is_some_and(|peer| !peer.is_online())
+        };
+        delivery.offline_notifiers.retain(|id, _| is_lost(&id));
+        for id in notifiers.keys().filter(is_lost).filter(|id| **id != own_id) {
+            delivery.offline_notifiers.entry(*id).or_insert(grace_end);
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A link can fail in one direction only, or between two instances that a third can still reach.
 //! Raft may or may not elect a leader around such a failure, but clients of the affected instance
-//! would wait for as long as it lasts. Each instance therefore probes the links that it uses, and asks
-//! others for help with those that do not work:
+//! would wait for as long as it lasts. Each instance therefore probes the links that it uses, and
+//! asks others for help with those that do not work:
 //!
 //! ```text
 //!     n1 ◄────► n2      n3 tells n2 "I suspect n1", and n2 answers "I reach n1", so n3 wraps its
@@ -14,20 +14,22 @@
 //! ```
 //! An idle instance probes only its replica set and the ring leader, and a voter also the other
 //! voters, so its traffic does not depend on the size of the cluster. Relays are sought among the
-//! suspect's replica set, the instance's own and the ring's voters.
+//! suspect's replica set, the instance's own and the ring's voters, and then among all other
+//! instances, a few at a time.
 //!
-//! An envelope is relayed at most once. The answers also carry addresses, for peer discovery. A lost
-//! probe costs only an unnecessary relay or a retry, because Raft and RPCs do not depend on the route
-//! or order of messages.
+//! An envelope is relayed at most once. The answers also carry addresses, for peer discovery. A
+//! lost probe costs only an unnecessary relay or a retry, because Raft and RPCs do not depend on
+//! the route or order of messages.
 //!
 //! Without such a layer, partial connectivity can stall leader-based replication. See Ng, Haridi
-//! and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023). The indirect probes
-//! follow Das, Gupta and Motivala, "SWIM" (2002).
+//! and Carbone, "Omni-Paxos: Breaking the Barriers of Partial Connectivity" (2023). The indirect
+//! probes follow Das, Gupta and Motivala, "SWIM" (2002).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
+use basalt_cluster::RingState;
 use basalt_cluster::topology::InstanceState;
 use basalt_runtime::{Effect, Lane, PeerAddr};
 
@@ -40,6 +42,10 @@ use crate::state::State;
 /// before it switched to the relay. A peer that is working on the request sends keepalives more
 /// often than this.
 const RELAYED_REQUEST_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
+/// The number of unrelated instances that are asked for a route at a time, and for how many
+/// periods.
+const SEARCH_WIDTH: u64 = 4;
+const SEARCH_PERIODS: u32 = 4;
 
 impl State {
     /// Probes the watched links when that is due, and recomputes the relay routes.
@@ -108,8 +114,23 @@ impl State {
         let configured = self.config.peers.iter().filter(|_| ring.group.leader().is_none());
         let known = |peer: &String| self.rpc.addresses.instance_at(&PeerAddr::new(peer.as_str()));
         all.extend(configured.filter_map(known));
+        match self.rpc.reachability.route_to(suspect) {
+            Some(relay) => all.extend([relay]),
+            None => all.extend(self.search_window(&ring.state)),
+        }
         all.retain(|id| *id != suspect && *id != self.instance_id());
         all
+    }
+
+    /// Returns the instances whose turn it is to be asked for routes. Every member gets its turn,
+    /// because any one of them may be the only bridge across a partition.
+    fn search_window(&self, ring: &RingState) -> Vec<InstanceId> {
+        let turn_ns = (self.config.times.report * SEARCH_PERIODS).as_nanos() as u64;
+        let position = self.instance_id().0 + self.now.mono.0 / turn_ns * SEARCH_WIDTH;
+        let first = InstanceId(position % ring.next_instance_id().0);
+        let in_turn = ring.instances.range(first..).chain(ring.instances.range(..first));
+        let members = in_turn.filter(|(_, instance)| instance.is_member());
+        members.map(|(id, _)| *id).take(SEARCH_WIDTH as usize).collect()
     }
 
     fn update_relays(&mut self) {
@@ -169,7 +190,8 @@ impl State {
             Ok(msg) => {
                 let from = PeerAddr::new(envelope.from.as_str());
                 if let Some(id) = self.instance_at(&from) {
-                    self.rpc.reachability.record_relayed(id, self.now.mono);
+                    // Responses probably need a relay too.
+                    self.rpc.reachability.watch(id, Interest::Active, self.now.mono);
                 }
                 Some((from, msg))
             }

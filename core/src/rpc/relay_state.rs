@@ -20,8 +20,8 @@ const ACTIVE_PERIODS: u32 = 40;
 pub enum Interest {
     /// This instance exchanges messages with the peer, or may have to at any time.
     Active,
-    /// The peer is needed only as a relay, or by another instance. No relay is sought for it, so that
-    /// the search for one does not spread.
+    /// The peer is needed only as a relay, or by another instance. No relay is sought for it, so
+    /// that the search for one does not spread.
     Indirect,
 }
 
@@ -47,7 +47,7 @@ pub struct Reachability {
     period: Duration,
     /// The relay of each suspect that has one.
     routes: BTreeMap<InstanceId, InstanceId>,
-    /// The same as `routes`, by address.
+    /// The entries of `routes`, keyed by address.
     pub relays: BTreeMap<PeerAddr, PeerAddr>,
 }
 
@@ -69,11 +69,6 @@ impl Reachability {
             Interest::Active => peer.active_at = Some(now),
             Interest::Indirect => peer.indirect_at = Some(now),
         }
-    }
-
-    /// Records that a message from `id` has arrived through a relay, so that responses need one too.
-    pub fn record_relayed(&mut self, id: InstanceId, now: Mono) {
-        self.peer(id, now).watching_at = Some(now);
     }
 
     /// Records a probe that has arrived directly from its sender.
@@ -137,13 +132,21 @@ impl Reachability {
     }
 
     /// Returns the peers that need a relay: their messages matter, and their links do not work.
+    ///
+    /// A peer that only watches this instance is not a suspect, because its probes end without
+    /// notice. The search for a relay would then create more such peers, and never end.
     pub fn suspects(&self) -> BTreeSet<InstanceId> {
         let is_suspect = |(id, peer): &(&InstanceId, &Peer)| {
-            peer.active_at.or(peer.watching_at).is_some()
+            peer.active_at.is_some()
                 && self.now.since(peer.since) > self.period * BROKEN_HALF_PERIODS / 2
                 && self.working(**id).is_none()
         };
         self.peers.iter().filter(is_suspect).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the relay of the suspect `id`, if it has one.
+    pub fn route_to(&self, id: InstanceId) -> Option<InstanceId> {
+        self.routes.get(&id).copied()
     }
 
     /// Returns each suspect that has a relay, with that relay.
@@ -151,8 +154,8 @@ impl Reachability {
         self.routes.iter().map(|(id, relay)| (*id, *relay))
     }
 
-    /// Returns this period's probes from `own_id`, without its own suspects. `address_of` returns the
-    /// address of an instance.
+    /// Returns this period's probes from `own_id`, without its own suspects. `address_of` returns
+    /// the address of an instance.
     pub fn hellos(
         &self,
         own_id: InstanceId,
@@ -207,6 +210,14 @@ mod tests {
         assert_eq!(Vec::from_iter(reach.routes()), [(TARGET, RELAY)]);
         run(&mut reach, 9..10, &[hello(RELAY, true), hello(TARGET, true)]);
         assert_eq!(reach.routes().count(), 0);
+    }
+
+    #[test]
+    fn peer_that_stops_watching_is_no_suspect() {
+        let mut reach = Reachability::default();
+        run(&mut reach, 0..4, &[hello(TARGET, true)]);
+        run(&mut reach, 4..8, &[]);
+        assert!(!reach.hears(TARGET) && reach.suspects().is_empty());
     }
 
     #[test]

@@ -8,7 +8,8 @@ const ARBITER: usize = 2;
 const TIERS: &str = r#"{"hot": {"replication_factor": 2}, "arbiter": {"arbiter": true}}"#;
 const SECRET: &str = "a value that only the replicas may store";
 
-/// Returns a replica set that node 0 leads, with one row in the table `t`, and a client on each node.
+/// Returns a replica set that node 0 leads, with one row in the table `t`, and a client on each
+/// node.
 fn two_replicas_and_a_witness() -> World {
     let mut world = World::new();
     for (tier, dc) in [("hot", "a"), ("hot", "b"), ("arbiter", "c")] {
@@ -92,6 +93,7 @@ fn stale_replica_is_neither_elected_nor_given_a_new_peer() {
 #[test]
 fn degraded_writes_can_be_refused() {
     let mut world = two_replicas_and_a_witness();
+    world.expect(0, CONN, &[("CREATE SEQUENCE s", "CREATE SEQUENCE")]);
     world.expect(0, CONN, &[("ALTER SYSTEM SET degraded_writes = off FOR TIER hot", "ALTER")]);
     world.kill(1);
     assert!(!world.returns(0, CONN, "INSERT INTO t VALUES (2)", "INSERT"), "it has only one copy");
@@ -109,6 +111,8 @@ fn degraded_writes_can_be_refused() {
         &[
             ("SELECT 'rows ' || count(*) FROM t", "rows 2"),
             ("INSERT INTO t VALUES (3)", "25006"),
+            ("SELECT nextval('s')", "25006"),
+            ("TRUNCATE t", "25006"),
             ("BEGIN; DELETE FROM t; COMMIT", "25006"),
             ("ROLLBACK", "ROLLBACK"),
         ],
@@ -117,6 +121,81 @@ fn degraded_writes_can_be_refused() {
     world.query(1, CONN, "ALTER SYSTEM RESET degraded_writes FOR TIER hot");
     world.run(Duration::from_secs(6));
     world.expect(1, CONN, &[("INSERT INTO t VALUES (3)", "INSERT 0 1")]);
+}
+
+#[test]
+fn leader_that_withholds_a_schema_change_is_still_reported() {
+    let mut world = two_replicas_and_a_witness();
+    world.expect(0, CONN, &[("ALTER SYSTEM SET degraded_writes = off", "ALTER")]);
+    world.kill(1);
+    world.run(Duration::from_secs(7));
+    world.query(0, CONN, "CREATE TABLE u (k int)");
+    world.run(Duration::from_secs(9));
+    let status = status(&world);
+    assert!(status.contains("rejects writes") && !status.contains("no leader"), "{status}");
+}
+
+/// Applies the ring entry of `basalt expel` to a copy of the ring of node `at`, and returns the
+/// message of its refusal.
+fn refusal_to_expel(world: &World, at: usize, id: InstanceId) -> Option<String> {
+    let mut ring = world.state(at, |state| state.ring.as_ref().unwrap().state.clone());
+    let entry = basalt_cluster::RingEntry::Expel { id, force: false, at: basalt_runtime::Wall(0) };
+    ring.apply(basalt_base::LogIndex(ring.applied.0 + 1), &entry).err().map(|error| error.message)
+}
+
+#[test]
+fn only_current_replica_is_not_expelled_without_force() {
+    let mut world = two_replicas_and_a_witness();
+    world.kill(1);
+    world.run(Duration::from_secs(1));
+    world.expect(0, CONN, &[("INSERT INTO t VALUES (2)", "INSERT 0 1")]);
+    world.kill(0);
+    world.start(1);
+    world.run(Duration::from_secs(10));
+    let refusal = refusal_to_expel(&world, 1, InstanceId(1));
+    assert!(refusal.is_some_and(|message| message.contains("has lost its quorum")));
+}
+
+#[test]
+fn degraded_writes_stay_refused_after_the_arbiter_is_expelled() {
+    let mut world = two_replicas_and_a_witness();
+    world.expect(0, CONN, &[("ALTER SYSTEM SET degraded_writes = off", "ALTER")]);
+    world.kill(1);
+    world.run(Duration::from_secs(1));
+    let uuid = world.state(0, |s| s.ring.as_ref().unwrap().state.instances[&InstanceId(3)].uuid);
+    let body = Body::Expel { request: 1, uuid, force: true };
+    let event = Event::Peer { from: PeerAddr::new("operator"), msg: Msg { cluster: 0, body } };
+    world.push(0, 0, NodeInput::Event(Box::new(event)));
+    world.run(Duration::from_secs(2));
+    assert!(world.state(0, |s| s.ring.as_ref().unwrap().state.arbiter_of(SET).is_none()));
+    world.expect(0, CONN, &[("INSERT INTO t VALUES (2)", "25006")]);
+}
+
+#[test]
+fn status_warns_of_a_replica_beside_its_witness() {
+    let mut world = two_replicas_and_a_witness();
+    world.kill(1);
+    world.nodes[1].config.failure_domain = world.nodes[ARBITER].config.failure_domain.clone();
+    world.start(1);
+    world.run(Duration::from_secs(3));
+    assert!(status(&world).contains("failure domain of its witness"), "{}", status(&world));
+}
+
+#[test]
+fn status_shows_a_witness_only_once_it_votes_and_warns_when_it_is_offline() {
+    let mut world = World::new();
+    world.add_in_tier("hot", TIERS, "a");
+    world.add_in_tier("hot", TIERS, "b");
+    world.nodes[0].drops_outgoing =
+        |body| matches!(body, Body::Raft(all) if all.iter().any(|(_, one)| one.to().is_witness()));
+    world.add_in_tier("arbiter", TIERS, "c");
+    assert!(!status(&world).contains("2/2 + "), "{}", status(&world));
+    world.nodes[0].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(2));
+    assert!(status(&world).contains("2/2 + "), "{}", status(&world));
+    world.kill(ARBITER);
+    world.run(Duration::from_secs(7));
+    assert!(status(&world).contains("has an offline witness"), "{}", status(&world));
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn instance_older_than_cluster_format_stops_without_writing() {
 #[test]
 fn instance_registers_new_format_version_and_failure_domain() {
     let mut world = three_instances();
-    let domain = |world: &World| ring_record(world, 2).failure_domain.0;
+    let domain = |world: &World| ring_record(world, 2).failure_domain.0.as_ref().clone();
     for (configured, recorded) in [(Some("dc9"), "dc9"), (None, "dc9"), (Some("dc3"), "dc3")] {
         world.kill(2);
         world.nodes[2].config.failure_domain =

@@ -240,8 +240,8 @@ impl World {
         number - 1
     }
 
-    /// Adds an instance of `tier` in the data center `dc`. `definitions` is the JSON form of the tiers
-    /// in its configuration.
+    /// Adds an instance of `tier` in the data center `dc`. `definitions` is the JSON form of the
+    /// tiers in its configuration.
     fn add_in_tier(&mut self, tier: &str, definitions: &str, dc: &str) -> usize {
         let at = self.add_with(|config| {
             config.tier = tier.into();

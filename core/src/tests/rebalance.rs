@@ -131,8 +131,8 @@ fn replica_set_is_not_removed_while_participants_are_in_doubt() {
     assert!(!has_prepared(&world, 0));
 }
 
-/// Checks that a transaction is not torn when its primary participant is expelled by force after it has
-/// delivered its decision to only some of the others.
+/// Checks that a transaction is not torn when its primary participant is expelled by force after it
+/// has delivered its decision to only some of the others.
 #[test]
 fn forced_expulsion_of_a_primary_completes_a_partly_delivered_commit() {
     let mut world = replica_sets(3);

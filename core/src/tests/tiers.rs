@@ -1,4 +1,5 @@
-//! Tiers: their definition, the placement of tables, statements across them, and their independence.
+//! Tiers: their definition, the placement of tables, statements across them, and their
+//! independence.
 
 use basalt_base::{BucketId, Timestamp};
 use basalt_storage::ALL_KEYS;
@@ -9,8 +10,8 @@ const CONN: ConnId = ConnId(1);
 const COLD: &str = r#"{"cold": {"bucket_count": 50}}"#;
 const COMPUTE: usize = 4;
 
-/// Returns a cluster with the replica sets hot (nodes 0 and 1), cold (2 and 3) and compute (4), and a
-/// client on the last.
+/// Returns a cluster with the replica sets hot (nodes 0 and 1), cold (2 and 3) and compute (4), and
+/// a client on the last.
 fn three_tiers() -> World {
     let mut world = World::new();
     for (tier, definitions) in [("hot", "{}"), ("hot", "{}"), ("cold", COLD), ("cold", "{}")] {

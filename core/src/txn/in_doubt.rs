@@ -179,8 +179,8 @@ async fn query_primary(
     }
 }
 
-/// Returns whether any replica set has committed `transaction`, whose `primary` has been removed, or
-/// `None` if one that might have does not respond.
+/// Returns whether any replica set has committed `transaction`, whose `primary` has been removed,
+/// or `None` if one that might have does not respond.
 async fn recall_outcome(
     instance: &InstanceHandle,
     transaction: TransactionId,

@@ -248,7 +248,7 @@ fn state(state: &IncarnationState) -> Datum {
 }
 
 fn failure_domain(domain: &FailureDomain) -> Datum {
-    json_text(&json!(domain.0))
+    json_text(&json!(*domain.0))
 }
 
 fn json_text(value: &Value) -> Datum {
@@ -300,14 +300,13 @@ fn tiers(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 /// drivers that route statements to the owning replica set. Returns `None` if the tier does not
 /// exist.
 pub fn bucket_ranges(ring: &RingState, tier: &str) -> Option<String> {
-    ring.tiers.get(tier)?;
+    let buckets = ring.tiers.get(tier)?.buckets;
     let uuid = |id: &GroupId| ring.replicasets.get(id).map(|set| set.uuid.to_string());
-    let ranges = ring.buckets.iter().filter(|((of, _), _)| of.as_str() == tier);
-    let ranges = ranges.map(|((_, first), range)| {
+    let ranges = ring.buckets.ranges_in(buckets).iter().map(|range| {
         json!({
             "tier_name": tier,
-            "bucket_id_start": first,
-            "bucket_id_end": range.last,
+            "bucket_id_start": buckets.number(range.first),
+            "bucket_id_end": buckets.number(range.last),
             "state": "active",
             "current_replicaset_uuid": uuid(&range.owner),
             "target_replicaset_uuid": uuid(&range.owner),
@@ -318,15 +317,12 @@ pub fn bucket_ranges(ring: &RingState, tier: &str) -> Option<String> {
 
 fn buckets(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let name = |id: GroupId| text_or_null(view.ring.replicasets.get(&id).map(|s| s.name.as_str()));
-    let rows = view.ring.sharded_buckets().map(|(tier, first, range)| {
-        vec![
-            text(tier),
-            bigint(first),
-            bigint(range.last),
-            text("active"),
-            name(range.owner),
-            name(range.owner),
-        ]
+    let rows = view.ring.tiers.values().flat_map(|tier| {
+        let number = |id| bigint(tier.buckets.number(id).unwrap_or_default());
+        view.ring.buckets.ranges_in(tier.buckets).iter().map(move |range| {
+            let (first, last, owner) = (number(range.first), number(range.last), name(range.owner));
+            vec![text(&*tier.name), first, last, text("active"), owner.clone(), owner]
+        })
     });
     rows.collect()
 }

@@ -7,8 +7,8 @@ use crate::workload::{History, Outcome};
 /// The longest outage that the loss of a site may cause.
 const OUTAGE_NS_MAX: u64 = 1_000_000_000;
 
-/// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None` if
-/// `plan` has no probes. Only the fault phase counts, which began at `chaos_start_ns`.
+/// Returns the longest time from a probe's request to its next success, in nanoseconds, or `None`
+/// if `plan` has no probes. Only the fault phase counts, which began at `chaos_start_ns`.
 pub fn measure(plan: &Plan, history: &History, chaos_start_ns: u64) -> Option<u64> {
     plan.limits.get(SITE_OUTAGE)?;
     let end_ns = chaos_start_ns + plan.chaos_ms * 1_000_000;

@@ -8,7 +8,7 @@ use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
     ENTRY_ROWS, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan,
-    SITE_OUTAGE, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step, TableChange};
@@ -106,15 +106,15 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     (ordinary("hot-tiers", |plan| plan.topology.storage_sets() > 2), &["EverySetFoundsTier"]),
     (
         ordinary("hot-arbiter", |plan| {
-            plan.limits.contains_key(SITE_OUTAGE)
-                && plan.faults[0].kind == DcCut
-                && plan.faults[0].nodes.contains(&0)
+            let [site, cut] = &plan.faults[..] else { return false };
+            cut.kind == NetOneWay && site.kind != DiskStall && site.nodes.contains(&0)
         }),
-        &["WitnessBeforeReplica", "WitnessCampaigns"],
+        &["WitnessBeforeReplica"],
     ),
+    (ordinary("hot-arbiter", |plan| !plan.permanently_lost().is_empty()), &["WitnessBeforeSync"]),
     (
-        ordinary("hot-arbiter", |plan| plan.faults.iter().any(|f| f.kind == DiskLoseUnsynced)),
-        &["WitnessBeforeSync"],
+        ordinary("hot-recovery", |plan| plan.topology.replication_factor == 4),
+        &["RecoverShortestLog"],
     ),
     // Races at READ COMMITTED.
     (ordinary("clock", |plan| is_alone(plan) && races(plan)), &["SkipParentLock"]),

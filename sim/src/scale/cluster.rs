@@ -1,4 +1,5 @@
-//! A light host for thousands of instances: fixed latencies, no faults other than crashes, one client.
+//! A light host for thousands of instances: fixed latencies, no faults other than crashes, one
+//! client.
 //!
 //! Time advances in steps of [`STEP_NS`], and an instance handles all events of a step in one turn.
 //! Turns take no simulated time, so the results say nothing about the CPU load of the ring leader.
@@ -74,8 +75,8 @@ impl Cluster {
         machines.for_each(|machine| machine.instance = None);
     }
 
-    /// Runs for `duration_ns`, and returns the bytes per second that an instance sends and receives on
-    /// average, not counting the voters of the ring.
+    /// Runs for `duration_ns`, and returns the bytes per second that an instance sends and receives
+    /// on average, not counting the voters of the ring.
     pub fn measure_traffic(&mut self, duration_ns: u64) -> Result<u64, String> {
         self.is_measuring = true;
         self.run_for(duration_ns)?;

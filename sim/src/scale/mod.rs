@@ -1,4 +1,5 @@
-//! The life of a large cluster: it forms, rebalances under writes, idles and loses a data center.
+//! A large-cluster scenario: the cluster forms, rebalances under writes, idles and loses a data
+//! center.
 //!
 //! The ordinary simulator models every link and checks every turn, which limits it to about ten
 //! instances. This scenario runs the same instances on a [lighter host](cluster), and checks only
@@ -24,7 +25,8 @@ const ATTEMPTS_MAX: usize = 10;
 /// The measurements of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Report {
-    /// The bytes per second that an idle instance, other than a voter of the ring, sends and receives.
+    /// The bytes per second that an idle instance, other than a voter of the ring, sends and
+    /// receives.
     pub idle_bytes_per_second: u64,
     /// The time from the loss of a data center until [`FAILOVER_WRITES`] writes had succeeded.
     pub failover_ns: u64,

@@ -39,10 +39,10 @@ pub(super) enum Stress {
     Moves,
     /// A replica set or a minority that is unavailable for most of the run.
     Outage,
-    /// The loss of a disk at replication factor 2, from which an operator recovers.
+    /// The loss of half of the disks of a replica set, from which an operator recovers.
     Recovery,
-    /// Migrations and faults at commit steps in a cluster with two storage tiers, and perhaps a compute
-    /// tier.
+    /// Migrations and faults at commit steps in a cluster with two storage tiers, and perhaps a
+    /// compute tier.
     Tiers,
     /// The loss of sites in two data centers with an arbiter.
     Arbiter,
@@ -73,7 +73,7 @@ impl Stress {
             Stress::Disk => &[(3, 3), (3, 3), (1, 1), (2, 1)],
             Stress::Commit => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
             Stress::Delays | Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
-            Stress::Recovery => &[(2, 2), (4, 2)],
+            Stress::Recovery => &[(2, 2), (4, 2), (4, 4)],
             Stress::Tiers => &[(2, 1), (4, 1), (5, 1), (5, 1), (6, 3)],
             Stress::Arbiter => &[(3, 2), (3, 2), (5, 2)],
             Stress::Outage => &[(3, 3), (2, 1), (3, 1), (6, 3)],
@@ -301,6 +301,9 @@ fn migration_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
 /// Generates the loss of one instance's disk, in half of the plans during bucket migrations. The
 /// fault's peer is the instance that the operator contacts.
 fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    if plan.topology.replication_factor == 4 {
+        return loss_of_two_disks(rng);
+    }
     let count = plan.topology.nodes.len() as u64;
     let victim = rng.below(count);
     let peers = vec![((victim + rng.range(1, count - 1)) % count) as u16];
@@ -312,6 +315,18 @@ fn recovery_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
     let kind = FaultKind::QuorumLoss;
     faults.push(Fault { kind, at_ms, for_ms: Some(200), nodes, peers, amount: 1 });
     faults
+}
+
+/// Generates the loss of two of four replicas, shortly after one survivor has fallen behind.
+fn loss_of_two_disks(rng: &mut Rng) -> Vec<Fault> {
+    // The first instance usually leads, and the survivors must not catch up from it afterward.
+    let (shift, at_ms) = (rng.below(3) as u16, rng.range(200, 1_000));
+    let [victim, current, lagging] = [0, 1, 2].map(|k| 1 + (k + shift) % 3);
+    let (nodes, peers) = (vec![0, victim], vec![current]);
+    let loss =
+        Fault { kind: FaultKind::QuorumLoss, at_ms, for_ms: Some(200), nodes, peers, amount: 1 };
+    let (nodes, peers) = (vec![lagging], vec![0, victim, current]);
+    vec![Fault { kind: FaultKind::NetHalves, at_ms: at_ms - 80, nodes, peers, ..loss }, loss]
 }
 
 /// Generates a fault that makes a replica set, or a minority of the only one, unavailable until the

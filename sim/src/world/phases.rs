@@ -213,7 +213,8 @@ impl<N: Node> World<'_, N> {
         initial().all(formed) && self.has_complete_replica_sets(initial(), size)
     }
 
-    /// Returns whether `hosts` show the replica sets that a cluster of `size` instances should have.
+    /// Returns whether `hosts` show the replica sets that a cluster of `size` instances should
+    /// have.
     fn has_complete_replica_sets<'a>(
         &self,
         hosts: impl Iterator<Item = &'a Host<N>>,

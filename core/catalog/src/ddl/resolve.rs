@@ -260,7 +260,8 @@ impl Resolver<'_> {
         if found.founder.is_none() {
             let message = format!("tier \"{}\" has no ready replica set", found.name);
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-                "Start as many instances in it as its replication factor, and enable rebalancing.",
+                "Start as many instances in the tier as its replication factor, and check that \
+                 governor_move_buckets is on.",
             ));
         }
         Ok(TierRef { name: found.name.clone(), buckets: found.buckets })

@@ -66,7 +66,7 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     let ring = view.ring;
     if view.groups.get(&GroupId::RING).is_some_and(|facts| facts.leader.is_none()) {
         let text = "the ring has no leader: schema, role and topology changes are unavailable; \
-                    see `basalt recover` if the data of most voters is lost";
+                    see `basalt recover` if the data of the missing voters is lost";
         alerts.push(Alert::new(AlertSeverity::Outage, text.to_owned()));
     }
     ring.replicasets.values().for_each(|set| add_replicaset_alerts(view, set, &mut alerts));
@@ -100,8 +100,9 @@ fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut 
     let online = members().filter(|instance| instance.is_online()).count();
     if buckets > 0 && online < usize::from(factor) {
         let voters = facts.map_or(members().count(), |facts| facts.voters.len());
-        let arbiters = view.ring.arbiter_of(set.id).filter(|arbiter| arbiter.is_online());
-        let quorum_warning = if online + arbiters.iter().count() == voters / 2 + 1 && factor > 1 {
+        let arbiters = view.witness(set.id).filter(|arbiter| arbiter.is_online());
+        let is_bare_quorum = online + arbiters.iter().count() == voters / 2 + 1;
+        let quorum_warning = if is_bare_quorum && factor > 1 && view.leader(set.id).is_some() {
             "; one more failure loses quorum"
         } else {
             ""
@@ -146,15 +147,28 @@ fn witness_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
         && set.arbiter.is_none()
         && ring.tier_of(set.id)?.needs_witnesses()
         && ring.tiers.values().any(|tier| tier.is_arbiter);
+    let shares_domain = ring.arbiter_of(set.id).is_some_and(|arbiter| {
+        ring.members(set.id).any(|own| own.failure_domain.overlaps(&arbiter.failure_domain))
+    });
     let (severity, problem) = match view.is_degraded(set.id) {
         true if ring.tier_bool(parameters::DEGRADED_WRITES, &set.tier) => {
             (AlertSeverity::Risk, "is degraded: new writes are stored on too few replicas")
         }
-        true => (AlertSeverity::Outage, "is degraded and rejects writes: degraded_writes is off"),
+        true => (
+            AlertSeverity::Outage,
+            "is degraded and rejects writes: restart its replica, or turn degraded_writes on and replace it",
+        ),
         false if lacks_witness => (
             AlertSeverity::Risk,
             "has no witness: start an arbiter outside the failure domains of its members",
         ),
+        false if shares_domain => (
+            AlertSeverity::Risk,
+            "has a member in the failure domain of its witness; the loss of that domain loses quorum",
+        ),
+        false if !view.witness(set.id)?.is_online() => {
+            (AlertSeverity::Risk, "has an offline witness; one more failure loses quorum")
+        }
         false => return None,
     };
     Some(Alert::new(severity, format!("replica set {name} {problem}")))
@@ -165,7 +179,7 @@ fn witness_alert(view: &ClusterView<'_>, set: &Replicaset) -> Option<Alert> {
 /// instances must avoid.
 fn incomplete_replicaset_text(name: &str, missing: usize, present: &[&Instance]) -> String {
     let instances = if missing == 1 { "instance" } else { "instances" };
-    let domains = present.iter().flat_map(|instance| &instance.failure_domain.0);
+    let domains = present.iter().flat_map(|instance| instance.failure_domain.0.iter());
     let domains: BTreeSet<String> = domains.map(|(key, value)| format!("{key}={value}")).collect();
     let mut text =
         format!("replica set {name} needs {missing} more {instances} before it receives buckets");

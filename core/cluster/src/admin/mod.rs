@@ -86,8 +86,8 @@ impl ClusterView<'_> {
 
     /// Returns the number of buckets that a replica set owns.
     fn bucket_count(&self, set: GroupId) -> u64 {
-        let owned = self.ring.sharded_buckets().filter(|(.., range)| range.owner == set);
-        owned.map(|(_, first, range)| u64::from(range.last) - u64::from(first) + 1).sum()
+        let owned = self.ring.buckets.ranges().iter().filter(|range| range.owner == set);
+        owned.map(|range| u64::from(range.count())).sum()
     }
 }
 
@@ -111,6 +111,13 @@ impl ClusterView<'_> {
     /// Returns whether a replica set has a leader that cannot store writes on a second replica.
     fn is_degraded(&self, set: GroupId) -> bool {
         self.groups.get(&set).is_some_and(|facts| facts.is_degraded && facts.leader.is_some())
+    }
+
+    /// Returns the arbiter of a replica set, unless it is known not to vote there yet.
+    fn witness(&self, set: GroupId) -> Option<&crate::topology::Instance> {
+        let voters = self.groups.get(&set).map(|facts| &facts.voters);
+        let votes = |id: InstanceId| voters.is_none_or(|voters| voters.contains(&id.as_witness()));
+        self.ring.arbiter_of(set).filter(|arbiter| votes(arbiter.id))
     }
 }
 

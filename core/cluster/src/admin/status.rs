@@ -10,13 +10,13 @@ use super::alerts::{self, Alert};
 use super::text_table::Table;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
-/// The number of instances above which the report lists only what needs attention.
+/// The number of instances above which the report omits healthy instances and replica sets.
 const LISTED_INSTANCES_MAX: usize = 48;
 /// The maximum number of alerts, and of rows per table, in the report of a larger cluster.
 const ROWS_MAX: usize = 20;
 
-/// Renders the report: summary, alerts, tiers, replica sets and instances. The tiers are omitted for a
-/// small cluster with only one. The text ends with a newline.
+/// Renders the report: summary, alerts, tiers, replica sets and instances. The tiers are omitted
+/// for a small cluster with only one. The text ends with a newline.
 pub fn status_text(view: &ClusterView<'_>) -> String {
     let Some(cluster) = &view.ring.cluster else {
         return "no cluster yet\n".into();
@@ -40,8 +40,8 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
     sections.extend(instance_table(view, is_large));
     if is_large {
         sections.push(
-            "Only unhealthy replica sets and instances are listed. The tables \
-            _pico_replicaset and _pico_instance have all.\n"
+            "Only unhealthy replica sets and instances are listed. Query \
+            _pico_replicaset and _pico_instance for the full lists.\n"
                 .to_owned(),
         );
     }
@@ -122,8 +122,8 @@ fn tier_table(view: &ClusterView<'_>) -> String {
     table.render()
 }
 
-/// Renders the replica sets that store rows. If `is_large`, renders only unhealthy ones, and returns
-/// `None` if there are none.
+/// Renders the replica sets that store rows. If `is_large`, renders only unhealthy ones, and
+/// returns `None` if there are none.
 fn replicasets(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
     let mut table = Table::new(&["REPLICA SET", "TIER", "STATE", "LEADER", "ONLINE", "BUCKETS"]);
     let mut rows = 0;
@@ -139,7 +139,7 @@ fn replicasets(view: &ClusterView<'_>, is_large: bool) -> Option<String> {
             continue;
         }
         rows += 1;
-        let arbiter = view.ring.arbiter_of(set.id).map(|arbiter| format!(" + {}", arbiter.name));
+        let arbiter = view.witness(set.id).map(|arbiter| format!(" + {}", arbiter.name));
         table.row(vec![
             set.name.clone(),
             set.tier.clone(),

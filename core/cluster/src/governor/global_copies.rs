@@ -38,7 +38,7 @@ pub(super) fn plan(view: &GovernorView<'_>) -> Option<Step> {
         set.is_leaving()
             && ring.may_rebalance(set.id)
             && !is_needed(set)
-            && ring.buckets.values().all(|range| range.owner != set.id)
+            && ring.buckets.ranges().iter().all(|range| range.owner != set.id)
     };
     let drained = ring.replicasets.values().filter(has_copy).find(is_drained)?;
     Some(Step::DropGlobalTables { set: drained.id })

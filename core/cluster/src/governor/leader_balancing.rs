@@ -28,7 +28,7 @@ pub fn balancing_period(ring: &RingState) -> Option<Duration> {
     (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-/// The transfers of one period affect one replica set, and one more per this many.
+/// Each period allows one transfer, plus one for every this many replica sets.
 const SETS_PER_TRANSFER: usize = 10;
 
 /// Returns the leadership transfers that most reduce the imbalance between failure domains. Never

@@ -8,7 +8,8 @@
 //!
 //! Every instance is a member of the ring, because it cannot serve clients without the catalog. Up
 //! to five instances are voters, and the rest are learners that replicate from the ring leader. In
-//! its own replica set, every instance is a voter, and so is the witness if the replica set has one.
+//! its own replica set, every instance is a voter, and so is the witness if the replica set has
+//! one.
 //!
 //! ```text
 //!   instances        1      2        3          4            5              6

@@ -63,10 +63,10 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
             shares.insert(set.id, Share { weight: set.weight, owned: 0, quota: 0 });
         }
     }
-    let ranges = ring.buckets.iter().filter(|((name, _), _)| *name == tier.name);
-    for ((_, first), range) in ranges.clone() {
+    let ranges = ring.buckets.ranges_in(tier.buckets);
+    for range in ranges {
         if let Some(share) = shares.get_mut(&range.owner) {
-            share.owned += u32::from(range.last - first) + 1;
+            share.owned += u32::from(range.count());
         }
     }
     // Excluding a full replica set raises the others' quotas, which can make another full replica
@@ -81,17 +81,13 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
     }
     let transfers = pair_transfers(&shares);
     for Transfer { from, to, buckets } in transfers.iter().copied() {
-        let Some(((_, first), range)) = ranges.clone().rfind(|(_, range)| range.owner == from)
-        else {
-            continue;
-        };
+        let Some(range) = ranges.iter().rfind(|range| range.owner == from) else { continue };
         let senders = transfers.iter().filter(|other| other.to == to).count() as u64;
         let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
         let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
         let count = step_buckets(view, from, shares[&from].owned, bytes)
             .clamp(1, buckets.min(at_once)) as u16;
-        let first = (*first).max(range.last.saturating_sub(count - 1));
-        let (first, last) = (tier.buckets.id(first).0, tier.buckets.id(range.last).0);
+        let (first, last) = (range.last.0 - (count.min(range.count()) - 1), range.last.0);
         steps.push(Step::MoveBuckets { from, to, first, last });
     }
 }

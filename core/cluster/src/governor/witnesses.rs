@@ -1,8 +1,8 @@
 //! Assigns arbiters to the replica sets that have an even number of members.
 //!
 //! An arbiter is useful only if it does not fail together with a member, so their failure domains
-//! must be disjoint. It keeps a replica set until it is expelled, even while it is offline: replacing
-//! it would need the same quorum that works without it.
+//! must be disjoint. It keeps a replica set until it is expelled, even while it is offline:
+//! replacing it would need the same quorum that works without it.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use super::cluster_view::GovernorView;
 use crate::ring_entry::RingEntry;
 use crate::topology::{Instance, ReplicasetState};
 
-/// The maximum number of replica sets per arbiter, which logs the position of each of their entries.
+/// The maximum number of replica sets per arbiter, which logs the position of each of their
+/// entries.
 const WITNESSES_PER_ARBITER_MAX: usize = 100;
 
 pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {

@@ -15,9 +15,9 @@ use basalt_types::object_kind::ObjectKind;
 use proptest::prelude::*;
 
 use super::*;
+use crate::bucket_owners::BucketRange;
 use crate::governor::{GovernorView, ObservedGroup, ObservedInstance, Step, balance_leaders, plan};
 use crate::parameters;
-use crate::topology::BucketRange;
 
 struct ModelCluster {
     ring: RingState,
@@ -235,13 +235,9 @@ impl ModelCluster {
             // migrated.
             "own" => {
                 let set = GroupId(words[1].parse().unwrap());
-                let ((tier, first), range) = self.ring.buckets.first_key_value().unwrap();
-                let (tier, first, all) = (tier.clone(), *first, *range);
-                let middle = (first + all.last) / 2;
-                let lower = BucketRange { last: middle, ..all };
-                let upper = BucketRange { last: all.last, owner: set };
-                self.ring.buckets.insert((tier.clone(), first), lower);
-                self.ring.buckets.insert((tier, middle + 1), upper);
+                let all = self.ring.buckets.ranges()[0];
+                let first = basalt_base::BucketId((all.first.0 + all.last.0) / 2 + 1);
+                self.ring.buckets.assign(BucketRange { first, owner: set, ..all });
             }
             "plan" => {
                 self.elect();
@@ -403,8 +399,14 @@ proptest! {
         let ObservedGroup { voters, learners, .. } = &world.groups[&GroupId::RING];
         let members: std::collections::BTreeSet<_> =
             ring.instances.values().filter(|i| i.is_member()).map(|i| i.id).collect();
-        let most = crate::placement::voter_count(members.len());
-        prop_assert!([most, most.min(3)].contains(&voters.len()));
+        let candidate = |id: &InstanceId| crate::placement::VoterCandidate {
+            id: *id,
+            failure_domain: ring.instances[id].failure_domain.clone(),
+            online: true,
+            is_voter: voters.contains(id),
+        };
+        let candidates = Vec::from_iter(members.iter().map(candidate));
+        prop_assert_eq!(voters, &crate::placement::choose_ring_voters(&candidates));
         prop_assert!(voters.union(learners).eq(&members), "{:?} {:?}", voters, learners);
     }
 }

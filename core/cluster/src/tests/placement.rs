@@ -528,13 +528,21 @@ proptest! {
     #[test]
     fn a_choice_of_voters_is_stable(mut all in candidates()) {
         let chosen = choose_ring_voters(&all);
-        // Three voters replace five if that keeps a failure domain from having a majority.
-        let most = voter_count(all.len());
-        prop_assert!([most, most.min(3)].contains(&chosen.len()));
         for candidate in &mut all {
             candidate.is_voter = chosen.contains(&candidate.id);
         }
         prop_assert_eq!(choose_ring_voters(&all), chosen);
+    }
+
+    #[test]
+    fn three_voters_replace_five_only_to_avoid_a_dominant_data_center(mut all in candidates()) {
+        all.iter_mut().for_each(|candidate| candidate.online = true);
+        let mut sizes = std::collections::BTreeMap::new();
+        all.iter().for_each(|one| *sizes.entry(&one.failure_domain).or_insert(0) += 1);
+        // Five voters need two in each of two data centers, and one in the third.
+        let is_lopsided = sizes.len() == 3 && sizes.values().filter(|size| **size > 1).count() < 2;
+        let expected = if is_lopsided { 3 } else { voter_count(all.len()) };
+        prop_assert_eq!(choose_ring_voters(&all).len(), expected);
     }
 
     #[test]

@@ -682,8 +682,8 @@ impl Group {
         }
     }
 
-    /// Returns the held messages that the witness may now get. A leader with a witness must call this
-    /// after each [`Group::take_ready`], whether or not that had output.
+    /// Returns the held messages that the witness may now get. A leader with a witness must call
+    /// this after each [`Group::take_ready`], whether or not that had output.
     pub fn take_witness_messages(&mut self) -> Vec<Message> {
         let Some((term, mut gate)) = self.witness_gate.take() else { return Vec::new() };
         if self.term() != term
@@ -723,6 +723,11 @@ impl Group {
             last: self.last_index(),
             durable: self.node.durable_index(),
         }
+    }
+
+    /// Returns whether this member is a degraded leader whose commands must wait for another replica.
+    pub fn refuses_writes(&self) -> bool {
+        self.is_degraded() && !self.allows_degraded_writes
     }
 
     /// Returns whether this member is a leader that needs its witness in order to commit.

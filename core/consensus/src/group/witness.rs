@@ -1,8 +1,9 @@
-//! The leader's side of replication to a *witness*: a voter that stores log positions but no commands.
+//! The leader's side of replication to a *witness*: a voter that stores log positions but no
+//! commands.
 //!
-//! A witness lets two replicas survive the loss of either. However, it refuses its vote to a replica
-//! whose log is behind its own, and cannot supply the missing entries. The leader therefore holds
-//! each entry back from the witness until the replicas alone could commit it:
+//! A witness lets two replicas survive the loss of either. However, it refuses its vote to a
+//! replica whose log is behind its own, and cannot supply the missing entries. The leader therefore
+//! holds each entry back from the witness until the replicas alone could commit it:
 //!
 //! ```text
 //!   normal     leader ── entry ──► replica ── ack ──► leader ── position ──► witness
@@ -10,9 +11,9 @@
 //! ```
 //!
 //! The group becomes *degraded* when the other replicas are silent, or acknowledge nothing for an
-//! election timeout. It then commits with the witness, so new entries have fewer copies, and a replica
-//! that lacks them cannot be elected. Even then an entry must first be durable on the leader, because
-//! a crash would otherwise leave the witness ahead of every replica.
+//! election timeout. It then commits with the witness, so new entries have fewer copies, and a
+//! replica that lacks them cannot be elected. Even then an entry must first be durable on the
+//! leader, because a crash would otherwise leave the witness ahead of every replica.
 //!
 //! To Raft, a held message is only a delayed one, so none of this affects safety.
 //!
@@ -26,7 +27,7 @@ use basalt_runtime::Mono;
 
 use crate::raft::Message;
 
-/// The maximum number of held messages. Raft sends the entries of further ones again.
+/// The maximum number of held messages. Further ones are dropped, and Raft resends them.
 const HELD_MAX: usize = 512;
 
 /// The leader's observations from which the gate decides.
@@ -43,7 +44,8 @@ pub struct Replication {
 
 #[derive(Clone, Copy, Debug)]
 enum Mode {
-    /// The other replicas had reached `replicated` when they last made progress or had nothing to do.
+    /// The other replicas had reached `replicated` when they last made progress or had nothing to
+    /// do.
     Normal { replicated: LogIndex, since: Mono },
     /// The group returns to normal if the other replicas reach `target` soon after `since`.
     Degraded { target: LogIndex, since: Mono },
@@ -85,7 +87,8 @@ impl WitnessGate {
         }
     }
 
-    /// Enters or leaves degraded mode. `timeout` is how long the other replicas may make no progress.
+    /// Enters or leaves degraded mode. `timeout` is how long the other replicas may make no
+    /// progress.
     pub fn update(&mut self, now: Mono, timeout: Duration, log: Replication) {
         let normal = Mode::Normal { replicated: log.replicated, since: now };
         let degraded = Mode::Degraded { target: log.last, since: now };
@@ -100,8 +103,8 @@ impl WitnessGate {
         };
     }
 
-    /// Returns the next message that may be sent. Unless `allows_degraded_writes`, the commands that
-    /// this leader has accepted wait for the other replicas indefinitely.
+    /// Returns the next message that may be sent. Unless `allows_degraded_writes`, the commands
+    /// that this leader has accepted wait for the other replicas indefinitely.
     pub fn release(&mut self, log: Replication, allows_degraded_writes: bool) -> Option<Message> {
         let next = self.held.front()?;
         let is_durable = next.through <= log.durable || basalt_runtime::canary!(WitnessBeforeSync);

@@ -79,7 +79,7 @@ impl Message {
         self.0.get_msg_type() == MessageType::MsgHeartbeat && !self.0.context.is_empty()
     }
 
-    /// Returns the index at which the recipient's log ends at least if it accepts this append or
+    /// Returns the minimum last index of the recipient's log after it accepts this append or
     /// snapshot. Returns `None` for any other message.
     pub fn replicates_through(&self) -> Option<LogIndex> {
         match self.0.get_msg_type() {
@@ -102,8 +102,8 @@ impl Message {
         had_own_command
     }
 
-    /// Returns whether the sender has been through a recovery from the loss of a quorum that a member
-    /// in `term` has not.
+    /// Returns whether the sender has been through a recovery from the loss of a quorum that a
+    /// member in `term` has not.
     pub fn is_of_later_era(&self, term: Term) -> bool {
         super::forced_membership::is_fenced(term.0, self.0.term)
     }

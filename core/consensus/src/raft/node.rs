@@ -212,7 +212,7 @@ impl Node {
 
     /// Returns whether this member may ever lead, which a witness must not because it has no data.
     fn may_campaign(&self) -> bool {
-        !self.config.id.is_witness() || basalt_runtime::canary!(WitnessCampaigns)
+        !self.config.id.is_witness()
     }
 
     pub fn role(&self) -> Role {
@@ -334,6 +334,7 @@ impl Node {
     }
 
     fn reload_membership(&mut self) {
+        self.free_inflight_buffers();
         self.membership = Membership::from_raft(&self.raw.raft.prs().conf().to_conf_state());
     }
 
@@ -615,6 +616,7 @@ impl Node {
         };
         let state = state.map_err(|e| e.to_string())?;
         self.membership = Membership::from_raft(&state);
+        self.free_inflight_buffers();
         if self.is_leader() && !self.membership.is_voter(self.config.id) {
             // raft-rs would remain the leader and then panic on the next response, when it looks up
             // the leader's own progress.
@@ -622,6 +624,13 @@ impl Node {
         }
         self.set_seeded_timeout();
         Ok(self.membership.clone())
+    }
+
+    /// Frees the unused flow control buffers, which are allocated again on demand. raft-rs 0.7
+    /// reserves 8 bytes per permitted append for every member, also on followers and learners,
+    /// which in a ring of 2,000 instances is 4 MB on each.
+    fn free_inflight_buffers(&mut self) {
+        self.raw.raft.maybe_free_inflight_buffers();
     }
 
     /// Starts a read-index round to confirm leadership. Once a quorum responds, `context` is

@@ -75,8 +75,8 @@ impl<'p> Modification<'p> {
 }
 
 impl Prepared {
-    /// Returns whether the target table, and all tables that its foreign keys involve, are global or
-    /// are stored in `tier`.
+    /// Returns whether the target table, and all tables that its foreign keys involve, are global
+    /// or are stored in `tier`.
     pub(super) fn writes_within(&self, tier: TierBuckets) -> bool {
         let target = Modification::of(&self.plan).map(|modification| modification.table);
         let related = self.foreign_keys.iter().flat_map(|plan| &plan.tables);

@@ -69,8 +69,8 @@ impl Prepared {
         Some(prepared)
     }
 
-    /// Returns the buckets of the tier in which the statement's fragments would run, or `None` if it
-    /// reads no sharded table.
+    /// Returns the buckets of the tier in which the statement's fragments would run, or `None` if
+    /// it reads no sharded table.
     pub fn fragment_tier(&self) -> Option<TierBuckets> {
         self.survey().tier
     }

@@ -1,9 +1,9 @@
 //! The latest distributed transactions that a replica set has committed.
 //!
-//! Two-phase commit needs no such record. It serves as evidence when another replica set has lost its
-//! data: that one's decisions are gone, and presumed abort would undo a transaction that has committed
-//! elsewhere. The history is kept per counterpart, so that it stops changing when the counterpart fails,
-//! however busy the others remain.
+//! Two-phase commit needs no such record. It serves as evidence when another replica set has lost
+//! its data: the decisions of that replica set are gone, and presumed abort would undo a
+//! transaction that has committed elsewhere. The history is kept per counterpart, so that it stops
+//! changing when the counterpart fails, however busy the others remain.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,8 +13,8 @@ use basalt_base::{GroupId, LogIndex, TransactionId, Wire};
 /// The number of transactions that are remembered per counterpart.
 pub const HISTORY_MAX: usize = 512;
 
-/// The transactions by counterpart, oldest first. A primary's counterparts are the other participants,
-/// and theirs is the primary.
+/// The transactions by counterpart, oldest first. A primary's counterparts are the other
+/// participants, and a participant's counterpart is the primary.
 pub type RecentCommits = BTreeMap<GroupId, Vec<TransactionId>>;
 
 /// The history of one replica set as of its last committed log entry.

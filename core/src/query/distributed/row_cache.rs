@@ -488,8 +488,8 @@ impl RemoteRowCache {
     }
 }
 
-/// Returns whether a scan has covered every bucket of `tier`. `served` has the bucket count that each
-/// replica set reported.
+/// Returns whether a scan has covered every bucket of `tier`. `served` has the bucket count that
+/// each replica set reported.
 pub fn covers_all_buckets(tier: TierBuckets, served: impl Iterator<Item = u16>) -> bool {
     let buckets: u32 = served.map(u32::from).sum();
     buckets == u32::from(tier.count()) || basalt_runtime::canary!(ScanMissesBuckets)
