@@ -158,7 +158,7 @@ fn stop_error(outcome: Option<Outcome>) -> anyhow::Error {
             )
         }
         Some(Ok(StopReason::Rejected(text))) => {
-            anyhow!("the cluster refused this instance: {text}")
+            anyhow!("this instance was rejected: {text}")
         }
         Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped during startup"),
         Some(Ok(StopReason::Expelled)) => anyhow!("this instance was expelled from its cluster"),

@@ -52,8 +52,8 @@ impl Directory {
     }
 }
 
-/// Returns the configurations of the instances of `topology`. Their data directories, cluster secret and list of ports are kept in
-/// `directory`, and their plugins in `share_dir`.
+/// Returns the configurations of the instances of `topology`. Their data directories, cluster
+/// secret and list of ports are kept in `directory`, and their plugins in `share_dir`.
 pub fn instances(
     topology: &Topology,
     directory: &Path,

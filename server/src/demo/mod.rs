@@ -223,7 +223,7 @@ fn welcome(
 ) -> Result<String> {
     let (version, first) = (env!("CARGO_PKG_VERSION"), &running[0].1);
     let mut out = format!("\nWelcome to Basalt {version}. ");
-    writeln!(out, "A {}-instance cluster is running on this machine.\n", running.len())?;
+    writeln!(out, "This {}-instance cluster runs on your machine.\n", running.len())?;
     writeln!(out, "Connect to any instance with basalt sql, psql or a PostgreSQL driver:")?;
     let open = running.iter().filter(|(member, _)| !member.is_arbiter);
     for address in open.filter_map(|(_, bound)| bound.pg.as_ref()) {
@@ -246,6 +246,9 @@ fn welcome(
     if mode == Mode::Interactive && running.len() > 2 {
         let name = running[0].0.data_center.unwrap_or(&running[0].0.name);
         writeln!(out, "\nTo watch a failover, try \\instances, \\stop {name} and \\start {name}.")?;
+        // The cluster page above belongs to the instance that the user is about to stop.
+        let page = running[1].1.http.as_deref().unwrap_or_default();
+        writeln!(out, "While {name} is stopped, the cluster page is at http://{page}/")?;
     }
     out.push_str(match mode {
         Mode::Interactive => "\nType \\? for help, or \\q to quit and stop the cluster.\n\n",

@@ -60,7 +60,7 @@ impl Topology {
         Ok(topology)
     }
 
-    /// Adds `count` instances of a tier, which take turns among `data_centers`.
+    /// Adds `count` instances of a tier, assigned to `data_centers` round-robin.
     pub fn add_tier(
         &mut self,
         tier: &'static str,

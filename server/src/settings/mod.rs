@@ -114,8 +114,8 @@ impl Values {
         self.0.get(name)
     }
 
-    /// Merges two sources, using `weaker` only for settings, and keys of tiers, that `self` does not
-    /// set.
+    /// Merges two sources, using `weaker` only for settings, and keys of tiers, that `self` does
+    /// not set.
     fn or(mut self, weaker: Values) -> Values {
         for (name, raw) in weaker.0 {
             match self.0.get_mut(name) {

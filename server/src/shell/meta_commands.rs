@@ -26,8 +26,9 @@ The prompt shows * inside a transaction, and ! if the transaction has failed.
 ";
 
 pub const DEMO_HELP: &str = r"
+The demo also has these commands:
   \stop NAME         stop an instance, or all instances of a data center
-  \start NAME        start them again
+  \start NAME        restart an instance, or all instances of a data center
 ";
 
 const LIST_INSTANCES: &str = r#"SELECT i.name AS "Name", i.tier AS "Tier", i.failure_domain->>'DC' AS "Data center",
@@ -173,7 +174,9 @@ fn distribution(json: &serde_json::Value) -> String {
     match json["ShardedImplicitly"][0].as_array() {
         Some(key) => {
             let columns: Vec<_> = key.iter().filter_map(serde_json::Value::as_str).collect();
-            format!("Distributed by ({})", columns.join(", "))
+            let tier = json["ShardedImplicitly"][2].as_str().filter(|tier| *tier != "default");
+            let tier = tier.map(|tier| format!(" in tier {tier}")).unwrap_or_default();
+            format!("Distributed by ({}){tier}", columns.join(", "))
         }
         None => "Distributed globally".to_owned(),
     }
@@ -182,4 +185,14 @@ fn distribution(json: &serde_json::Value) -> String {
 /// Returns all values of a reply, row by row.
 fn values(reply: &Reply) -> Vec<String> {
     reply.rows().flatten().map(|value| format::text(value).unwrap_or_default().into()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn distribution_names_any_tier_but_the_default() {
+        let sharded = |tier| serde_json::json!({"ShardedImplicitly": [["a"], "murmur3", tier]});
+        assert_eq!(super::distribution(&sharded("default")), "Distributed by (a)");
+        assert_eq!(super::distribution(&sharded("cold")), "Distributed by (a) in tier cold");
+    }
 }

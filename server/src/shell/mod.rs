@@ -306,8 +306,13 @@ impl Shell {
         let cluster =
             self.cluster.as_ref().context("only basalt demo can stop and start instances")?;
         let sockets = cluster.apply(action, name)?;
-        let verb = if action == InstanceAction::Stop { "Stopped" } else { "Started" };
-        print_stderr(&format!("{verb} {name}.\n"));
+        let (verb, state) = match action {
+            InstanceAction::Stop => ("Stopped", "Offline"),
+            InstanceAction::Start => ("Started", "Online"),
+        };
+        print_stderr(&format!(
+            "{verb} {name}. \\instances will show it as {state} in a few seconds.\n"
+        ));
         let mut targets = sockets.iter().map(|socket| Target::admin(socket));
         if !targets.clone().any(|target| target.address == self.connection.target().address) {
             self.connection = Connection::open(targets.next().context("no instance is running")?)?;

@@ -155,6 +155,23 @@ fn the_demo_opens_a_shell_and_stops_with_it() {
 }
 
 #[test]
+fn the_demo_survives_the_loss_of_a_data_center_with_an_arbiter() {
+    let home = tempfile::tempdir().unwrap();
+    let mut terminal = Terminal::start(&["demo", "--topology", "arbiter", "--empty"], home.path());
+    terminal.expect("basalt=# ");
+    let mut run = |line: &str| terminal.enter(line, "basalt=# ");
+    run("CREATE TABLE t (id int PRIMARY KEY);");
+    assert!(run("\\stop dc1").contains("Stopped dc1"));
+    assert!(run("INSERT INTO t SELECT generate_series(1, 50);").contains("INSERT 0 50"));
+    assert!(run("\\stop dc2").contains("the shell needs one running instance"));
+    assert!(run("\\start dc9").contains("no instance or data center is named"));
+    assert!(run("\\start dc1").contains("Started dc1"));
+    assert!(run("SELECT sum(id) FROM t;").contains("1275"));
+    terminal.enter("\\q", "Stopping the cluster.");
+    assert!(terminal.process.wait());
+}
+
+#[test]
 fn a_terminated_demo_restores_the_terminal() {
     let home = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(&["demo", "--nodes", "1", "--empty"], home.path());
