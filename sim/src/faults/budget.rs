@@ -68,8 +68,10 @@ impl FaultBudget {
             {
                 continue;
             }
-            // An operator recovers from the loss of one of two replicas, which loses no data.
-            if fault.kind == FaultKind::QuorumLoss && topology.replica_set_size() == 2 {
+            // An operator recovers from the loss of exactly half of the replicas. This loses no
+            // data, because every majority includes a survivor.
+            let loses_half = fault.nodes.len() * 2 == topology.replica_set_size();
+            if fault.kind == FaultKind::QuorumLoss && loses_half {
                 continue;
             }
             match fault.kind.damage() {
