@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::EvalContext;
 use basalt_expr::cast::convert;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
@@ -152,6 +152,12 @@ impl DeferredFkCheck {
     /// Returns the definitions of the tables for which this check was planned.
     pub fn tables(&self) -> impl Iterator<Item = &basalt_types::schema::TableDef> {
         self.references.tables.iter().map(|planned| &*planned.table)
+    }
+
+    /// Returns the referencing table and the name of this check's foreign key.
+    pub fn constraint(&self) -> (TableId, &str) {
+        let key = &self.references.keys[self.key];
+        (self.references.tables[key.child].table.id, &key.name)
     }
 
     /// Returns whether any of `names` matches this check's foreign key.

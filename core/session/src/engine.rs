@@ -9,12 +9,12 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{
-    CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    CatalogVersion, ConstraintId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
     TransactionProgress, UserId,
 };
 use basalt_catalog::access::Required;
@@ -303,6 +303,18 @@ impl Role {
     pub const UNPRIVILEGED: Role = Role { id: UserId(0), superuser: false };
 }
 
+/// A deferred foreign key that was violated when a schema change discarded its pending checks.
+#[derive(Clone, Debug)]
+pub struct ViolatedKey {
+    /// The referencing table.
+    pub table: TableId,
+    pub key: ConstraintId,
+    /// The context for the validating query. Its transaction is kept in `transaction` instead,
+    /// because that transaction owns this value.
+    pub context: SessionContext,
+    pub transaction: Weak<Transaction>,
+}
+
 /// The session-side state of a multi-statement transaction.
 #[derive(Debug)]
 pub struct Transaction {
@@ -337,6 +349,8 @@ pub struct Transaction {
     /// Foreign key checks deferred to commit, each with the number of the statement that deferred
     /// it. Used only if the data spans several replica sets.
     deferred_checks: RefCell<Vec<(u64, DeferredFkCheck)>>,
+    /// The foreign keys to validate at commit, each with the number of the statement that added it.
+    violated_keys: RefCell<Vec<(u64, ViolatedKey)>>,
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
     /// applies.
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
@@ -414,6 +428,7 @@ impl Transaction {
             participants: RefCell::default(),
             contacted: RefCell::default(),
             deferred_checks: RefCell::default(),
+            violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
@@ -645,6 +660,7 @@ impl Transaction {
             part.statements.retain(|(number, _)| *number <= done);
         }
         self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
+        self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
         self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
         self.first_locking_statement
             .set(self.first_locking_statement.get().filter(|number| *number <= done));
@@ -727,6 +743,16 @@ impl Transaction {
     /// Returns the foreign key checks deferred until commit.
     pub fn deferred_checks(&self) -> Vec<DeferredFkCheck> {
         self.deferred_checks.borrow().iter().map(|(_, check)| check.clone()).collect()
+    }
+
+    /// Requires all rows to satisfy `key` at commit, unless the current statement is rolled back.
+    pub fn defer_validation(&self, key: ViolatedKey) {
+        self.violated_keys.borrow_mut().push((self.completed_statements.get() + 1, key));
+    }
+
+    /// Returns the foreign keys whose validation is deferred until commit.
+    pub fn violated_keys(&self) -> Vec<ViolatedKey> {
+        self.violated_keys.borrow().iter().map(|(_, key)| key.clone()).collect()
     }
 
     pub fn has_deferred_checks(&self) -> bool {

@@ -88,7 +88,7 @@ mod utility;
 pub use engine::{
     Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
     LockReleaseScope, LockWait, Notice, Outcome, Role, RoutineState, SessionContext, Tag,
-    Transaction, depends_on_schema, session_values,
+    Transaction, ViolatedKey, depends_on_schema, session_values,
 };
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};

@@ -160,10 +160,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
         Plan::Update(_) => "UPDATE",
         Plan::Delete(_) => "DELETE",
         Plan::Merge(_) => "MERGE",
-        Plan::Ddl(change, _) => {
-            change.request.as_ref()?;
-            change.tag
-        }
+        Plan::Ddl(change, _) => change.tag,
         Plan::Access(change) => change.tag(),
         Plan::Plugin(stmt) => stmt.tag(),
         Plan::Copy(copy) => match **copy {

@@ -158,7 +158,7 @@ pub async fn fill_global_index(
             // The replica set knows only the index table, so the query must describe the violation.
             let key =
                 Constraint { table: table.clone(), kind: ConstraintKind::Unique(index.clone()) };
-            validate_key(owners, call, &key).await.and(Err(error))
+            validate_key(owners, call.context, &key).await.and(Err(error))
         }
         filled => filled,
     }
@@ -314,16 +314,19 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     keys
 }
 
-/// Checks with a query in the transaction of `call` that all rows satisfy `key`.
+/// Checks with a query in the transaction of `context` that all rows satisfy `key`.
 ///
 /// # Errors
 /// `23503` or `23505` for a violation, or any error of the query.
-pub async fn validate_key(owners: Owners<'_>, call: &Call<'_>, key: &Constraint) -> SqlResult<()> {
+pub async fn validate_key(
+    owners: Owners<'_>,
+    context: &SessionContext,
+    key: &Constraint,
+) -> SqlResult<()> {
     let (sql, columns) = key.query();
     // Only `pg_catalog` is searched, so that no user's function runs as the superuser.
     let search_path = Arc::new([]);
-    let context =
-        SessionContext { user: ADMIN, superuser: true, search_path, ..call.context.clone() };
+    let context = SessionContext { user: ADMIN, superuser: true, search_path, ..context.clone() };
     let prepared = owners.instance.borrow_mut().prepare(&context, &sql, &[])?;
     let tables: Vec<TableId> = prepared.access.tables().collect();
     owners.install(tables).await?;

@@ -15,6 +15,7 @@ use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 
+use super::deferred_keys;
 use super::message::DraftRequest;
 use super::owners::Owners;
 use super::schema_sync::wait_for_schema;
@@ -95,6 +96,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     owners.with_draft(|draft, _| draft.check_conflict())??;
     owners.install([]).await?;
     deferred_fk::check(instance, transaction, interrupt).await?;
+    deferred_keys::validate(owners, &[]).await?;
     let (opened_at, mut groups, tables) = owners.with_draft(|draft, ring| {
         let storage = |id: &TableId, storage| ring.catalog.by_id(*id).map(|_| storage);
         let relations = draft.relations().iter();

@@ -20,6 +20,7 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
+//! | | [`deferred_keys`] |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
@@ -27,6 +28,7 @@
 pub mod backfill;
 pub mod commit;
 pub mod decision;
+pub mod deferred_keys;
 pub mod message;
 pub mod owners;
 pub mod participant;

@@ -18,7 +18,7 @@ use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::{Distribution, TableDef};
 
-use super::message::{DraftRequest, DraftStatus, Installation};
+use super::message::{CheckSelection, DraftRequest, DraftStatus, Installation};
 use super::ring_view::RingView;
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
@@ -354,17 +354,17 @@ impl Owners<'_> {
         }
     }
 
-    /// Runs the deferred foreign key checks that involve `tables` and that a leader keeps because it
-    /// executed the statement itself. Fails with `55006` on a violation.
-    pub async fn check_deferred_keys(&self, tables: Vec<TableId>) -> SqlResult<()> {
-        if tables.is_empty() {
+    /// Runs the deferred foreign key checks in `selection` that a leader keeps because it executed
+    /// the statement itself. Fails with `23503` on a violation.
+    pub async fn check_deferred_keys(&self, selection: &CheckSelection) -> SqlResult<()> {
+        if selection.tables.is_empty() {
             return Ok(());
         }
         let writers = self.transaction.participants().into_iter().filter(|(_, wrote)| *wrote);
         let groups: Vec<GroupId> = writers.map(|(group, _)| group).collect();
         let request = |group| DraftRequest::CheckDeferredKeys {
             transaction: self.transaction.progress(group),
-            tables: tables.clone(),
+            selection: selection.clone(),
         };
         self.round(&groups, request).await.map(drop)
     }

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
-    TransactionProgress,
+    BucketId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, TransactionProgress,
 };
 use basalt_exec::constraint_errors;
 use basalt_plan::layout_of;
@@ -24,7 +23,7 @@ use basalt_types::schema::TableDef;
 use basalt_types::sequence::SequenceValue;
 use basalt_types::{RowRef, RowWrite};
 
-use super::message::{DraftRequest, DraftStatus, Installation, SequenceOperation};
+use super::message::{CheckSelection, DraftRequest, DraftStatus, Installation, SequenceOperation};
 use crate::rpc::message::ResponseKind;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, respond_when_committed, yield_if_slice_spent};
@@ -88,9 +87,9 @@ impl State {
             DraftRequest::Fence { transaction, opened_at, tables } => {
                 self.try_fence(*transaction, *opened_at, tables)?
             }
-            DraftRequest::CheckDeferredKeys { transaction, tables } => {
+            DraftRequest::CheckDeferredKeys { transaction, selection } => {
                 self.begin_statement(*transaction, std::iter::empty())?;
-                self.check_deferred_fks_of(transaction.id, tables).map(|()| true)?
+                self.check_deferred_fks_of(transaction.id, selection).map(|()| true)?
             }
         };
         status.buckets = u16::try_from(self.owned_bucket_count()).unwrap_or(u16::MAX);
@@ -325,18 +324,22 @@ impl State {
         self.propose_draft_change(progress.id, state, ops)
     }
 
-    /// Runs the deferred foreign key checks of the transaction `id` that were planned for any of
-    /// `tables`, because they cannot run once those definitions have changed.
+    /// Runs the selected deferred foreign key checks of the transaction `id`, except those that
+    /// were planned for a definition that it has changed since.
     ///
     /// # Errors
-    /// `55006` if one of them fails.
-    fn check_deferred_fks_of(&self, id: TransactionId, tables: &[TableId]) -> SqlResult<()> {
+    /// `23503` if one of them fails.
+    fn check_deferred_fks_of(
+        &self,
+        id: TransactionId,
+        selection: &CheckSelection,
+    ) -> SqlResult<()> {
         let is_current =
             |used: &TableDef| self.transactions.draft_definition(id, used.id).is_none();
         let checked = self.check_deferred_fks_if(id, |check| {
-            check.tables().any(|used| tables.contains(&used.id)) && check.tables().all(is_current)
+            selection.includes(check) && check.tables().all(is_current)
         });
-        checked.map(drop).map_err(pending_checks_error)
+        checked.map(drop)
     }
 }
 
@@ -344,16 +347,4 @@ impl State {
 fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
     let empty = ShardDraft { opened_at, tables: BTreeSet::new(), fenced: BTreeMap::new() };
     shard.drafts().get(&id).cloned().unwrap_or(empty)
-}
-
-/// Converts the violation of a deferred foreign key into the error (`55006`) for a schema change
-/// that would keep the key from being checked at commit. Returns any other error unchanged.
-pub fn pending_checks_error(error: SqlError) -> SqlError {
-    if error.state != SqlState::ForeignKeyViolation {
-        return error;
-    }
-    let table = error.fields.table.as_deref().unwrap_or_default();
-    let message = format!("cannot ALTER TABLE \"{table}\" because it has pending trigger events");
-    SqlError::new(SqlState::ObjectInUse, message)
-        .with_detail(format!("A deferred constraint is not satisfied yet: {}.", error.message))
 }

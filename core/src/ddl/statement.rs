@@ -13,6 +13,7 @@ use basalt_cluster::draft_registry::DraftEntry;
 use basalt_exec::Slice;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
+use basalt_parser::SessionStmt;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{
@@ -25,11 +26,10 @@ use basalt_types::sequence::SequenceValue;
 
 use super::message::SequenceOperation;
 use super::owners::Owners;
-use super::participant::pending_checks_error;
 use super::propose::propose;
 use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_entries};
-use super::{backfill, commit, roles_and_parameters};
+use super::{backfill, commit, deferred_keys, roles_and_parameters};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
@@ -37,7 +37,7 @@ use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::rpc::broadcast;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{self, deferred_fk};
+use crate::txn;
 use crate::wait::{self, unless_interrupted};
 
 /// The maximum number of times that an autocommit statement is retried after a conflict.
@@ -114,7 +114,8 @@ pub async fn execute(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<Co
     Ok(CommandCompletion { tag, notices: notices.chain(warnings).collect() })
 }
 
-/// Installs the relations that a statement of a transaction with a draft needs.
+/// Installs the relations that a statement of a transaction with a draft needs. For
+/// `SET CONSTRAINTS`, also runs the checks that the statement's coordinator does not keep.
 pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<()> {
     let mut tables: Vec<TableId> = prepared.access.tables().collect();
     if prepared.access.uses_sequences {
@@ -125,7 +126,12 @@ pub async fn prepare_for(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<(
             tables.extend(draft.relations().keys().filter(is_sequence));
         })?;
     }
-    owners.install(tables).await
+    owners.install(tables).await?;
+    if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred: false }) = &prepared.plan
+    {
+        deferred_keys::make_immediate(owners, names).await?;
+    }
+    Ok(())
 }
 
 async fn apply_and_commit(
@@ -312,7 +318,7 @@ async fn execute_resolved(
     call: &Call<'_>,
     resolution: &Resolution,
 ) -> SqlResult<Vec<SqlError>> {
-    let Owners { instance, transaction, interrupt } = owners;
+    let transaction = owners.transaction;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
     let ops = resolution.ops();
     // A table that the draft has created and never used has no rows, and needs no replica set.
@@ -326,9 +332,7 @@ async fn execute_resolved(
     })?;
     let old = |op: &SchemaOp| stored.get(&op.relation()?);
     owners.install(stored.keys().copied()).await?;
-    let checked = deferred_fk::check_before_change(instance, transaction, &stored, interrupt).await;
-    checked.map_err(pending_checks_error)?;
-    owners.check_deferred_keys(stored.keys().copied().collect()).await?;
+    deferred_keys::before_change(owners, call.context, stored.keys().copied().collect()).await?;
     let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
     let mut warnings = Vec::new();
     for op in ops {
@@ -360,7 +364,7 @@ async fn execute_resolved(
     fill_global_indexes(owners, call, tables, ops).await?;
     for op in ops {
         for key in old(op).map_or(Vec::new(), |old| backfill::unchecked_keys(&catalog, old, op)) {
-            backfill::validate_key(owners, call, &key).await?;
+            backfill::validate_key(owners, call.context, &key).await?;
         }
     }
     Ok(warnings)

@@ -254,6 +254,17 @@ fn statement_contexts_script() {
 }
 
 #[test]
+fn key_dependencies_script() {
+    let script = include_str!("scripts/key_dependencies.txt");
+    check_on_one_and_three_sets("key_dependencies.txt", script);
+}
+
+#[test]
+fn pending_checks_script() {
+    check_on_one_and_three_sets("pending_checks.txt", include_str!("scripts/pending_checks.txt"));
+}
+
+#[test]
 fn query_sources_script() {
     check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
 }

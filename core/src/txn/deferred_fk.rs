@@ -5,13 +5,12 @@
 //! and locks them. If one replica set owns all data, its leader runs the checks locally instead.
 
 use crate::ddl::ring_view::RingView;
-use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_base::{SqlError, SqlResult};
 use basalt_exec::{DeferredFkCheck, Slice};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::TableAccess;
 use basalt_session::{Interrupt, Transaction};
-use basalt_types::schema::{TableDef, TableRef};
-use std::collections::BTreeMap;
+use basalt_types::schema::TableDef;
 
 use super::coordinator;
 use crate::query::distributed::fetch::RemoteExecutor;
@@ -68,22 +67,10 @@ pub async fn check(
     Ok(())
 }
 
-/// Runs the transaction's deferred checks that were planned for any of `tables`. They are skipped
-/// once the transaction has changed those tables' definitions.
-pub async fn check_before_change(
-    instance: &InstanceHandle,
-    transaction: &Transaction,
-    tables: &BTreeMap<TableId, TableRef>,
-    interrupt: &Interrupt,
-) -> SqlResult<()> {
-    let is_affected = |check: &DeferredFkCheck| check.tables().any(|t| tables.contains_key(&t.id));
-    check_if(instance, transaction, is_affected, interrupt).await
-}
-
 /// Runs the deferred checks of `transaction` that `is_selected` accepts, reading the parent rows
 /// from the replica sets that own them. Fails with `23503` on a violation. The checks remain pending
-/// afterward.
-async fn check_if(
+/// afterward, and are skipped once the transaction has changed a table that they were planned for.
+pub async fn check_if(
     instance: &InstanceHandle,
     transaction: &Transaction,
     is_selected: impl Fn(&DeferredFkCheck) -> bool,

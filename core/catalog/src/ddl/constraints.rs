@@ -54,6 +54,8 @@ impl Resolver<'_> {
         match request {
             ConstraintRequest::PrimaryKey { name, columns, is_deferrable } => {
                 self.set_primary_key(builder, columns, name.as_deref())?;
+                // OIDs order the indexes by age, which decides the one that a foreign key uses.
+                builder.table.primary_key_id = IndexId(self.allocate_oid());
                 let key = is_deferrable.then_some(builder.table.primary_key_id);
                 builder.table.constraints.deferrable.extend(key);
                 Ok(())
@@ -114,21 +116,18 @@ impl Resolver<'_> {
     }
 
     /// Replaces the table's secondary index at `position` with a primary key called `name` on the
-    /// same columns, and returns the primary key's index ID.
+    /// same columns. Returns the index ID, which stays the same for the foreign keys that use it.
     fn make_primary(
-        &mut self,
+        &self,
         builder: &mut TableBuilder,
         position: usize,
         name: String,
     ) -> SqlResult<IndexId> {
-        let index = builder.table.indexes[position].clone();
-        let description = format!("index {}", index.name);
-        self.drop_dependent_foreign_keys(builder, index.id, &description, &description, false)?;
-        builder.table.indexes.remove(position);
+        let index = builder.table.indexes.remove(position);
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
         self.set_primary_key(builder, &columns, None)?;
-        builder.table.primary_key_name = name;
-        Ok(builder.table.primary_key_id)
+        (builder.table.primary_key_name, builder.table.primary_key_id) = (name, index.id);
+        Ok(index.id)
     }
 
     /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.

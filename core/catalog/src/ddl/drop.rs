@@ -457,9 +457,12 @@ impl<'a> Resolver<'a> {
             if table.is_constraint(index) {
                 return Err(needed_by_constraint(name, &table.name));
             }
-            let table = changed.entry(table.id).or_insert(table);
+            let table = changed.remove(&table.id).unwrap_or(table);
+            let mut table =
+                self.without_foreign_keys_on(table, index, &mut changed, request.cascade)?;
             table.indexes.retain(|i| i.id != index);
-            disable_unused_expression_columns(table);
+            disable_unused_expression_columns(&mut table);
+            changed.insert(table.id, table);
         }
         Ok(changed.into_values().map(|table| SchemaOp::AlterTable(Arc::new(table))).collect())
     }

@@ -4,7 +4,7 @@
 //! referenced table a new definition. This invalidates older plans, which could otherwise delete
 //! its rows without checking the new key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::foreign_key_types::comparison_type;
@@ -18,6 +18,23 @@ use super::drop::describe_relation;
 use super::table_builder::TableBuilder;
 use super::{ForeignKeyRequest, ObjectName, Resolver};
 use crate::catalog::Access;
+
+/// A foreign key that depends on an index that is being dropped.
+struct DependentKey {
+    child: TableDef,
+    description: String,
+}
+
+impl DependentKey {
+    /// Returns the error (2BP01) for dropping the object `dropped`, whose index is described by
+    /// `on`.
+    fn error(&self, dropped: &str, on: &str) -> SqlError {
+        let message = format!("cannot drop {dropped} because other objects depend on it");
+        SqlError::new(SqlState::DependentObjectsStillExist, message)
+            .with_detail(format!("{} depends on {on}", self.description))
+            .with_hint("Use DROP ... CASCADE to drop the dependent objects too.")
+    }
+}
 
 impl Resolver<'_> {
     /// Adds a foreign key to a table. Returns the new definition of the referenced table, or `None`
@@ -50,7 +67,7 @@ impl Resolver<'_> {
             rights.check(Access::Relation(parent, Privileges::REFERENCES))?;
         }
         if parent.constraints.deferrable.contains(&index) {
-            let is_primary = index == parent.primary_key_id;
+            let is_primary = request.referenced.is_empty();
             let description = if is_primary { "primary key" } else { "unique constraint" };
             let message = format!(
                 "cannot use a deferrable {description} for referenced table \"{}\"",
@@ -97,27 +114,59 @@ impl Resolver<'_> {
         Ok(TableDef { version: self.version, ..TableDef::clone(table) })
     }
 
-    /// Returns the foreign keys of other tables that reference the unique `index` of `table`, each
-    /// with its own table.
-    pub(super) fn dependent_foreign_keys<'t>(
+    /// Returns the foreign keys that reference the unique `index` of `table`, each with its own
+    /// table. `changed` returns the tables that the statement has already changed.
+    fn dependent_foreign_keys<'t>(
         &'t self,
         table: &'t TableDef,
         index: IndexId,
-    ) -> impl Iterator<Item = (&'t TableDef, &'t ForeignKeyDef)> {
-        let children = table.constraints.referenced_by.iter();
-        let children = children.filter(|child| **child != table.id);
-        let children = children.filter_map(|child| self.catalog.tables.get(*child));
-        children.flat_map(move |child| {
+        changed: impl Fn(TableId) -> Option<&'t TableDef>,
+    ) -> Vec<DependentKey> {
+        let mut found = Vec::new();
+        for id in &table.constraints.referenced_by {
+            let child = if *id == table.id { Some(table) } else { changed(*id) };
+            let Some(child) = child.or_else(|| self.catalog.tables.get(*id).map(|t| &**t)) else {
+                continue;
+            };
             let keys = child.constraints.foreign_keys.iter();
-            let needs =
-                move |key: &&ForeignKeyDef| (key.references, key.index) == (table.id, index);
-            keys.filter(needs).map(move |key| (&**child, key))
-        })
+            for key in keys.filter(|key| (key.references, key.index) == (table.id, index)) {
+                let description =
+                    format!("constraint {} on {}", key.name, describe_relation(child));
+                found.push(DependentKey { child: child.clone(), description });
+            }
+        }
+        found
     }
 
-    /// Drops the foreign keys that depend on a unique index that is being dropped. Without
-    /// `cascade`, fails with 2BP01 if another table has such a key. The two strings describe the
-    /// dropped object and its index in that error.
+    /// Removes the `dependents` of `index`, and returns the new definitions of the tables other
+    /// than `table` that had one.
+    fn cascade_to_foreign_keys(
+        &mut self,
+        table: &mut TableDef,
+        index: IndexId,
+        dependents: Vec<DependentKey>,
+    ) -> Vec<TableDef> {
+        let (parent, mut others) = (table.id, BTreeMap::new());
+        for DependentKey { child, description } in dependents {
+            let message = format!("drop cascades to {description}");
+            self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
+            let id = child.id;
+            let child = match id == parent {
+                true => &mut *table,
+                false => others.entry(id).or_insert(TableDef { version: self.version, ..child }),
+            };
+            let keys = &mut child.constraints.foreign_keys;
+            keys.retain(|key| (key.references, key.index) != (parent, index));
+            if keys.iter().all(|key| key.references != parent) {
+                table.constraints.referenced_by.retain(|other| *other != id);
+            }
+        }
+        others.into_values().collect()
+    }
+
+    /// Drops the foreign keys that depend on a unique index that `ALTER TABLE` drops. Without
+    /// `cascade`, fails with 2BP01 if there is such a key. The two strings describe the dropped
+    /// object and its index in that error.
     pub(super) fn drop_dependent_foreign_keys(
         &mut self,
         builder: &mut TableBuilder,
@@ -126,43 +175,38 @@ impl Resolver<'_> {
         on: &str,
         cascade: bool,
     ) -> SqlResult<()> {
-        let table = &builder.table;
-        let needed: Vec<(TableId, ConstraintId, String)> = self
-            .dependent_foreign_keys(table, index)
-            .map(|(child, key)| {
-                (
-                    child.id,
-                    key.id,
-                    format!("constraint {} on {}", key.name, describe_relation(child)),
-                )
-            })
-            .collect();
-        if !cascade && let Some((_, _, key)) = needed.first() {
-            let message = format!("cannot drop {description} because other objects depend on it");
-            return Err(SqlError::new(SqlState::DependentObjectsStillExist, message)
-                .with_detail(format!("{key} depends on {on}"))
-                .with_hint("Use DROP ... CASCADE to drop the dependent objects too."));
+        let dependents =
+            self.dependent_foreign_keys(&builder.table, index, |id| builder.related_table(id));
+        if !cascade && let Some(dependent) = dependents.first() {
+            return Err(dependent.error(description, on));
         }
-        for (child, key, key_description) in needed {
-            let message = format!("drop cascades to {key_description}");
-            self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
-            let Some(existing) = self.catalog.tables.get(child) else { continue };
-            let existing =
-                builder.related_table(child).cloned().unwrap_or_else(|| TableDef::clone(existing));
-            let mut without = TableDef { version: self.version, ..existing };
-            without.constraints.foreign_keys.retain(|other| other.id != key);
-            let refers = |key: &ForeignKeyDef| key.references == builder.table.id;
-            if !without.constraints.foreign_keys.iter().any(refers) {
-                builder.table.constraints.referenced_by.retain(|other| *other != child);
-            }
-            builder.alter_related_table(Some(without));
+        for child in self.cascade_to_foreign_keys(&mut builder.table, index, dependents) {
+            builder.alter_related_table(Some(child));
         }
-        let before = builder.table.constraints.foreign_keys.clone();
-        let id = builder.table.id;
-        let own = &mut builder.table.constraints.foreign_keys;
-        own.retain(|key| (key.references, key.index) != (id, index));
-        self.remove_back_references(builder, &before);
         Ok(())
+    }
+
+    /// Drops the foreign keys that depend on the `index` of `table` for `DROP INDEX`, and returns
+    /// `table`. `changed` has the statement's new definitions of other tables. Without `cascade`,
+    /// fails with 2BP01 if there is such a key.
+    pub(super) fn without_foreign_keys_on(
+        &mut self,
+        mut table: TableDef,
+        index: IndexId,
+        changed: &mut BTreeMap<TableId, TableDef>,
+        cascade: bool,
+    ) -> SqlResult<TableDef> {
+        let dependents = self.dependent_foreign_keys(&table, index, |id| changed.get(&id));
+        if !cascade
+            && let Some(dependent) = dependents.first()
+            && let Some(index) = table.indexes.iter().find(|known| known.id == index)
+        {
+            let description = format!("index {}", index.name);
+            return Err(dependent.error(&description, &description));
+        }
+        let children = self.cascade_to_foreign_keys(&mut table, index, dependents);
+        changed.extend(children.into_iter().map(|child| (child.id, child)));
+        Ok(table)
     }
 
     /// Removes the table being altered from the `referenced_by` list of every table that its
@@ -208,7 +252,8 @@ impl Resolver<'_> {
 }
 
 /// Returns the columns that a foreign key references and the unique index that covers exactly those
-/// columns.
+/// columns. Without a column list, that is the primary key. Otherwise it is the oldest index that
+/// is not deferrable, if there is one.
 fn referenced_key(
     parent: &TableDef,
     request: &ForeignKeyRequest,
@@ -238,12 +283,14 @@ fn referenced_key(
     let is_key = |columns: &mut dyn Iterator<Item = ColumnIndex>| {
         columns.collect::<BTreeSet<ColumnIndex>>() == wanted && wanted.len() == referenced.len()
     };
-    if parent.has_primary_key() && is_key(&mut parent.primary_key.iter().copied()) {
-        return Ok((referenced, parent.primary_key_id));
-    }
-    let mut unique = parent.indexes.iter().filter(|index| index.unique);
-    let found = unique.find(|index| is_key(&mut index.columns.iter().map(|c| c.column)));
-    let found = found.map(|index| index.id);
+    let is_primary = parent.has_primary_key() && is_key(&mut parent.primary_key.iter().copied());
+    let unique = parent.indexes.iter().filter(|index| {
+        index.unique
+            && !request.referenced.is_empty()
+            && is_key(&mut index.columns.iter().map(|c| c.column))
+    });
+    let found = unique.map(|index| index.id).chain(is_primary.then_some(parent.primary_key_id));
+    let found = found.min_by_key(|index| (parent.constraints.deferrable.contains(index), *index));
     match found {
         Some(index) => Ok((referenced, index)),
         None => Err(invalid(format!(

@@ -18,7 +18,7 @@
 //! the set's index as its last column.
 
 use basalt_base::{SqlError, SqlState};
-use basalt_expr::Expr;
+use basalt_expr::{CaseArm, Expr};
 use basalt_types::{Datum, SqlType};
 
 use super::group_by::GroupBy;
@@ -80,8 +80,10 @@ impl Grouping<'_> {
         self.rewrite_subexpr(expr, true)
     }
 
-    /// Implements [`Self::rewrite`] recursively. `is_root` is true for the top-level expression. A
-    /// constant nested in a larger expression is never replaced by a grouping key of equal value.
+    /// Implements [`Self::rewrite`] recursively. `is_root` is true for the top-level expression.
+    ///
+    /// PostgreSQL 15 simplifies expressions before it matches their parts with grouping keys. A
+    /// nested key that simplifies to a constant therefore keeps its value in all grouping sets.
     fn rewrite_subexpr(
         &self,
         expr: &mut Expr,
@@ -92,7 +94,11 @@ impl Grouping<'_> {
             self.group_by.keys.iter().position(|key| key.is_identical(expr)).filter(|_| can_be_key);
         if let Some(index) = key {
             let (ty, typmod) = (expr.ty(), expr.typmod());
-            *expr = Expr::Column { index, ty, typmod };
+            let may_be_constant = !is_root && self.group_by.sets.is_some();
+            *expr = match may_be_constant.then(|| simplify(expr.clone())) {
+                Some(Expr::Constant { value, .. }) => Expr::constant(value, ty),
+                _ => Expr::Column { index, ty, typmod },
+            };
             return Ok(());
         }
         if let Expr::Column { index, .. } = expr {
@@ -151,5 +157,40 @@ impl Grouping<'_> {
             self.scope.display(index)
         );
         SqlError::new(SqlState::GroupingError, message)
+    }
+}
+
+/// Folds `expr`, and also selects the branch of each `CASE` and `COALESCE` that constants decide.
+fn simplify(mut expr: Expr) -> Expr {
+    for child in expr.children_mut() {
+        *child = simplify(std::mem::replace(child, Expr::bool(true)));
+    }
+    let selected = match &expr {
+        Expr::Case { operand, arms, otherwise, ty } => {
+            let decide = |arm: &CaseArm| {
+                let mut condition = arm.when.clone();
+                operand.iter().for_each(|operand| substitute_operand(&mut condition, operand));
+                condition.fold().as_constant().map(|value| *value == Datum::Bool(true))
+            };
+            match arms.iter().find(|arm| decide(arm) != Some(false)) {
+                Some(arm) => decide(arm).map(|_| arm.then.clone()),
+                None => Some(otherwise.as_deref().cloned().unwrap_or_else(|| Expr::null(*ty))),
+            }
+        }
+        Expr::Coalesce { args, .. } => {
+            let first = args.iter().find(|arg| arg.as_constant() != Some(&Datum::Null));
+            first.filter(|arg| arg.as_constant().is_some()).cloned()
+        }
+        _ => None,
+    };
+    selected.unwrap_or_else(|| expr.fold())
+}
+
+/// Replaces the references to the operand of a `CASE` in its `condition` with `operand`.
+fn substitute_operand(condition: &mut Expr, operand: &Expr) {
+    match condition {
+        Expr::CaseOperand { .. } => *condition = operand.clone(),
+        Expr::Case { operand: Some(_), .. } => {}
+        _ => condition.children_mut().into_iter().for_each(|e| substitute_operand(e, operand)),
     }
 }

@@ -1,0 +1,144 @@
+//! Deferred foreign keys in a transaction that changes the schema.
+//!
+//! A pending check identifies a row under the definitions for which its statement was planned, so
+//! it cannot run after one of them has changed. A schema change therefore runs the affected checks
+//! first. If a foreign key is still violated, the transaction locks its two tables, as it would to
+//! add that key, and validates all rows at commit instead.
+
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::catalog::Catalog;
+use basalt_exec::ConstraintName;
+use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
+use basalt_parser::identifiers::QualifiedName;
+use basalt_session::{SessionContext, ViolatedKey};
+use basalt_types::lock_tag::TableLockMode;
+use basalt_types::schema::{Deferral, ForeignKeyDef, TableDef, TableRef};
+
+use super::backfill;
+use super::message::CheckSelection;
+use super::owners::Owners;
+use crate::txn::deferred_fk;
+
+/// Settles the pending checks that were planned for any of `tables`, which a statement in `context`
+/// is about to change.
+///
+/// # Errors
+/// `55006` if a foreign key that is `NOT VALID` is violated, because a validation of all rows could
+/// not tell that violation from older ones.
+pub async fn before_change(
+    owners: Owners<'_>,
+    context: &SessionContext,
+    tables: Vec<TableId>,
+) -> SqlResult<()> {
+    let mut selection = CheckSelection { tables, skipped: Vec::new() };
+    // Each round finds one more violated key.
+    loop {
+        let violation = match run_checks(owners, &selection).await {
+            Err(error) if error.state == SqlState::ForeignKeyViolation => error,
+            checked => return checked,
+        };
+        let found = owners.with_draft(|_, ring| violated_key(&ring.catalog, &violation))?;
+        let is_new = |(table, key): &(TableRef, ForeignKeyDef)| {
+            key.is_validated && !selection.skipped.contains(&(table.id, key.name.clone()))
+        };
+        let (Some((table, key)), Some(transaction)) = (found.filter(is_new), &context.transaction)
+        else {
+            return Err(pending_checks_error(&violation));
+        };
+        for id in [table.id.min(key.references), table.id.max(key.references)] {
+            let committed =
+                owners.with_draft(|draft, _| draft.base().catalog.by_id(id).cloned())?;
+            if let Some(table) = committed {
+                owners.lock_for_change(context, &table, TableLockMode::ShareRowExclusive).await?;
+            }
+        }
+        transaction.defer_validation(ViolatedKey {
+            table: table.id,
+            key: key.id,
+            context: SessionContext { transaction: None, ..context.clone() },
+            transaction: Rc::downgrade(transaction),
+        });
+        selection.skipped.push((table.id, key.name));
+    }
+}
+
+/// Runs the selected checks, whether the coordinator or a leader keeps them.
+async fn run_checks(owners: Owners<'_>, selection: &CheckSelection) -> SqlResult<()> {
+    let Owners { instance, transaction, interrupt } = owners;
+    deferred_fk::check_if(instance, transaction, |check| selection.includes(check), interrupt)
+        .await?;
+    owners.check_deferred_keys(selection).await
+}
+
+/// Returns the foreign key that the error `violation` is about, with its table.
+fn violated_key(catalog: &Catalog, violation: &SqlError) -> Option<(TableRef, ForeignKeyDef)> {
+    let fields = &violation.fields;
+    let (schema, name) = (fields.schema.as_ref()?, fields.table.as_ref()?);
+    let table = catalog.tables.iter().find(|t| (&t.schema, &t.name) == (schema, name))?;
+    let mut keys = table.constraints.foreign_keys.iter();
+    let key = keys.find(|key| Some(&key.name) == fields.constraint.as_ref())?;
+    Some((table.clone(), key.clone()))
+}
+
+fn pending_checks_error(violation: &SqlError) -> SqlError {
+    let table = violation.fields.table.as_deref().unwrap_or_default();
+    let message = format!("cannot ALTER TABLE \"{table}\" because it has pending trigger events");
+    SqlError::new(SqlState::ObjectInUse, message)
+        .with_detail(format!("A deferred constraint is not satisfied yet: {}.", violation.message))
+}
+
+/// Does the part of `SET CONSTRAINTS names IMMEDIATE` that only a transaction with a draft needs:
+/// it runs the checks that leaders keep from before the draft, and the deferred validations. An
+/// empty `names` means `ALL`.
+///
+/// # Errors
+/// `23503` for a violation, or `42704` for an unknown name.
+pub async fn make_immediate(owners: Owners<'_>, names: &[QualifiedName]) -> SqlResult<()> {
+    let names =
+        owners.instance.borrow().resolve_deferrable(Some(owners.transaction), names, false)?;
+    let mut selection = CheckSelection { tables: Vec::new(), skipped: Vec::new() };
+    owners.with_draft(|_, ring| {
+        for table in ring.catalog.tables.iter() {
+            let keys = table.constraints.foreign_keys.iter();
+            for key in keys.filter(|key| key.deferral != Deferral::NotDeferrable) {
+                match is_named(&names, table, key) {
+                    true => selection.tables.push(table.id),
+                    false => selection.skipped.push((table.id, key.name.clone())),
+                }
+            }
+        }
+    })?;
+    owners.transaction.next_attempt();
+    owners.check_deferred_keys(&selection).await?;
+    validate(owners, &names).await
+}
+
+/// Validates all rows against those of the keys in `names` that were violated at a schema change
+/// and still exist. An empty `names` means all keys.
+///
+/// # Errors
+/// `23503` for a violation.
+pub async fn validate(owners: Owners<'_>, names: &[ConstraintName]) -> SqlResult<()> {
+    for ViolatedKey { table, key, context, transaction } in owners.transaction.violated_keys() {
+        let constraint = owners.with_draft(|_, ring| {
+            let table = ring.catalog.by_id(table)?;
+            let mut keys = table.constraints.foreign_keys.iter();
+            let key = keys.find(|known| known.id == key && is_named(names, table, known))?;
+            let parent = ring.catalog.by_id(key.references)?.clone();
+            let kind = ConstraintKind::ForeignKey { key: key.clone(), parent };
+            Some(Constraint { table: table.clone(), kind })
+        })?;
+        if let Some(constraint) = constraint {
+            let context = SessionContext { transaction: transaction.upgrade(), ..context };
+            assert!(context.transaction.is_some(), "an open transaction has an owner");
+            backfill::validate_key(owners, &context, &constraint).await?;
+        }
+    }
+    Ok(())
+}
+
+fn is_named(names: &[ConstraintName], table: &TableDef, key: &ForeignKeyDef) -> bool {
+    names.is_empty() || names.iter().any(|name| name.matches(table, &key.name))
+}
