@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use basalt_core::base::TierBuckets;
 use basalt_core::base::codec::CodecResult;
-use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
+use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::TierDefinition;
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
+use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::rpc::message::{
     Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
 };
@@ -22,8 +23,8 @@ use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED, SCHEMA_LAG,
-    SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
+    GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED, RING_WAITERS,
+    SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{
     BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, SLICE_ROWS,
@@ -203,7 +204,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         }
         RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),
         RequestKind::Ring { .. } => return Some(ProtocolStep::Ring),
-        RequestKind::CommitDraft(_) => return Some(ProtocolStep::Schema),
+        RequestKind::CommitDraft(_) => return Some(ProtocolStep::CommitSchema),
         RequestKind::Stream(_) => return Some(ProtocolStep::Read),
         RequestKind::ReadIndex { .. } => return Some(ProtocolStep::Read),
         RequestKind::SnapshotPosition { .. } => return Some(ProtocolStep::Snapshot),
@@ -222,7 +223,8 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Decide { .. } => ProtocolStep::Decide,
         End { commit: true, .. } => ProtocolStep::End,
         End { .. } | ResolveOutcome { .. } => ProtocolStep::Resolve,
-        Freeze { .. } | PinSnapshot { .. } | Thaw { .. } => ProtocolStep::Snapshot,
+        Freeze { .. } | Thaw { .. } => ProtocolStep::Snapshot,
+        PinSnapshot { .. } => ProtocolStep::PinSnapshot,
         IngestRows { .. } => ProtocolStep::IngestRows,
         TakeOwnership { .. } => ProtocolStep::TakeOwnership,
         _ => return None,
@@ -261,6 +263,18 @@ impl<W> Inspectable for Basalt<W> {
 
     fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
         self.instance.entry_digest(group, index)
+    }
+
+    fn two_phase_step(&self, group: GroupId, index: LogIndex) -> Option<TwoPhaseStep> {
+        self.instance.two_phase_step(group, index)
+    }
+
+    fn committed_drafts(&self) -> Vec<TransactionId> {
+        self.instance.committed_drafts()
+    }
+
+    fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
+        self.instance.take_commit_replies()
     }
 
     fn acknowledged(&self, group: GroupId, visit: &mut dyn FnMut(InstanceId, LogIndex)) {
@@ -311,7 +325,7 @@ impl<W> Inspectable for Basalt<W> {
             ("client sessions", usage.sessions, 0),
             ("blocked tasks", usage.tasks, allowed_requests),
             ("responses waiting for a commit", usage.commit_waiters, 0),
-            ("tasks waiting for the ring", usage.ring_waiters, 0),
+            (RING_WAITERS, usage.ring_waiters, 0),
             ("pending outbound requests", usage.requests, allowed_requests),
             ("inbound requests in progress", usage.serving, 0),
             ("streams of rows", usage.streams, 0),

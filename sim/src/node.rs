@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 
 use basalt_core::base::codec::CodecResult;
-use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term};
+use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
+use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
 use bytes::Bytes;
@@ -48,6 +49,8 @@ pub const FILES: &str = "open files";
 
 /// The name of the resource that counts snapshots being read by followers. Each holds a file open.
 pub const SNAPSHOTS_READ: &str = "snapshots open for followers";
+/// The name of the resource that counts the tasks that wait for the ring to apply an entry.
+pub const RING_WAITERS: &str = "tasks waiting for the ring";
 /// The name of the resource that is nonzero while a replica's schema lags the ring's catalog.
 pub const SCHEMA_LAG: &str = "unapplied schema changes";
 /// The name of the resource that counts prepared transactions. A partitioned member never learns
@@ -220,6 +223,22 @@ pub trait Inspectable {
     /// Returns the term and digest of a log entry, or `None` if it is absent or has been compacted.
     fn entry(&self, _group: GroupId, _index: LogIndex) -> Option<(Term, u64)> {
         None
+    }
+
+    /// Returns the part that a log entry of a replica set has in two-phase commit, if any.
+    fn two_phase_step(&self, _group: GroupId, _index: LogIndex) -> Option<TwoPhaseStep> {
+        None
+    }
+
+    /// Returns the transactions whose commit decision the node's replica of the ring holds.
+    fn committed_drafts(&self) -> Vec<TransactionId> {
+        Vec::new()
+    }
+
+    /// Takes the two-phase commits that the node has reported as a coordinator since the last call,
+    /// each with whether it succeeded.
+    fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
+        Vec::new()
     }
 
     /// If this node leads `group`, calls the visitor with each member and the last index that it

@@ -264,6 +264,16 @@ pub const SCENARIOS: &[Scenario] = &[
         "contention on one invariant during continuous bucket migrations",
     ),
     Scenario::hot(
+        "hot-schema",
+        hot::Stress::Schema,
+        "concurrent schema changes beside writers, with faults at their steps and bucket migrations",
+    ),
+    Scenario::hot(
+        "hot-timeouts",
+        hot::Stress::Timeouts,
+        "contention on one invariant while steps of commits and snapshots outlast all timeouts",
+    ),
+    Scenario::hot(
         "hot-outage",
         hot::Stress::Outage,
         "contention on one invariant while a replica set or a minority is down",

@@ -405,7 +405,8 @@ impl RowLocks {
     pub fn release(&mut self, transaction: TransactionId) {
         self.stop_waiting(transaction);
         if let Some(held) = self.held.remove(&transaction) {
-            self.release_some(transaction, held, RELEASES_PER_TURN);
+            let is_slow = basalt_runtime::buggify!("transaction: one lock is released at once");
+            self.release_some(transaction, held, if is_slow { 1 } else { RELEASES_PER_TURN });
         }
     }
 

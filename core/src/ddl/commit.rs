@@ -51,6 +51,7 @@ pub async fn commit(
         Ok(request) => decide(instance, request).await,
         Err(error) => Err(error),
     };
+    instance.borrow_mut().record_commit_reply(transaction.id(), decided.as_ref().err());
     match decided {
         Ok(index) => {
             coordinator::broadcast_outcome(instance, transaction, Some(GroupId::RING));

@@ -2,14 +2,15 @@
 //!
 //! [`inspect`] and [`metrics`] serve the host's HTTP endpoints and `basalt status`. [`activity`]
 //! and [`wait_events`] supply `pg_stat_activity` and `pg_locks`, and [`signals`] cancels or
-//! terminates the sessions listed there. [`sim_view`] and [`handover_view`] expose internal state
-//! to the simulator's checks.
+//! terminates the sessions listed there. [`sim_view`], [`handover_view`] and [`outcome_view`]
+//! expose internal state to the simulator's checks.
 
 pub(crate) mod activity;
 pub mod handover_view;
 pub mod index_audit;
 pub(crate) mod inspect;
 pub(crate) mod metrics;
+pub mod outcome_view;
 pub(crate) mod signals;
 pub mod sim_view;
 pub(crate) mod state;

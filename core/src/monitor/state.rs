@@ -1,5 +1,7 @@
 //! The state of the monitoring subsystem.
 
+use basalt_base::TransactionId;
+
 use super::metrics::MetricsCollector;
 use super::wait_events::WaitEvents;
 
@@ -9,4 +11,6 @@ pub struct MonitorState {
     /// The metrics served at `/metrics`.
     pub collector: MetricsCollector,
     pub wait_events: WaitEvents,
+    /// The reported outcomes of two-phase commits that the simulator has yet to check.
+    pub commit_replies: Vec<(TransactionId, bool)>,
 }

@@ -126,7 +126,10 @@ pub async fn run_forwarded(
         }
     }
     if let (ResponseKind::Rows { rows, .. }, Some(spool)) = (&mut response, spool) {
-        *rows = instance.borrow().ship(spool, BATCH_BYTES_MAX, Lifetime::WhileFetched);
+        let is_streamed =
+            !commits && basalt_runtime::buggify!("statement: a small result is streamed");
+        let first_bytes_max = if is_streamed { 0 } else { BATCH_BYTES_MAX };
+        *rows = instance.borrow().ship(spool, first_bytes_max, Lifetime::WhileFetched);
     }
     response
 }

@@ -70,6 +70,16 @@ pub async fn commit(
     transaction: &Transaction,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
+    let result = prepare_and_decide(instance, transaction, interrupt).await;
+    instance.borrow_mut().record_commit_reply(transaction.id(), result.as_ref().err());
+    result
+}
+
+async fn prepare_and_decide(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
     let deadline = instance.borrow().leader_wait_deadline();
     let is_large = instance.borrow().may_be_large(transaction);
     // A large transaction gets the full timeout for each phase.

@@ -17,6 +17,7 @@ mod handovers;
 mod indexes;
 mod leases;
 mod linearizability;
+mod outcomes;
 mod possible_states;
 mod private_rows;
 mod raft;
@@ -64,7 +65,7 @@ pub enum Check {
 impl Check {
     pub const ALL: &'static [(Check, &'static str)] = &[
         (Check::Linearizability, "register reads and writes are linearizable"),
-        (Check::Serializability, "transactions are strictly serializable"),
+        (Check::Serializability, "transactions are atomic and strictly serializable"),
         (Check::Staleness, "stale reads return committed values no older than max_staleness"),
         (
             Check::Invariants,
@@ -138,6 +139,7 @@ pub struct Monitor {
     leases: leases::LeaseCheck,
     ownership: bucket_ownership::OwnershipCheck,
     handovers: handovers::HandoverCheck,
+    outcomes: outcomes::OutcomeCheck,
     replicas: replicas::ReplicaCheck,
     turns: turn_duration::TurnCheck,
     waivers: Waivers,
@@ -151,6 +153,7 @@ impl Monitor {
             leases: leases::LeaseCheck::default(),
             ownership: bucket_ownership::OwnershipCheck::new(hosts),
             handovers: handovers::HandoverCheck::default(),
+            outcomes: outcomes::OutcomeCheck::default(),
             replicas: replicas::ReplicaCheck::default(),
             turns: turn_duration::TurnCheck::default(),
             waivers,
@@ -168,7 +171,7 @@ impl Monitor {
         self.record(Check::Turns, turn_duration::TurnCheck::check_cost(host, work));
     }
 
-    /// Runs the Raft, leadership, lease and bucket ownership checks after a turn of `host`, and
+    /// Runs the Raft, leadership, lease, ownership and outcome checks after a turn of `host`, and
     /// records the first failure. `node` is the host's instance, `views` are its Raft states, and
     /// `clock` is its machine's clock.
     pub fn observe(
@@ -194,6 +197,10 @@ impl Monitor {
             self.record(Check::Ownership, result);
             let result = self.handovers.observe(now_ns, host, node);
             self.record(Check::Ownership, result);
+        }
+        if !self.waivers.covers(Check::Serializability) {
+            let result = self.outcomes.observe(views, node);
+            self.record(Check::Serializability, result);
         }
     }
 

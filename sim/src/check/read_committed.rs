@@ -1,9 +1,14 @@
 //! Checks the guarantees that hold at READ COMMITTED: no update is lost, and a unique value is
 //! stored only once. Foreign keys are checked by counting orphaned rows in `sequences_fk`.
+//!
+//! A counter must also show exactly the rewrites of its table that have committed.
 
 use std::collections::BTreeMap;
 
-use crate::workload::{History, Op, Outcome, RaceAction};
+use crate::workload::{
+    BlockDdl, COUNTER_SHIFT, COUNTERS, History, Op, Operation, Outcome, Position, RaceAction,
+    TableChange,
+};
 
 /// A committed increment of a counter, with its positions in the history.
 #[derive(Clone, Copy)]
@@ -39,11 +44,43 @@ impl Counter {
     }
 }
 
+/// Returns the place of the rewrite that shifts the counters, if `operation` may have committed
+/// one.
+fn shift_of(operation: &Operation<'_>) -> Option<Position> {
+    let Op::Race { race } = operation.invocation.op else { return None };
+    let BlockDdl { change, position } = race.ddl?;
+    let has_failed = matches!(operation.outcome(), Some(Outcome::Fail(_)));
+    (change == TableChange::ShiftCounters && position != Position::RolledBack && !has_failed)
+        .then_some(position)
+}
+
+/// Checks that the committed block `reader` may have seen the effect of `seen` of the `shifts`.
+fn check_shifts(
+    seen: i64,
+    reader: &Operation<'_>,
+    shifts: &[&Operation<'_>],
+) -> Result<(), String> {
+    let ended_at = |operation: &Operation<'_>| operation.completion.map_or(u64::MAX, |(_, at)| at);
+    let own = i64::from(shift_of(reader) == Some(Position::BeforeWrites));
+    let (mut certain, mut possible) = (own, own);
+    for shift in shifts.iter().filter(|shift| shift.invoked_at != reader.invoked_at) {
+        let is_acknowledged = matches!(shift.outcome(), Some(Outcome::Ok(_)));
+        certain += i64::from(is_acknowledged && ended_at(shift) < reader.invoked_at);
+        possible += i64::from(shift.invoked_at < ended_at(reader));
+    }
+    match (certain..=possible).contains(&seen) {
+        true => Ok(()),
+        false => Err(format!("shows {seen} rewrites, but {certain} to {possible} had committed")),
+    }
+}
+
 /// Checks the results of all racing transaction blocks, and returns the first violation.
 pub fn check(history: &History) -> Result<(), String> {
     let mut counters = BTreeMap::<i64, Counter>::new();
     let mut claims = BTreeMap::new();
-    for operation in history.operations() {
+    let operations = history.operations();
+    let shifts: Vec<_> = operations.iter().filter(|other| shift_of(other).is_some()).collect();
+    for operation in &operations {
         let Op::Race { race } = operation.invocation.op else { continue };
         let completion = operation.completion.map(|(entry, at)| (&entry.outcome, at));
         match (race.action, completion) {
@@ -55,6 +92,11 @@ pub fn check(history: &History) -> Result<(), String> {
                 let Some((Outcome::Ok(rows), completed_at)) = completion else { continue };
                 for (key, value) in rows {
                     let (value, invoked_at) = (value.unwrap_or_default(), operation.invoked_at);
+                    if *key >= COUNTERS as i64 {
+                        check_shifts(value / COUNTER_SHIFT, operation, &shifts)
+                            .map_err(|error| format!("counter {key} {error}"))?;
+                    }
+                    let value = if *key >= COUNTERS as i64 { value % COUNTER_SHIFT } else { value };
                     let increment = Increment { value, invoked_at, completed_at };
                     counters.entry(*key).or_default().committed.push(increment);
                 }
@@ -92,6 +134,23 @@ mod tests {
         assert!(run(&[1, 2, 2]).is_err(), "lost");
         assert!(run(&[2, 1]).is_err(), "decreasing");
         assert!(run(&[1, 3]).is_err(), "invented");
+    }
+
+    #[test]
+    fn counters_show_the_committed_rewrites() {
+        let run = |rewritten: Outcome, value: i64| {
+            let ddl =
+                BlockDdl { change: TableChange::ShiftCounters, position: Position::AfterWrites };
+            let action = RaceAction::RemoveParent { p: 0 };
+            let race = Race { action, is_read_committed: true, pause_us: 0, ddl: Some(ddl) };
+            let increment = op(RaceAction::Increment { upserted: 0, locked: 3 });
+            let read = Outcome::Ok(vec![(3, Some(value))]);
+            check(&History::sequential([(0, Op::Race { race }, rewritten), (1, increment, read)]))
+        };
+        assert_eq!(run(Outcome::Ok(vec![]), COUNTER_SHIFT + 1), Ok(()));
+        assert_eq!(run(Outcome::Info(String::new()), 1), Ok(()));
+        assert!(run(Outcome::Ok(vec![]), 1).is_err(), "lost");
+        assert!(run(Outcome::Fail("40001".to_owned()), COUNTER_SHIFT + 1).is_err(), "aborted");
     }
 
     #[test]

@@ -41,13 +41,17 @@ pub enum ProtocolStep {
     TakeOwnership,
     /// A proposal to the ring, which changes the catalog or the bucket map.
     Ring,
-    /// The delivery of a schema change to a replica set.
+    /// The delivery of a schema change to a replica set, or its commit.
     Schema,
+    /// The pin of a global snapshot, which must fall between the freeze and the thaw.
+    PinSnapshot,
+    /// The request to the ring to commit a schema change.
+    CommitSchema,
 }
 
 impl ProtocolStep {
     /// All steps, in the order of their discriminants.
-    const ALL: [ProtocolStep; 14] = {
+    const ALL: [ProtocolStep; 16] = {
         use ProtocolStep::*;
         [
             Statement,
@@ -64,6 +68,8 @@ impl ProtocolStep {
             TakeOwnership,
             Ring,
             Schema,
+            PinSnapshot,
+            CommitSchema,
         ]
     };
     /// The steps of a transaction on one replica set.
@@ -82,6 +88,12 @@ impl ProtocolStep {
         use ProtocolStep::*;
         &[Ring, Schema, Schema, Prepare, Decide]
     };
+
+    /// Returns whether a fault that is aimed at this step strikes a request of the kind `other`.
+    pub fn includes(self, other: ProtocolStep) -> bool {
+        use ProtocolStep::*;
+        self == other || matches!((self, other), (Snapshot, PinSnapshot) | (Schema, CommitSchema))
+    }
 }
 
 /// The role of a message in a remote call. `id` is unique among the caller's requests.
@@ -170,6 +182,25 @@ pub fn generate(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) 
         let (nodes, peers, amount) = (vec![0], Vec::new(), trigger.amount());
         faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
         at_ms += rng.range(schedule.gap_ms / 2, schedule.gap_ms * 3 / 2);
+    }
+    faults
+}
+
+/// Generates step faults that mostly outlast the timeout of `schedule`, by up to three times.
+/// Delays of single messages overlap, but only one instance at a time is struck.
+pub fn long_faults(schedule: StepSchedule<'_>, topology: &Topology, rng: &mut Rng) -> Vec<Fault> {
+    let StepSchedule { steps, chaos_ms, gap_ms, timeout_ms } = schedule;
+    let (mut faults, mut recovered_ms) = (Vec::new(), 0);
+    for at_ms in (rng.below(gap_ms)..chaos_ms).step_by(gap_ms as usize) {
+        let kind =
+            if at_ms < recovered_ms { FaultKind::StepDelay } else { choose_kind(topology, rng) };
+        let for_ms = rng.range(timeout_ms / 2, timeout_ms * 3);
+        if kind != FaultKind::StepDelay {
+            recovered_ms = at_ms + for_ms + gap_ms;
+        }
+        let (nodes, peers, amount) =
+            (vec![0], Vec::new(), StepTrigger::generate(steps, rng).amount());
+        faults.push(Fault { kind, at_ms, for_ms: Some(for_ms), nodes, peers, amount });
     }
     faults
 }

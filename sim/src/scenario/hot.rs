@@ -20,7 +20,7 @@ use crate::plan::{
     IN_DOUBT_MS, KEYLESS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, Plan, SLICE_ROWS, SPREADS_ITEMS,
     ServerTimeouts, Topology,
 };
-use crate::workload::{Contention, generate_contended, generate_probe};
+use crate::workload::{Contention, add_schema_changers, generate_contended, generate_probe};
 
 /// The family of faults in a hot scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +37,10 @@ pub(super) enum Stress {
     Delays,
     /// Continuous bucket migrations, mostly with faults at their steps.
     Moves,
+    /// Faults at the steps of schema changes, which the other families meet in few workloads.
+    Schema,
+    /// Faults at the steps of commits and global snapshots that outlast the timeouts around them.
+    Timeouts,
     /// A replica set or a minority that is unavailable for most of the run.
     Outage,
     /// The loss of half of the disks of a replica set, from which an operator recovers.
@@ -71,8 +75,8 @@ impl Stress {
             Stress::Calm => &[(1, 1), (3, 3), (2, 1), (3, 1), (4, 2)],
             Stress::Failover => &[(3, 3), (3, 3), (3, 3), (6, 3)],
             Stress::Disk => &[(3, 3), (3, 3), (1, 1), (2, 1)],
-            Stress::Commit => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
-            Stress::Delays | Stress::Moves => &[(2, 1), (3, 1), (3, 1), (6, 3)],
+            Stress::Commit | Stress::Timeouts => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
+            Stress::Delays | Stress::Moves | Stress::Schema => &[(2, 1), (3, 1), (3, 1), (6, 3)],
             Stress::Recovery => &[(2, 2), (4, 2), (4, 4)],
             Stress::Tiers => &[(2, 1), (4, 1), (5, 1), (5, 1), (6, 3)],
             Stress::Arbiter => &[(3, 2), (3, 2), (5, 2)],
@@ -80,11 +84,23 @@ impl Stress {
         }
     }
 
+    fn contention(self, seed: u64) -> Contention {
+        use Contention::{Bank, Bulk, Exports, Items, Lists, Rewrites};
+        let workloads: &[Contention] = match self {
+            Stress::Schema => &[Contention::Schema, Rewrites, Rewrites],
+            Stress::Timeouts => &[Lists, Bank, Exports, Items, Bulk, Rewrites],
+            _ => return Contention::of_seed(seed),
+        };
+        workloads[(seed % workloads.len() as u64) as usize]
+    }
+
     fn chaos_ms(self) -> u64 {
         match self {
             Stress::Calm | Stress::Delays => 2_000,
             // Long enough for a stalled request to exceed the bound of the availability check.
             Stress::Outage => 3_500,
+            // Long enough for a primary to forget a decision.
+            Stress::Timeouts => 6_000,
             _ => 3_000,
         }
     }
@@ -98,7 +114,7 @@ pub(super) fn plan(
     capabilities: Capabilities,
 ) -> Plan {
     let root = &Rng::from_u64(seed).fork(&format!("plan/{}", scenario.name));
-    let (contention, chaos_ms) = (Contention::of_seed(seed), stress.chaos_ms());
+    let (contention, chaos_ms) = (stress.contention(seed), stress.chaos_ms());
     let topology = generate_topology(stress, &mut root.fork("topology"));
     let mut plan = Plan {
         format: FORMAT,
@@ -120,6 +136,9 @@ pub(super) fn plan(
         sql: None,
         plugin: None,
     };
+    if stress == Stress::Schema {
+        add_schema_changers(&mut plan.clients, &plan.topology, &mut root.fork("changers"));
+    }
     let rng = &mut root.fork("faults");
     plan.faults = match stress {
         Stress::Calm => Vec::new(),
@@ -128,6 +147,8 @@ pub(super) fn plan(
         Stress::Commit => step_faults(&plan, ProtocolStep::OF_TRANSACTIONS, rng),
         Stress::Delays => delay_faults(&plan, rng),
         Stress::Moves => migration_faults(&plan, rng),
+        Stress::Schema => schema_faults(&plan, rng),
+        Stress::Timeouts => timeout_faults(&plan, rng),
         Stress::Outage => vec![outage(&mut plan, rng)],
         Stress::Recovery => recovery_faults(&plan, rng),
         Stress::Tiers => {
@@ -205,7 +226,9 @@ fn generate_limits(
     if topology.has_several_sets() && rng.fork("global").below(5) == 0 {
         limits.push((GLOBAL_TABLES, 1));
     }
-    if matches!(stress, Stress::Moves | Stress::Delays) && rng.fork("patience").below(3) == 0 {
+    if matches!(stress, Stress::Moves | Stress::Delays | Stress::Schema)
+        && rng.fork("patience").below(3) == 0
+    {
         limits.push((IMPATIENT_MOVES, 1));
     }
     let mut limits: BTreeMap<String, u64> =
@@ -296,6 +319,35 @@ fn migration_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
         faults.extend(step_faults(plan, ProtocolStep::OF_MIGRATIONS, rng));
     }
     faults
+}
+
+/// Generates either short delays or faults at the steps of schema changes, and bucket migrations in
+/// half of the plans.
+fn schema_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    use ProtocolStep::{CommitSchema, Prepare, Resolve, Validate, Write};
+    let mut steps = vec![Write, Prepare, Validate, Resolve, CommitSchema, CommitSchema];
+    let mut faults = Vec::new();
+    if rng.below(2) == 0 {
+        steps.extend(ProtocolStep::OF_MIGRATIONS);
+        faults = cross_shard::migrations(MIGRATION_GAP_MS, plan.chaos_ms, rng);
+    }
+    faults.extend(match rng.below(2) {
+        0 => steps::short_delays(&with_schema_steps(plan, &steps), plan.chaos_ms, rng),
+        _ => step_faults(plan, &steps, rng),
+    });
+    faults
+}
+
+/// Generates long faults at two of the steps that rely on a timeout.
+fn timeout_faults(plan: &Plan, rng: &mut Rng) -> Vec<Fault> {
+    use ProtocolStep::{CommitSchema, Decide, End, PinSnapshot, Prepare, Resolve};
+    let mut candidates = vec![Prepare, Decide, End, End, Resolve, PinSnapshot, PinSnapshot];
+    candidates.extend(plan.has_op(|op| op.is_ddl()).then_some(CommitSchema));
+    let steps = [(); 2].map(|()| *rng.choose(&candidates).expect("not empty"));
+    let timeout_ms = ServerTimeouts::of(&plan.limits).leader_wait_ms;
+    let schedule =
+        StepSchedule { steps: &steps, chaos_ms: plan.chaos_ms, gap_ms: STEP_GAP_MS, timeout_ms };
+    steps::long_faults(schedule, &plan.topology, rng)
 }
 
 /// Generates the loss of one instance's disk, in half of the plans during bucket migrations. The

@@ -1,11 +1,15 @@
 //! Schema changes inside the racing transaction blocks, on the tables that those blocks write.
 //!
-//! No change alters the counters or the unique values, so their checks apply unchanged. While the
-//! foreign key is dropped, the row -1 of `counters` exists and excuses orphaned rows. That row
+//! One rewrite adds [`COUNTER_SHIFT`] to the initial counters, whose values thus show how many such
+//! rewrites have committed. The unique values always have an index, although it is replaced. While
+//! the foreign key is dropped, the row -1 of `counters` exists and excuses orphaned rows. That row
 //! changes in the same transaction as the constraint.
 
 use basalt_core::runtime::Rng;
 use serde::{Deserialize, Serialize};
+
+/// The amount that [`TableChange::ShiftCounters`] adds. It exceeds the number of increments.
+pub const COUNTER_SHIFT: i64 = 1_000_000;
 
 /// The schema change of a racing transaction block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -14,7 +18,7 @@ pub struct BlockDdl {
     pub position: Position,
 }
 
-/// A change that replaces a table's storage or its foreign key.
+/// A change that replaces a table's storage, its unique index or its foreign key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TableChange {
@@ -27,6 +31,14 @@ pub enum TableChange {
     DropForeignKey,
     /// Deletes the orphaned rows and adds the foreign key, which concurrent writes may violate.
     AddForeignKey,
+    /// Like `AddForeignKey`, but the key is checked at commit.
+    AddDeferredForeignKey,
+    /// Adds [`COUNTER_SHIFT`] to the counters that exist from the start.
+    ShiftCounters,
+    /// Builds a second index on the unique values.
+    BuildClaimsIndex,
+    /// Drops the older index on the unique values, provided that there are two.
+    SwapClaimsIndex,
 }
 
 /// The place of a schema change in its block.
@@ -50,11 +62,30 @@ impl TableChange {
             &[DropForeignKey, AddForeignKey, AddForeignKey, RewriteParents],
         ]
     };
+    /// The sequences of changes that further clients repeat at the same time.
+    pub const CONCURRENT_CYCLES: &[&[TableChange]] = {
+        use TableChange::*;
+        &[
+            &[ShiftCounters],
+            &[ShiftCounters, TruncateChildren, RewriteParents],
+            &[BuildClaimsIndex, SwapClaimsIndex],
+            &[DropForeignKey, AddDeferredForeignKey, RewriteParents, ShiftCounters],
+        ]
+    };
 
     fn statements(self) -> &'static [&'static str] {
         use TableChange::*;
         match self {
             RewriteCounters => &["ALTER TABLE counters ALTER v TYPE BIGINT USING v + 0"],
+            ShiftCounters => &[
+                "ALTER TABLE counters ALTER v TYPE BIGINT USING CASE WHEN k < 3 THEN v ELSE v + 1000000 END",
+            ],
+            BuildClaimsIndex => &["CREATE UNIQUE INDEX claims_next ON claims (u)"],
+            SwapClaimsIndex => &[
+                "ALTER TABLE claims DROP CONSTRAINT IF EXISTS claims_u_key",
+                "DROP INDEX IF EXISTS claims_now",
+                "ALTER INDEX claims_next RENAME TO claims_now",
+            ],
             RewriteClaims => &["ALTER TABLE claims ALTER u TYPE BIGINT USING u + 0"],
             RewriteParents => &["ALTER TABLE parents ALTER p TYPE BIGINT USING p + 0"],
             RewriteChildren => &["ALTER TABLE children ALTER id TYPE BIGINT USING id + 0"],
@@ -67,6 +98,12 @@ impl TableChange {
             AddForeignKey => &[
                 "DELETE FROM children WHERE p NOT IN (SELECT p FROM parents)",
                 "ALTER TABLE children ADD CONSTRAINT children_p_fkey FOREIGN KEY (p) REFERENCES parents",
+                "DELETE FROM counters WHERE k = -1",
+            ],
+            AddDeferredForeignKey => &[
+                "DELETE FROM children WHERE p NOT IN (SELECT p FROM parents)",
+                "ALTER TABLE children ADD CONSTRAINT children_p_fkey FOREIGN KEY (p) REFERENCES parents \
+                 DEFERRABLE INITIALLY DEFERRED",
                 "DELETE FROM counters WHERE k = -1",
             ],
         }
@@ -105,7 +142,11 @@ impl BlockDdl {
     pub fn may_fail_with(self, code: &str) -> bool {
         match self.change {
             TableChange::DropForeignKey => code == "42704",
-            TableChange::AddForeignKey => matches!(code, "42710" | "23503"),
+            TableChange::AddForeignKey | TableChange::AddDeferredForeignKey => {
+                matches!(code, "42710" | "23503")
+            }
+            TableChange::BuildClaimsIndex => code == "42P07",
+            TableChange::SwapClaimsIndex => code == "42P01",
             _ => false,
         }
     }

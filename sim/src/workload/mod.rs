@@ -28,9 +28,11 @@ mod snapshot_read;
 mod transaction;
 
 pub use batched_statements::{MESSAGE_IDS, Message};
-pub use block_ddl::TableChange;
+pub use block_ddl::{BlockDdl, COUNTER_SHIFT, Position, TableChange};
 pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
-pub use generate::contended::{Contention, generate_contended, generate_probe};
+pub use generate::contended::{
+    Contention, add_schema_changers, generate_contended, generate_probe,
+};
 pub use generate::{
     WorkloadMix, add_bulk_transactions, add_followers, add_truncations, generate_bank,
     generate_bulk, generate_clients, generate_fill, generate_hot, generate_sequence_fk_clients,
@@ -45,7 +47,7 @@ pub use protocol::{
     ClientProtocol, NoWire, ReadOptions, Request, Response, ServerEvent, SessionOptions,
     SetupOption, TightLimit,
 };
-pub use read_committed::{Race, RaceAction, generate_race_clients};
+pub use read_committed::{COUNTERS, Race, RaceAction, generate_race_clients};
 pub use transaction::{
     Ending, MicroOp, Step, Transaction, add_long_updates, add_slow_transactions,
     generate_transactions,

@@ -22,6 +22,8 @@ pub struct Host<N: Node> {
     /// A counter that increases when a process starts or exits. Scheduled events carry it, so that
     /// events for an earlier process are discarded.
     pub incarnation: u32,
+    /// The time at which the latest process started.
+    pub started_ns: u64,
     /// The number of active faults that keep the machine off.
     pub held_down: u32,
     /// The number of active faults that keep the process paused.
@@ -124,6 +126,7 @@ impl<N: Node> Host<N> {
             power_trigger: None,
             pending_power_failures: Vec::new(),
             crash_points: Vec::new(),
+            started_ns: 0,
             stalled_until_ns: 0,
             shadowed_voters: Vec::new(),
             stopped: None,

@@ -24,8 +24,8 @@ use super::{SAMPLE_NS, SimEvent, World};
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::node::{
-    FILES, GroupView, MIGRATIONS, Node, PREPARED, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES,
-    UNOWNED_ROWS,
+    FILES, GroupView, MIGRATIONS, Node, PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ,
+    SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::{Client, ClientProtocol, REGISTERS, RESPONSE_NS_MAX, Request, Role};
@@ -489,6 +489,9 @@ impl<N: Node> World<'_, N> {
             resources.clear();
             process.node.resources(&mut resources);
             if lost.contains(&host.config.node) {
+                // An instance that keeps restarting, as on a full disk, is always catching up.
+                let waiters = resources.iter_mut().filter(|(name, ..)| *name == RING_WAITERS);
+                waiters.for_each(|(.., bound)| *bound += u64::from(host.started_ns > since_ns));
                 // A lost instance may have seen an operation start in one log without seeing it
                 // finish.
                 resources.retain(|(name, ..)| {

@@ -27,6 +27,7 @@ impl<N: Node> World<'_, N> {
         let mut seed = [0; 32];
         self.root.fork(&name).fill(&mut seed);
         machine.process = Some(Process::new(N::boot(&machine.config, seed)));
+        machine.started_ns = self.now_ns;
         self.monitor.process_started(host);
         self.network.process_started(self.now_ns, host, &mut self.queue);
         self.deliver(host, Event::Boot);

@@ -83,7 +83,8 @@ impl<N: Node> World<'_, N> {
     fn take_armed_step(&mut self, sent: Transmission, message: RpcMessage) -> Option<ArmedStep> {
         let at = match message {
             RpcMessage::Request { id, step } => {
-                let at = self.armed_steps.iter().position(|armed| armed.trigger.step == step)?;
+                let at =
+                    self.armed_steps.iter().position(|armed| armed.trigger.step.includes(step))?;
                 let ArmedStep { fault, trigger } = self.armed_steps[at];
                 if trigger.on_response {
                     self.watched_calls.push(WatchedCall { fault, caller: sent.from, id });

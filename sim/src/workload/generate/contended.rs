@@ -176,7 +176,10 @@ pub fn generate_contended(
             clients.push(ddl_client(count, focus, rng));
             clients.extend(generate_contended_transactions(focus.list_clients, rng));
         }
-        Contention::Rewrites => clients.push(rewriting_client(count, rng)),
+        Contention::Rewrites => {
+            let cycle = *rng.choose(TableChange::CYCLES).expect("not empty");
+            clients.push(rewriting_client(count, cycle, rng));
+        }
         Contention::Exports => {
             clients.push(client_of(|k| Op::ExportSnapshot { name: unique(count, k) }));
         }
@@ -193,6 +196,28 @@ pub fn generate_contended(
         client.dc = rng.below(u64::from(topology.dcs())) as u8;
     }
     clients
+}
+
+/// Adds a client whose schema changes compete with those of `clients`, and one that writes to the
+/// tables that it changes.
+pub fn add_schema_changers(clients: &mut Vec<ClientPlan>, topology: &Topology, rng: &mut Rng) {
+    let cycle = *rng.choose(TableChange::CONCURRENT_CYCLES).expect("not empty");
+    let (changer, writer) = (clients.len() as u16, clients.len() as u16 + 1);
+    let write = |k: u64| {
+        let action = match cycle.contains(&TableChange::BuildClaimsIndex) {
+            // New values alternate with earlier ones, which the newest index must still have.
+            true => {
+                let number = if k.is_multiple_of(2) { k } else { rng.below(k) / 2 * 2 };
+                RaceAction::Claim { id: unique(writer, k), u: unique(writer, number) }
+            }
+            false => increment(rng),
+        };
+        Op::Race { race: race(action, rng) }
+    };
+    let writer = client_of(write);
+    for client in [rewriting_client(changer, cycle, rng), writer] {
+        clients.push(ClientPlan { dc: rng.below(u64::from(topology.dcs())) as u8, ..client });
+    }
 }
 
 /// Generates a client that reads and writes only the register `key`, about ten times per second.
@@ -227,16 +252,18 @@ fn ddl_client(client: u16, focus: &Focus, rng: &mut Rng) -> ClientPlan {
 
 /// Generates a client whose racing blocks repeat a cycle of schema changes and write to the changed
 /// tables. After each block it looks for orphans, which later writes would soon remove.
-fn rewriting_client(client: u16, rng: &mut Rng) -> ClientPlan {
-    let cycle = *rng.choose(TableChange::CYCLES).expect("not empty");
+fn rewriting_client(client: u16, cycle: &[TableChange], rng: &mut Rng) -> ClientPlan {
     let op = |k: u64| {
         if k % 2 == 1 {
             return Op::Orphans;
         }
         let change = cycle[k as usize / 2 % cycle.len()];
         let action = match change {
-            TableChange::RewriteCounters => increment(rng),
-            TableChange::RewriteClaims => claim(client, k),
+            // An increment excuses no 23505, which an index build must not report.
+            TableChange::RewriteCounters
+            | TableChange::ShiftCounters
+            | TableChange::BuildClaimsIndex => increment(rng),
+            TableChange::RewriteClaims | TableChange::SwapClaimsIndex => claim(client, k),
             _ => family_action(client, k, rng),
         };
         Op::Race { race: Race { ddl: Some(BlockDdl::generate(change, rng)), ..race(action, rng) } }

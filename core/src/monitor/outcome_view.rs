@@ -1,0 +1,64 @@
+//! The view of two-phase commit outcomes that the simulator checks.
+
+use basalt_base::{GroupId, LogIndex, SqlError, SqlState, TransactionId};
+use basalt_consensus::raft::EntryKind;
+use basalt_shard::txn::ShardEntry;
+
+use crate::Instance;
+use crate::state::State;
+
+/// The number of replies that are kept until the simulator takes them.
+const REPLIES_MAX: usize = 1_000;
+
+/// The part that one entry of a replica set's log has in two-phase commit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TwoPhaseStep {
+    Prepare { transaction: TransactionId, primary: GroupId },
+    End { transaction: TransactionId, is_committed: bool },
+    Forget { transactions: Vec<TransactionId> },
+}
+
+impl State {
+    /// Records that a commit that this instance has coordinated has succeeded or failed with
+    /// `error`, unless the outcome is unknown or this build has no probes.
+    pub fn record_commit_reply(&mut self, transaction: TransactionId, error: Option<&SqlError>) {
+        let is_unknown = error.is_some_and(|e| e.state == SqlState::TransactionResolutionUnknown);
+        let replies = &mut self.monitor.commit_replies;
+        if basalt_runtime::probe::PRESENT && !is_unknown && replies.len() < REPLIES_MAX {
+            replies.push((transaction, error.is_none()));
+        }
+    }
+}
+
+impl Instance {
+    /// Returns the step that the entry at `index` of the replica set `group` logs, or `None` if
+    /// that entry is absent or of another kind.
+    pub fn two_phase_step(&self, group: GroupId, index: LogIndex) -> Option<TwoPhaseStep> {
+        let state = self.state.borrow();
+        let entry = state.group(group)?.node().entry(index);
+        let entry = entry.filter(|entry| entry.kind == EntryKind::Normal)?;
+        match ShardEntry::decode(entry.data).ok()? {
+            ShardEntry::Prepare { transaction, primary, .. }
+            | ShardEntry::PrepareIntents { transaction, primary } => {
+                Some(TwoPhaseStep::Prepare { transaction, primary })
+            }
+            ShardEntry::End { commit, transaction, .. } => {
+                Some(TwoPhaseStep::End { transaction, is_committed: commit.is_some() })
+            }
+            ShardEntry::Forget { transactions } => Some(TwoPhaseStep::Forget { transactions }),
+            _ => None,
+        }
+    }
+
+    /// Returns the transactions whose commit decision the local replica of the ring holds.
+    pub fn committed_drafts(&self) -> Vec<TransactionId> {
+        let state = self.state.borrow();
+        state.ring.iter().flat_map(|ring| ring.state.drafts.committed.keys().copied()).collect()
+    }
+
+    /// Takes the transactions whose commit this instance has reported since the last call, each
+    /// with whether it succeeded.
+    pub fn take_commit_replies(&self) -> Vec<(TransactionId, bool)> {
+        std::mem::take(&mut self.state.borrow_mut().monitor.commit_replies)
+    }
+}

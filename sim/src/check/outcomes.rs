@@ -1,0 +1,169 @@
+//! Checks that all parties to a two-phase commit agree on its outcome.
+//!
+//! The parties are the replica sets on which the transaction was prepared, the ring if it changes
+//! the catalog, and the coordinator's reply to the client. The check reads committed log entries,
+//! so it does not depend on a client that later reads the affected rows. Two rules of the protocol
+//! are checked as well, because they are broken more often than that leads to disagreement:
+//!
+//! - No party commits before the primary has.
+//! - The primary keeps its decision while any participant is still prepared.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use basalt_core::base::{GroupId, LogIndex, TransactionId};
+use basalt_core::monitor::outcome_view::TwoPhaseStep;
+
+use crate::node::{GroupView, Inspectable};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Party {
+    Group(GroupId),
+    Client,
+}
+
+/// The observed state of one transaction.
+#[derive(Default)]
+struct Commit {
+    primary: Option<GroupId>,
+    /// The replica sets that are prepared and have not logged an outcome.
+    in_doubt: BTreeSet<GroupId>,
+    /// The first party that had an outcome, and whether that was a commit.
+    outcome: Option<(Party, bool)>,
+}
+
+/// The state of the outcome check.
+#[derive(Default)]
+pub struct OutcomeCheck {
+    /// The index up to which each group's log has been read.
+    read: BTreeMap<GroupId, LogIndex>,
+    commits: BTreeMap<TransactionId, Commit>,
+}
+
+impl OutcomeCheck {
+    /// Records the decisions that `node`, whose Raft states are `views`, is the first to know of.
+    pub fn observe(&mut self, views: &[GroupView], node: &impl Inspectable) -> Result<(), String> {
+        // The ring comes first, because a participant can follow it within the same turn.
+        if let Some(ring) = views.iter().find(|view| view.group == GroupId::RING)
+            && self.advance(GroupId::RING, ring.applied) < ring.applied
+        {
+            for transaction in node.committed_drafts() {
+                self.record_outcome(transaction, Party::Group(GroupId::RING), true)?;
+            }
+        }
+        // A witness does not store the contents of entries.
+        for view in views.iter().filter(|v| v.group != GroupId::RING && !v.member.is_witness()) {
+            for index in self.advance(view.group, view.commit).0 + 1..=view.commit.0 {
+                let step = node.two_phase_step(view.group, LogIndex(index));
+                step.map_or(Ok(()), |step| self.record_step(view.group, step))?;
+            }
+        }
+        let mut replies = node.take_commit_replies().into_iter();
+        replies
+            .try_for_each(|(id, is_committed)| self.record_outcome(id, Party::Client, is_committed))
+    }
+
+    /// Marks the log of `group` as read up to `index`, and returns the previous position.
+    fn advance(&mut self, group: GroupId, index: LogIndex) -> LogIndex {
+        let read = self.read.entry(group).or_default();
+        std::mem::replace(read, index.max(*read))
+    }
+
+    fn record_step(&mut self, group: GroupId, step: TwoPhaseStep) -> Result<(), String> {
+        match step {
+            TwoPhaseStep::Prepare { transaction, primary } => {
+                let commit = self.commits.entry(transaction).or_default();
+                commit.primary = Some(primary);
+                commit.in_doubt.insert(group);
+            }
+            TwoPhaseStep::End { transaction, is_committed } => {
+                if self.commits.entry(transaction).or_default().in_doubt.remove(&group) {
+                    self.record_outcome(transaction, Party::Group(group), is_committed)?;
+                }
+            }
+            TwoPhaseStep::Forget { transactions } => {
+                for id in transactions {
+                    if let Some(other) = self.commits.get(&id).and_then(|c| c.in_doubt.first()) {
+                        return Err(format!(
+                            "group {group} forgets the commit of {id:?}, which is in doubt in group {other}"
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn record_outcome(
+        &mut self,
+        id: TransactionId,
+        party: Party,
+        is_committed: bool,
+    ) -> Result<(), String> {
+        let commit = self.commits.entry(id).or_default();
+        let name = |is_committed| if is_committed { "committed" } else { "aborted" };
+        match (commit.outcome, commit.primary) {
+            (Some((first, known)), _) if known != is_committed => Err(format!(
+                "{id:?} is {} for {first:?} but {} for {party:?}",
+                name(known),
+                name(is_committed)
+            )),
+            (None, Some(primary)) if is_committed && party != Party::Group(primary) => Err(
+                format!("{id:?} is committed for {party:?} before its primary, group {primary}"),
+            ),
+            _ => {
+                commit.outcome.get_or_insert((party, is_committed));
+                Ok(())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use basalt_core::base::InstanceId;
+
+    use super::*;
+
+    const ID: TransactionId = TransactionId { instance: InstanceId(1), number: 7 };
+    const PRIMARY: GroupId = GroupId(1);
+    const OTHER: GroupId = GroupId(2);
+
+    /// Returns the state after both groups have prepared and then logged `ends`.
+    fn after(ends: &[(GroupId, bool)]) -> Result<OutcomeCheck, String> {
+        let mut check = OutcomeCheck::default();
+        for group in [PRIMARY, OTHER] {
+            check
+                .record_step(group, TwoPhaseStep::Prepare { transaction: ID, primary: PRIMARY })?;
+        }
+        for (group, is_committed) in ends.iter().copied() {
+            check.record_step(group, TwoPhaseStep::End { transaction: ID, is_committed })?;
+        }
+        Ok(check)
+    }
+
+    #[test]
+    fn participants_follow_the_primary() {
+        assert!(after(&[(PRIMARY, true), (OTHER, true)]).is_ok());
+        assert!(after(&[(OTHER, false), (PRIMARY, false)]).is_ok());
+        assert!(after(&[(PRIMARY, true), (OTHER, false)]).is_err());
+        assert!(after(&[(OTHER, false), (PRIMARY, true)]).is_err());
+        assert!(after(&[(OTHER, true)]).is_err());
+    }
+
+    #[test]
+    fn the_client_gets_the_decision() {
+        let reply =
+            |ends, is_committed| after(ends)?.record_outcome(ID, Party::Client, is_committed);
+        assert!(reply(&[(PRIMARY, true)][..], true).is_ok());
+        assert!(reply(&[(PRIMARY, true)][..], false).is_err());
+        assert!(reply(&[][..], true).is_err());
+    }
+
+    #[test]
+    fn a_decision_outlasts_all_doubt() {
+        let step = || TwoPhaseStep::Forget { transactions: vec![ID] };
+        let forget = |ends| after(ends)?.record_step(PRIMARY, step());
+        assert!(forget(&[(PRIMARY, true), (OTHER, true)][..]).is_ok());
+        assert!(forget(&[(PRIMARY, true)][..]).is_err());
+    }
+}
