@@ -813,6 +813,26 @@ pub struct SessionContext {
     pub transaction: Option<Rc<Transaction>>,
 }
 
+impl SessionContext {
+    /// Creates the context of statements that run as `user` without a client. It has no search path
+    /// and no transaction.
+    pub fn detached(user: UserId, values: SessionValues, settings: Settings) -> SessionContext {
+        SessionContext {
+            user,
+            superuser: false,
+            values,
+            search_path: Arc::new([]),
+            settings: Rc::new(RefCell::new(settings)),
+            objects: Rc::default(),
+            channels: Rc::default(),
+            sequences: Rc::default(),
+            reads: Rc::default(),
+            is_remote: false,
+            transaction: None,
+        }
+    }
+}
+
 /// Returns the values of session information functions, such as `current_user`, for a new session
 /// of `user`.
 pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &FormatSettings) -> SessionValues {

@@ -151,8 +151,6 @@ fn set_config(
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-    use std::rc::Rc;
     use std::sync::Arc;
 
     use super::*;
@@ -171,19 +169,8 @@ mod tests {
             style: Default::default(),
             style_changes: Default::default(),
         };
-        SessionContext {
-            user: UserId(1),
-            superuser: false,
-            values,
-            search_path: Arc::new(["bob".into(), "public".into()]),
-            settings: Rc::new(RefCell::new(settings)),
-            objects: Rc::default(),
-            channels: Rc::default(),
-            sequences: Rc::default(),
-            reads: Rc::default(),
-            is_remote: false,
-            transaction: None,
-        }
+        let search_path = Arc::new(["bob".into(), "public".into()]);
+        SessionContext { search_path, ..SessionContext::detached(UserId(1), values, settings) }
     }
 
     #[test]

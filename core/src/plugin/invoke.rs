@@ -4,7 +4,6 @@
 //! Plugin code is never preempted. To cancel it, the host answers its next request with
 //! [`Reply::Cancelled`], and the plugin unwinds.
 
-use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -51,18 +50,11 @@ pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResul
     let settings = Settings::new(&LoginInfo { user: &name, superuser }).restricted();
     // New objects are created in the first schema.
     let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
+    let values = session_values(&name, 0, settings.text_style());
     Ok(SessionContext {
-        user: role.id,
         superuser,
-        values: session_values(&name, 0, settings.text_style()),
         search_path: schemas.map(str::to_owned).into(),
-        settings: Rc::new(RefCell::new(settings)),
-        objects: Rc::default(),
-        channels: Rc::default(),
-        sequences: Rc::default(),
-        reads: Rc::default(),
-        is_remote: false,
-        transaction: None,
+        ..SessionContext::detached(role.id, values, settings)
     })
 }
 

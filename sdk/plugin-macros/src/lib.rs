@@ -3,7 +3,7 @@
 use proc_macro::TokenStream;
 use quote::{format_ident, quote};
 use syn::ext::IdentExt;
-use syn::{Data, DeriveInput, Fields, Ident, ItemFn, parse_macro_input};
+use syn::{Data, DeriveInput, Fields, Ident, ItemFn, parse_macro_input, parse_quote};
 
 /// Returns the name under which the crate being compiled knows the SDK. A plugin that was written
 /// for Picodata renames the dependency, and a procedural macro has no `$crate`.
@@ -20,34 +20,38 @@ fn sdk() -> Ident {
 /// Exports the entry point of a plugin whose services the annotated function registers.
 #[proc_macro_attribute]
 pub fn service_registrar(_: TokenStream, item: TokenStream) -> TokenStream {
-    let function = parse_macro_input!(item as ItemFn);
-    let (sdk, name) = (sdk(), &function.sig.ident);
-    let expanded = quote! {
-        #function
-
-        const _: () = {
-            #[unsafe(no_mangle)]
+    export(item, |sdk, name| {
+        parse_quote! {
             extern "C" fn basalt_plugin_entry() -> &'static ::#sdk::abi::PluginTable {
                 ::#sdk::runtime::entry(#name)
             }
-        };
-    };
-    expanded.into()
+        }
+    })
 }
 
 /// Exports the annotated function as the one that installs a plugin's migration validators.
 #[proc_macro_attribute]
 pub fn migration_validator(_: TokenStream, item: TokenStream) -> TokenStream {
+    export(item, |sdk, name| {
+        parse_quote! {
+            extern "C" fn basalt_plugin_validator() {
+                ::#sdk::runtime::set_validator(#name);
+            }
+        }
+    })
+}
+
+/// Returns the function `item`, followed by the exported function that `wrap` builds from the names
+/// of the SDK and of `item`.
+fn export(item: TokenStream, wrap: fn(&Ident, &Ident) -> ItemFn) -> TokenStream {
     let function = parse_macro_input!(item as ItemFn);
-    let (sdk, name) = (sdk(), &function.sig.ident);
+    let wrapper = wrap(&sdk(), &function.sig.ident);
     let expanded = quote! {
         #function
 
         const _: () = {
             #[unsafe(no_mangle)]
-            extern "C" fn basalt_plugin_validator() {
-                ::#sdk::runtime::set_validator(#name);
-            }
+            #wrapper
         };
     };
     expanded.into()
