@@ -67,7 +67,8 @@ pub enum PluginCommand {
     New {
         /// Directory to create. Its last component is the name of the plugin
         path: PathBuf,
-        /// The sdk directory of a Basalt checkout. Defaults to the one that this binary was built in
+        /// The sdk directory of a Basalt checkout. Defaults to that of the checkout that contains
+        /// this binary
         #[arg(long, value_name = "DIR", env = "BASALT_SDK")]
         sdk: Option<PathBuf>,
     },

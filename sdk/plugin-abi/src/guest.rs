@@ -38,10 +38,15 @@ thread_local! {
 struct Cancelled;
 
 /// Returns the table of a plugin whose callbacks `handler` executes. Also replaces the panic hook
-/// of the plugin's standard library, because the server reports panics.
+/// of the plugin's standard library, because the server reports the panics of invocations.
 pub fn table(handler: Handler) -> &'static PluginTable {
     HANDLER.get_or_init(|| {
-        std::panic::set_hook(Box::new(|panic| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            // The server never learns of a panic on a thread that the plugin has started.
+            if HOST.get().is_null() {
+                return print(panic);
+            }
             let location = panic.location().map(ToString::to_string);
             let _ = PANIC_LOCATION.try_with(|slot| slot.set(location));
         }));

@@ -66,12 +66,18 @@ impl Project {
         let files = fs::read_dir(self.directory.join(MIGRATIONS)).into_iter().flatten().flatten();
         let names = files.filter_map(|file| file.file_name().into_string().ok());
         let mut migrations: Vec<String> = names
-            .filter(|name| !name.starts_with('.'))
+            .filter(|name| !is_editor_file(name))
             .map(|name| format!("{MIGRATIONS}/{name}"))
             .collect();
         migrations.sort();
         render(&text, &self.version, &migrations).map_err(|error| about(&path, &error))
     }
+}
+
+/// Returns whether `name` is that of a hidden file or an editor's backup, which would apply a
+/// migration twice.
+fn is_editor_file(name: &str) -> bool {
+    name.starts_with(['.', '#']) || ["~", ".bak", ".orig"].iter().any(|end| name.ends_with(end))
 }
 
 fn about(path: &Path, error: &Error) -> Error {
@@ -130,5 +136,19 @@ mod tests {
         let text = render(template, "1.0.0", &["a".into(), "b".into()]).unwrap();
         assert_eq!(text, "version: 1.0.0\n- a\n- b\nend\n");
         assert!(render("{% if x %}", "1.0.0", &[]).is_err());
+    }
+
+    #[test]
+    fn backups_of_migrations_are_not_listed() {
+        let directory = tempfile::tempdir().unwrap();
+        let template = "{% for migration in migrations %}\n{{ migration }}\n{% endfor %}";
+        fs::write(directory.path().join(TEMPLATE), template).unwrap();
+        fs::create_dir(directory.path().join(MIGRATIONS)).unwrap();
+        for name in ["2.db", "1.sql", "1.sql~", "#1.sql#", ".1.sql.swp", "1.sql.orig"] {
+            fs::write(directory.path().join(MIGRATIONS).join(name), "").unwrap();
+        }
+        let directory = directory.path().to_owned();
+        let project = Project { directory, name: "p".into(), version: "1.0.0".into() };
+        assert_eq!(project.manifest().unwrap(), "migrations/1.sql\nmigrations/2.db\n");
     }
 }

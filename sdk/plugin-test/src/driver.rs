@@ -14,6 +14,9 @@ use crate::Simulation;
 
 /// The most seeds that one simulator process runs. It cannot unload the copies of the library.
 const SEEDS_PER_PROCESS: u64 = 8;
+/// The advice for a simulator that is missing, or is older than the SDK.
+const SIMULATOR_HINT: &str =
+    "Build the simulator with `cargo build --release -p basalt-sim`, or set BASALT_SIM.";
 
 pub(crate) fn run(mut simulation: Simulation) -> Result<(), String> {
     let directory =
@@ -26,6 +29,9 @@ pub(crate) fn run(mut simulation: Simulation) -> Result<(), String> {
         }
         Err(_) => simulation.seeds,
     };
+    if seeds.is_empty() {
+        return Err(format!("the range of seeds {seeds:?} is empty"));
+    }
     let threads = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     let batch = seeds.end.saturating_sub(seeds.start).div_ceil(threads).clamp(1, SEEDS_PER_PROCESS);
     let (next, failures) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
@@ -125,11 +131,12 @@ fn simulator() -> PathBuf {
 }
 
 fn run_seeds(spec: &Path, seeds: Range<u64>, checks_determinism: bool) -> Result<(), String> {
-    let mut command = Command::new(simulator());
+    let simulator = simulator();
+    let mut command = Command::new(&simulator);
     command.arg("plugin").arg(spec).arg(format!("--seeds={}..{}", seeds.start, seeds.end));
     command.args(checks_determinism.then_some("--twice"));
     let output = command.output().map_err(|error| {
-        format!("cannot run basalt-sim: {error}\nBuild it with `cargo build --release -p basalt-sim`, or set BASALT_SIM.")
+        format!("cannot run {}: {error}\n{SIMULATOR_HINT}", simulator.display())
     })?;
     if output.status.success() {
         return Ok(());
@@ -138,7 +145,11 @@ fn run_seeds(spec: &Path, seeds: Range<u64>, checks_determinism: bool) -> Result
     let (stdout, stderr) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let Some((_, last)) = stdout.rsplit_once("running seed ") else {
-        return Err(format!("basalt-sim failed ({}): {stderr}", output.status));
+        return Err(format!(
+            "{} failed ({}): {stderr}{SIMULATOR_HINT}",
+            simulator.display(),
+            output.status
+        ));
     };
     let (seed, report) = last.split_once('\n').unwrap_or((last, ""));
     let report = if report.is_empty() {

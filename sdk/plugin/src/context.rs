@@ -95,11 +95,15 @@ impl PicoContext {
     ) -> Result<(), Error> {
         let route =
             Route::Procedure { name: name.to_owned(), inputs: A::kinds(), outputs: R::kinds() };
+        let name = name.to_owned();
         let handler = move |input| {
             let Input::Arguments(values) = input else { return Err(unexpected().into()) };
+            let (count, mut values) = (values.len(), values.into_iter());
+            let arguments = A::take_from(&mut values).map_err(|error| {
+                error.about(format_args!("argument {} of procedure {name}", count - values.len()))
+            })?;
             let mut outputs = Vec::new();
-            body(&Transaction::current(), A::take_from(&mut values.into_iter())?)?
-                .append_to(&mut outputs);
+            body(&Transaction::current(), arguments)?.append_to(&mut outputs);
             Ok(Output::Values(outputs))
         };
         self.register(route, handler).map(drop)
@@ -142,7 +146,8 @@ impl PicoContext {
     }
 
     /// Runs `body` as a transaction every `interval`, on the leader of each replica set. An error is
-    /// logged. Use [`Table::is_local`] to divide rows among the leaders. The job's tag is `name`.
+    /// logged. Use [`Table::is_local`] to divide rows among the leaders, if the service runs in the
+    /// tier that stores them. The job's tag is `name`.
     pub fn leader_job(
         &self,
         name: &str,

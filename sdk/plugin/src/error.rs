@@ -56,6 +56,12 @@ impl Error {
         self.number
     }
 
+    /// Names the `subject` whose value could not be converted, such as a column.
+    pub(crate) fn about(mut self, subject: impl fmt::Display) -> Error {
+        self.failure.message = format!("{subject}: {}", self.failure.message);
+        self
+    }
+
     pub(crate) fn invalid(message: impl fmt::Display) -> Error {
         Error::with_sqlstate("22023", message.to_string())
     }

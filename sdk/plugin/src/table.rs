@@ -67,7 +67,7 @@ impl<K: Columns, R: Row> Table<K, R> {
     /// Returns the row with the primary key `key`, if there is one.
     pub fn get(self, _: &impl Access, key: K) -> Result<Option<R>, Error> {
         let (count, values) = self.run(Operation::Get, values_of([&key]))?;
-        (count > 0).then(|| R::from_values(&mut values.into_iter())).transpose()
+        (count > 0).then(|| next_row(&mut values.into_iter())).transpose()
     }
 
     /// Returns the rows that have one of the distinct `keys`, in no particular order. Remote rows
@@ -78,7 +78,7 @@ impl<K: Columns, R: Row> Table<K, R> {
             let (count, values) = self.run(Operation::Get, values_of(batch))?;
             let mut values = values.into_iter();
             for _ in 0..count {
-                rows.push(R::from_values(&mut values)?);
+                rows.push(next_row(&mut values)?);
             }
         }
         Ok(rows)
@@ -105,7 +105,8 @@ impl<K: Columns, R: Row> Table<K, R> {
         Ok(self.locate(&key)?.1)
     }
 
-    /// Returns the bucket of `key`, for [`RequestTarget::BucketId`](crate::transport::rpc::RequestTarget).
+    /// Returns the bucket of `key` within the table's tier, for a
+    /// [`RequestTarget`](crate::transport::rpc::RequestTarget).
     pub fn bucket_id(self, key: K) -> Result<u64, Error> {
         Ok(self.locate(&key)?.0.into())
     }
@@ -125,8 +126,48 @@ impl<K: Columns, R: Row> Table<K, R> {
     }
 }
 
+/// Takes a row from `values`. An error names the column that does not fit its field.
+fn next_row<R: Row>(values: &mut std::vec::IntoIter<Value>) -> Result<R, Error> {
+    let before = values.len();
+    R::from_values(values).map_err(|error| {
+        match R::COLUMNS.get((before - values.len()).wrapping_sub(1)) {
+            Some((name, _)) => error.about(format_args!("column \"{name}\"")),
+            None => error,
+        }
+    })
+}
+
 fn values_of<'a, K: Columns + 'a>(keys: impl IntoIterator<Item = &'a K>) -> Vec<Value> {
     let mut values = Vec::new();
     keys.into_iter().for_each(|key| key.append_to(&mut values));
     values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::next_column;
+
+    struct Pair;
+
+    impl Row for Pair {
+        const COLUMNS: &'static [(&'static str, ValueKind)] =
+            &[("id", ValueKind::Int), ("total", ValueKind::Int)];
+
+        fn to_values(&self) -> Vec<Value> {
+            Vec::new()
+        }
+
+        fn from_values(values: &mut impl Iterator<Item = Value>) -> Result<Pair, Error> {
+            next_column::<i64>(values).and_then(|_| next_column::<i64>(values)).map(|_| Pair)
+        }
+    }
+
+    #[test]
+    fn a_value_that_does_not_fit_is_reported_with_its_column() {
+        let mut values = vec![Value::Int(1), Value::Int(2), Value::Int(3), Value::Null].into_iter();
+        assert!(next_row::<Pair>(&mut values).is_ok());
+        let error = next_row::<Pair>(&mut values).err().unwrap();
+        assert_eq!(error.message(), "column \"total\": a null value cannot be read as i64");
+    }
 }

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use basalt_core::base::SqlError;
+use basalt_core::plugin::LoadError;
+use basalt_plugin_host::ShareDir;
 use basalt_plugin_package::{Project, copy_tree};
 use serde_json::Value;
 
@@ -20,6 +23,18 @@ const TEMPLATE: [(&str, &str); 8] = [
     ("topology.toml", include_str!("template/topology.toml.in")),
 ];
 
+/// The names of system schemas, and of the crates that a new project uses.
+const RESERVED_NAMES: [&str; 8] = [
+    "public",
+    "information_schema",
+    "std",
+    "core",
+    "test",
+    "serde",
+    "basalt_plugin",
+    "basalt_plugin_test",
+];
+
 /// A plugin version that has been built.
 pub struct Built {
     pub name: String,
@@ -31,12 +46,7 @@ pub struct Built {
 /// Creates a project in the new directory `path`, which depends on the crates in `sdk`.
 pub fn create(path: &Path, sdk: Option<PathBuf>) -> Result<()> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
-        && basalt_core::types::quote_identifier(name) == name;
-    ensure!(
-        is_plain,
-        "the name of a new plugin must consist of lowercase letters, digits and underscores, and must not be an SQL keyword"
-    );
+    check_name(name)?;
     ensure!(!path.exists(), "{} already exists", path.display());
     let has_sdk = |directory: &PathBuf| directory.join("plugin/Cargo.toml").exists();
     let found = match sdk {
@@ -58,6 +68,22 @@ pub fn create(path: &Path, sdk: Option<PathBuf>) -> Result<()> {
             .and_then(|()| std::fs::write(&file, text));
         written.with_context(|| format!("cannot write {}", file.display()))?;
     }
+    Ok(())
+}
+
+/// Checks that `name` works without quotes as the name of a schema, and as that of a crate.
+fn check_name(name: &str) -> Result<()> {
+    let is_plain = name.starts_with(|c: char| c.is_ascii_lowercase())
+        && basalt_core::types::quote_identifier(name) == name;
+    ensure!(
+        is_plain,
+        "the name of a new plugin must start with a lowercase letter, consist of lowercase \
+         letters, digits and underscores, and not be an SQL keyword"
+    );
+    ensure!(
+        !RESERVED_NAMES.contains(&name) && !name.starts_with("pg_"),
+        "the name \"{name}\" is reserved, because a plugin's schema and crate have its name"
+    );
     Ok(())
 }
 
@@ -110,10 +136,27 @@ pub fn build(directory: &Path, is_release: bool) -> Result<Built> {
 
     let share_dir = PathBuf::from(text(&metadata["target_directory"])).join("share");
     project.install(Path::new(&library), &share_dir)?;
-    Ok(Built { name: project.name, version: project.version, share_dir })
+    let built = Built { name: project.name, version: project.version, share_dir };
+    built.check_manifest().map(|()| built)
 }
 
 impl Built {
+    /// Checks the installed manifest, so that a mistake is found before the plugin is shipped.
+    fn check_manifest(&self) -> Result<()> {
+        let Built { name, version, share_dir } = self;
+        let files = ShareDir::new(share_dir.clone());
+        let to_error = |error: LoadError| anyhow::anyhow!(SqlError::from(error).message);
+        let manifest = files.manifest(name, version).map_err(to_error)?;
+        ensure!(
+            (&manifest.name, &manifest.version) == (name, version),
+            "the manifest describes {} {}, but Cargo.toml describes {name} {version}",
+            manifest.name,
+            manifest.version
+        );
+        let read = |file: &String| files.read(name, version, file).map(drop).map_err(to_error);
+        manifest.migrations.iter().try_for_each(read)
+    }
+
     /// Writes an archive of `<name>/<version>` next to the share directory, and returns its path.
     pub fn pack(&self) -> Result<PathBuf> {
         let Built { name, version, share_dir } = self;
@@ -152,4 +195,38 @@ pub fn import(path: &Path, name: &str, share_dir: &Path, is_release: bool) -> Re
         copy_tree(&source.join(name).join(&version), &share_dir.join(name).join(&version))?;
     }
     Ok(version)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_could_not_be_built_or_installed_are_refused() {
+        assert!(check_name("billing_2").is_ok());
+        for name in ["my-plugin", "1st", "select", "public", "pg_tools", "test"] {
+            assert!(check_name(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_manifest_must_match_its_package_and_files() {
+        let share = tempfile::tempdir().unwrap();
+        let directory = share.path().join("p/1.0.0");
+        std::fs::create_dir_all(&directory).unwrap();
+        let share_dir = share.path().to_owned();
+        let built = Built { name: "p".into(), version: "1.0.0".into(), share_dir };
+        let check = |text: &str| {
+            std::fs::write(directory.join("manifest.yaml"), text).unwrap();
+            built.check_manifest().map_err(|error| error.to_string())
+        };
+        assert_eq!(check("{name: p, version: 1.0.0}"), Ok(()));
+        for (text, problem) in [
+            ("{name: q, version: 1.0.0}", "describes q 1.0.0"),
+            ("{name: p, version: 1.0.0, service: []}", "unknown field `service`"),
+            ("{name: p, version: 1.0.0, migration: [1.sql]}", "1.sql"),
+        ] {
+            assert!(check(text).unwrap_err().contains(problem), "{text}");
+        }
+    }
 }
