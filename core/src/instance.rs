@@ -76,7 +76,7 @@ impl Instance {
         self
     }
 
-    /// Returns whether a plugin is enabled, so that a host must deliver inbound [`Event::Http`].
+    /// Returns whether a plugin is enabled, so that a host must deliver inbound [`Event::Plugin`].
     pub fn serves_http(&self) -> bool {
         plugin::http::has_enabled_plugin(&self.state.borrow())
     }
@@ -126,7 +126,7 @@ impl Instance {
                 let page = state.inspect(Inspect::Metrics);
                 state.spawner.spawn(plugin::metrics::respond(self.state.clone(), request, page));
             }
-            Event::Http { exchange, message } => {
+            Event::Plugin { exchange, message } => {
                 plugin::http::on_message(&self.state, state, exchange, &message);
             }
             Event::Inspect { request, subject } => {

@@ -100,8 +100,8 @@ pub enum ReactorInput<P: Platform, M> {
         message: Bytes,
         reply: oneshot::Sender<Bytes>,
     },
-    /// The encoded result of the machine's own HTTP request `number`.
-    HttpResult {
+    /// The encoded result of the machine's network request `number`, made for a plugin.
+    PluginResult {
         number: u64,
         message: Bytes,
     },

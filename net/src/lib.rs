@@ -45,6 +45,7 @@ pub mod outbound;
 pub mod peer_auth;
 pub mod peer_client;
 pub mod platform;
+mod plugin_network;
 pub mod reactor;
 pub mod secret;
 pub mod slab;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use basalt_core::base::OpId;
 use basalt_core::runtime::{
-    ConnKind, DiskResult, Effect, Effects, Event, HttpExchange, Mono, Now, PeerAddr, StopReason,
+    ConnKind, DiskResult, Effect, Effects, Event, Mono, Now, PeerAddr, PluginExchange, StopReason,
 };
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -31,6 +31,7 @@ use crate::metrics::add;
 use crate::outbound::OutboundLinks;
 use crate::peer_auth::PeerAuthenticator;
 use crate::platform::{Disk, Endpoint, Listener, Platform};
+use crate::plugin_network::{self, PluginNetwork};
 use crate::secret::Secrets;
 use crate::state_machine::Machine;
 use crate::wakeup::Doorbell;
@@ -52,6 +53,8 @@ pub struct Config {
     pub advertise: Option<String>,
     pub pg_listen: Option<String>,
     pub http_listen: Option<String>,
+    /// The `host:port` of each TCP port for plugins, by `plugin.service`.
+    pub plugin_listen: BTreeMap<String, String>,
     pub admin_socket: Option<PathBuf>,
     /// The maximum number of PostgreSQL connections. Further ones are refused.
     pub connections_max: usize,
@@ -100,19 +103,38 @@ struct Listeners<P: Platform> {
 /// `make` receives the bound addresses and a random seed, and runs before the first event.
 pub async fn run<P: Platform, M: Machine>(
     platform: P,
-    config: Config,
+    mut config: Config,
     neighbors: Neighbors<M::Msg>,
     make: impl FnOnce(&BoundAddresses, [u8; 32]) -> M,
 ) -> Result<StopReason, StartError> {
     let listeners = Listeners::open(&platform, &config).await?;
+    let inbox = Rc::new(Inbox::new(neighbors.doorbell().clone()));
+    let plugin_network = open_plugin_ports(&platform, &inbox, &mut config).await?;
     let disk = platform.disk(neighbors.doorbell().clone()).map_err(StartError::Thread)?;
     let bound = listeners.bound(&config);
     let machine = make(&bound, platform.seed());
-    let inbox = Rc::new(Inbox::new(neighbors.doorbell().clone()));
     let authenticator = Rc::new(PeerAuthenticator::new(bound.advertise, config.secrets.clone()));
     listeners.serve(&platform, &inbox, &authenticator, &config);
-    let reactor = Reactor::new(platform, inbox, disk, machine, &config, authenticator, neighbors);
-    Ok(reactor.run().await)
+    let io = ReactorIo { platform, inbox, disk, plugin_network };
+    Ok(Reactor::new(io, machine, &config, authenticator, neighbors).run().await)
+}
+
+/// Opens the TCP ports of plugins. Their connections are deducted from the limit for clients in
+/// `config`, so that together they stay within the budget of file descriptors.
+async fn open_plugin_ports<P: Platform, M: 'static>(
+    platform: &P,
+    inbox: &Rc<Inbox<P, M>>,
+    config: &mut Config,
+) -> Result<Rc<PluginNetwork<P, M>>, StartError> {
+    let mut ports = BTreeMap::new();
+    for (name, address) in &config.plugin_listen {
+        let listener = listen(platform, "a plugin", Endpoint::Tcp(address.clone())).await?;
+        ports.insert(name.clone(), listener);
+    }
+    let share = if ports.is_empty() { 0 } else { config.connections_max / 2 };
+    let connections_max = share.min(plugin_network::CONNECTIONS_MAX);
+    config.connections_max -= connections_max;
+    Ok(PluginNetwork::new(platform.clone(), inbox.clone(), ports, connections_max))
 }
 
 impl<P: Platform> Listeners<P> {
@@ -181,6 +203,14 @@ async fn listen<P: Platform>(
     })
 }
 
+/// The means by which a reactor performs I/O.
+struct ReactorIo<P: Platform, M> {
+    platform: P,
+    inbox: Rc<Inbox<P, M>>,
+    disk: P::Disk,
+    plugin_network: Rc<PluginNetwork<P, M>>,
+}
+
 struct Reactor<P: Platform, M: Machine> {
     platform: P,
     inbox: Rc<Inbox<P, M::Msg>>,
@@ -195,7 +225,7 @@ struct Reactor<P: Platform, M: Machine> {
     next_inspection: u64,
     /// The recipients of the responses to inbound HTTP requests, numbered like inspections.
     http_replies: BTreeMap<u64, oneshot::Sender<Bytes>>,
-    http_client: http::Client,
+    plugin_network: Rc<PluginNetwork<P, M::Msg>>,
     timer: Timer,
     spin: SpinPolicy,
     memory: Option<MemoryShare>,
@@ -209,14 +239,13 @@ struct Reactor<P: Platform, M: Machine> {
 
 impl<P: Platform, M: Machine> Reactor<P, M> {
     fn new(
-        platform: P,
-        inbox: Rc<Inbox<P, M::Msg>>,
-        disk: P::Disk,
+        io: ReactorIo<P, M::Msg>,
         machine: M,
         config: &Config,
         authenticator: Rc<PeerAuthenticator>,
         neighbors: Neighbors<M::Msg>,
     ) -> Reactor<P, M> {
+        let ReactorIo { platform, inbox, disk, plugin_network } = io;
         let mut events = vec![Event::Boot];
         events.extend(neighbors.addresses().map(|peer| Event::LinkUp { peer: peer.clone() }));
         Reactor {
@@ -230,7 +259,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             inspections: BTreeMap::new(),
             next_inspection: 1,
             http_replies: BTreeMap::new(),
-            http_client: http::Client::default(),
+            plugin_network,
             timer: Timer { at: Mono::NEVER, armed: None },
             spin: SpinPolicy { limit: config.spin, last_turn_inputs: 0, misses: 0, skip: 0 },
             memory: config.memory.clone().map(MemoryShare::new),
@@ -413,10 +442,10 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                 let number = self.next_inspection;
                 self.next_inspection += 1;
                 self.http_replies.insert(number, reply);
-                Some(Event::Http { exchange: HttpExchange::Inbound(number), message })
+                Some(Event::Plugin { exchange: PluginExchange::Inbound(number), message })
             }
-            ReactorInput::HttpResult { number, message } => {
-                Some(Event::Http { exchange: HttpExchange::Outbound(number), message })
+            ReactorInput::PluginResult { number, message } => {
+                Some(Event::Plugin { exchange: PluginExchange::Outbound(number), message })
             }
         }
     }
@@ -458,16 +487,13 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                         let _ = reply.send(body);
                     }
                 }
-                Effect::Http { exchange: HttpExchange::Inbound(number), message } => {
+                Effect::Plugin { exchange: PluginExchange::Inbound(number), message } => {
                     if let Some(reply) = self.http_replies.remove(&number) {
                         let _ = reply.send(message);
                     }
                 }
-                Effect::Http { exchange: HttpExchange::Outbound(number), message } => {
-                    let (result, inbox) = (self.http_client.send(&message), self.inbox.clone());
-                    self.platform.spawn(async move {
-                        inbox.push(ReactorInput::HttpResult { number, message: result.await });
-                    });
+                Effect::Plugin { exchange: PluginExchange::Outbound(number), message } => {
+                    self.plugin_network.start(number, &message);
                 }
                 Effect::Stop(reason) => stop = stop.or(Some(reason)),
             }

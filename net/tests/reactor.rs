@@ -136,7 +136,7 @@ impl Machine for Toy {
                 let body = format!(r#"{{"live":true,"ready":false,"turns":{}}}"#, self.turns);
                 effects.push(Effect::Inspected { request, body });
             }
-            Event::Memory(_) | Event::Http { .. } => {}
+            Event::Memory(_) | Event::Plugin { .. } => {}
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
         }
     }
@@ -244,6 +244,7 @@ fn config(data_dir: &Path) -> Config {
         advertise: None,
         pg_listen: Some("127.0.0.1:0".to_owned()),
         http_listen: Some("127.0.0.1:0".to_owned()),
+        plugin_listen: Default::default(),
         admin_socket: Some(data_dir.join("admin.sock")),
         connections_max: 1000,
         peer_connections_max: 1000,

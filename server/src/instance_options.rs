@@ -1,5 +1,6 @@
 //! Derives the configuration of each instance from the options of the server process.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -111,6 +112,7 @@ fn instance_options(
         advertise: (address.port != 0).then(|| address.to_string()),
         pg_listen: Some(pg_listen.to_string()),
         http_listen: Some(http_listen.to_string()),
+        plugin_listen: plugin_ports(&options.plugin_listen, k)?,
         admin_socket: Some(admin_socket),
         connections_max: limits.connections,
         peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
@@ -143,6 +145,14 @@ fn instance_options(
         reactor,
         instance,
     })
+}
+
+/// Returns the addresses of the `ports` of plugins for the instance `k` of a machine.
+pub fn plugin_ports(
+    ports: &BTreeMap<String, HostPort>,
+    k: usize,
+) -> Result<BTreeMap<String, String>> {
+    ports.iter().map(|(name, at)| Ok((name.clone(), at.with_port_offset(k)?.to_string()))).collect()
 }
 
 /// Returns the advertised address of the instance that `peer` refers to among this server's `count`

@@ -66,7 +66,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
-        Command::Demo(arguments) => demo::run(&arguments, Vec::new()),
+        Command::Demo(arguments) => demo::run(&arguments),
         Command::Plugin(command) => plugin::run(command),
         Command::Bench(arguments) => bench::run(&arguments),
         Command::Version => {

@@ -12,6 +12,7 @@ use basalt_core::cluster::tiers::TierDefinition;
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
+use basalt_core::plugin::message::PluginRequest;
 use basalt_core::rpc::message::{
     Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
 };
@@ -200,6 +201,9 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
     let request = match kind {
         RequestKind::Statement { .. } => return Some(ProtocolStep::Statement),
         RequestKind::Write { request, .. } if matches!(**request, RequestKind::Call { .. }) => {
+            return Some(ProtocolStep::Statement);
+        }
+        RequestKind::Plugin(request) if matches!(**request, PluginRequest::Call(_)) => {
             return Some(ProtocolStep::Statement);
         }
         RequestKind::EndTransaction { commit: true, .. } => return Some(ProtocolStep::Commit),

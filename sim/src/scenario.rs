@@ -17,7 +17,7 @@
 //! | `membership` | kills, shutdowns, partitions | whole replica sets that join and leave |
 //! | `sql` | network, clients, kills, crashes at commit steps | generated SQL, compared with a single instance |
 //! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
-//! | `plugin` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
+//! | `plugin`, `plugin-tiers` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -87,6 +87,7 @@ enum Shape {
     Sql,
     Hot(hot::Stress),
     Plugin,
+    PluginInTier,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -285,6 +286,13 @@ pub const SCENARIOS: &[Scenario] = &[
         extra_kinds: &[],
         shape: Shape::Plugin,
     },
+    Scenario {
+        name: "plugin-tiers",
+        description: "calls from all tiers to a plugin that runs in one, or beside an arbiter",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::PluginInTier,
+    },
     Scenario::hot(
         "hot-recovery",
         hot::Stress::Recovery,
@@ -383,8 +391,11 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
     match scenario.shape {
         Shape::Hot(stress) if is_sql => hot::plan(scenario, stress, seed, capabilities),
         Shape::Plugin if is_sql => plugin_plan(bank::spec(seed), seed, capabilities),
+        Shape::PluginInTier if is_sql => {
+            plugin_plan(bank::spec_with_tiers(seed), seed, capabilities)
+        }
         // Registers are the only contended workload without SQL.
-        Shape::Hot(_) | Shape::Plugin => {
+        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }
         _ => mixed_plan(scenario, seed, capabilities),

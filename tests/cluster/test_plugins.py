@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import pathlib
 import shutil
+import socket
 import subprocess
 import threading
 import time
@@ -15,7 +16,7 @@ import urllib.request
 import psycopg
 import pytest
 
-from tests.harness.cluster import PASSWORD, USER, Cluster
+from tests.harness.cluster import PASSWORD, USER, Cluster, free_ports
 from tests.harness.paths import simulator_binary
 from tests.harness.plugins import install_billing, install_testbed
 from tests.harness.process import run
@@ -44,9 +45,10 @@ def deployment(plugin, version, service):
 CREATE, MIGRATE, PLACE, ENABLE = deployment("testbed", "0.1.0", "main")
 
 
-def http(node, path, body=None, headers=None):
+def http(node, path, body=None, headers=None, method=None):
     """Returns the status and body of a response."""
-    request = urllib.request.Request(f"http://127.0.0.1:{node.http}{path}", body, headers or {})
+    url = f"http://127.0.0.1:{node.http}{path}"
+    request = urllib.request.Request(url, body, headers or {}, method=method)
     try:
         with urllib.request.urlopen(request, timeout=10) as response:
             return response.status, response.read().decode()
@@ -115,6 +117,20 @@ def test_upgrade_and_rollback_fail_no_call(tmp_path):
         assert http(cluster.nodes[2], "/billing/accounts/99", headers=CREDENTIALS)[0] == 404
 
 
+def test_migrating_to_an_older_version_warns_that_nothing_is_reverted(tmp_path):
+    install_billing(tmp_path)
+    with cluster_with(tmp_path, 1) as cluster:
+        node = cluster.nodes[0]
+        old, new = (deployment("billing", version, "charging") for version in ["0.1.0", "0.2.0"])
+        node.admin(f"{old[0]} {new[0]} {new[1]} ALTER USER {USER} SUPERUSER;")
+        hints = []
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            db.add_notice_handler(lambda notice: hints.append(notice.message_hint))
+            db.execute(new[1])
+            db.execute(old[1])
+        assert len(hints) == 1 and "WITH DATA" in hints[0]
+
+
 def installation(node):
     """Returns all that the lifecycle statements change, as `node` sees it."""
     catalog = node.admin("""
@@ -171,7 +187,9 @@ def shared_cluster(tmp_path_factory):
     cluster = Cluster(3, 1)
     for node in cluster.nodes:
         node.share = tmp_path_factory.mktemp("share")
+        (node.plugin_port,) = free_ports(1)
         node.flags = ["--share-dir", str(node.share)]
+        node.flags += ["--plugin-listen", f"testbed.main=:{node.plugin_port}"]
     with cluster:
         cluster.wait_balanced()
         yield cluster
@@ -245,12 +263,15 @@ def test_handlers(enabled):
     item = '{"id":1,"value":2,"note":"%s"}' % ("x" * 100_000)
     assert http(first, "/testbed/echo", item.encode()) == (200, item)
     assert http(first, "/testbed/whoami", headers=CREDENTIALS) == (200, USER)
+    assert http(first, "/testbed/label", method="HEAD") == (200, "")
+    assert http(first, "/testbed/label", method="DELETE")[0] == 405
     url = f"http://127.0.0.1:{second.http}/testbed/label"
     assert http(first, f"/testbed/fetch?url={url}") == (200, "first")
     assert first.value("CALL testbed.act('worker', NULL)") == "worked"
     assert first.value("CALL testbed.act('optional', NULL)") == "[[(true,)], [(false,)]]"
     refused(first, "SET statement_timeout = 50; CALL testbed.act('sleep', NULL)", "57014")
     refused(first, "CALL testbed.act('rpc', NULL)", "25001")
+    refused(first, "CALL testbed.add(1, NULL, NULL)", "22004", "argument 2 of procedure add")
     refused(first, "CALL testbed.act('', NULL)", "42601")
     refused(first, "BEGIN ISOLATION LEVEL READ COMMITTED; CALL testbed.add(1, 1, NULL)", "0A000")
     refused(first, "DROP PLUGIN testbed 0.1.0", "55006")
@@ -260,6 +281,72 @@ def test_handlers(enabled):
     # The handle of a table follows the table's privileges.
     first.admin("REVOKE SELECT ON item FROM plugin_testbed;")
     assert {http(node, "/testbed/items/1")[0] for node in enabled} == {403}
+
+
+def test_a_service_has_a_tcp_port_that_outlives_it(enabled):
+    first = enabled[0]
+
+    def connect():
+        return socket.create_connection(("127.0.0.1", first.plugin_port), timeout=10)
+
+    with connect() as slow, connect() as busy:
+        slow.sendall(b"1 ")
+        busy.sendall(b"2 1\n" * 20 + b"x" * 100_000 + b"\n")
+        responses = busy.makefile()
+        assert [responses.readline() for _ in range(21)][-2:] == ["ok 20\n", "error 22023\n"]
+        # The reads of the first connection have been timing out, which must lose no bytes.
+        time.sleep(0.15)
+        slow.sendall(b"7\n")
+        assert slow.recv(100) == b"ok 7\n"
+        first.admin(f"{TESTBED} DISABLE;")
+        assert slow.recv(100) == b""
+    with connect() as early, connect() as later:
+        early.sendall(b"1 1\n")
+        later.sendall(b"2 1\n")
+        first.admin(ENABLE)
+        assert (early.recv(100), later.recv(100)) == (b"ok 8\n", b"ok 21\n")
+
+
+def test_a_plugin_that_ignores_its_cancellation_does_not_hang_the_instance(enabled):
+    first = enabled[0]
+    call = "SET statement_timeout = 50; CALL testbed.act('stubborn', NULL);"
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        stubborn = pool.submit(first.admin, call)
+        eventually(lambda: first.value("CALL testbed.act('release', NULL)") == "true")
+        concurrent.futures.wait([stubborn], timeout=10)
+        assert stubborn.done() and first.alive()
+
+
+def test_a_service_runs_in_its_tier_and_is_called_from_any(tmp_path):
+    install_testbed(tmp_path)
+    tiers = "{compute: {bucket_count: 0}, arbiter: {arbiter: true}}"
+    cluster = cluster_with(tmp_path, 3, 1)
+    storage, compute, arbiter = cluster.nodes
+    compute.flags += ["--tiers", tiers, "--tier", "compute"]
+    arbiter.flags = ["--tiers", tiers, "--tier", "arbiter"]
+    with cluster:
+        place = f"{TESTBED} ADD SERVICE main TO TIER"
+        refused(storage, f"{CREATE} {MIGRATE} {place} arbiter", "42809")
+        storage.admin(f"{place} compute; {ENABLE}")
+        assert [http(node, "/testbed/label")[0] for node in cluster.nodes] == [404, 200, 404]
+        assert storage.value("CALL testbed.act('instance', NULL)") == "compute_1_1"
+        assert storage.value("CALL testbed.add(1, 1, NULL)") == "1"
+        assert compute.value("CALL testbed.add(1, 1, NULL)") == "2"
+        for prefix, reason in [
+            ("BEGIN", "55000"),
+            (f"SET ROLE {USER}", "42501"),
+            ("SET default_transaction_read_only = on", "25006"),
+        ]:
+            refused(storage, f"{prefix}; CALL testbed.add(1, 1, NULL)", reason)
+        refused(storage, "SET statement_timeout = 50; CALL testbed.act('sleep', NULL)", "57014")
+        refused(storage, "CALL testbed.act('panic', NULL)", "38000")
+        assert (
+            storage.value("SELECT sum(value) || '/' || count(*) FROM item WHERE id <> 0") == "2/1"
+        )
+
+        # From a compute tier, a bucket in an RPC request is one of the default tier.
+        storage.admin(PLACE)
+        assert http(compute, "/testbed/items/1?step=1", b"") == (200, "3")
 
 
 def test_slow_handlers_leave_room_for_health_checks(enabled):

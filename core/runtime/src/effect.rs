@@ -4,7 +4,7 @@ use basalt_base::{ConnId, OpId};
 use bytes::Bytes;
 
 use super::disk::{DiskError, DiskOp};
-use super::event::{HttpExchange, PeerAddr};
+use super::event::{PeerAddr, PluginExchange};
 use super::time::Mono;
 
 /// The traffic class of a peer message. Each lane has its own connection, and messages are ordered
@@ -70,8 +70,8 @@ pub enum Effect<M> {
     /// Responds to an `Event::Inspect`.
     Inspected { request: u64, body: String },
     /// Sends the response of an inbound exchange, or the request of an outbound one. See
-    /// `Event::Http`.
-    Http { exchange: HttpExchange, message: Bytes },
+    /// `Event::Plugin`.
+    Plugin { exchange: PluginExchange, message: Bytes },
     /// Ends the process. Output from earlier effects may still be sent, but later effects in the
     /// same turn may be dropped.
     Stop(StopReason),

@@ -47,13 +47,13 @@ pub enum Inspect {
     Health,
 }
 
-/// One HTTP request of a plugin and its response. The numbers of each direction are unique within
-/// a process.
+/// One network request of a plugin and its response. The numbers of each direction are unique
+/// within a process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum HttpExchange {
-    /// A request from a client to a plugin's route, numbered by the host.
+pub enum PluginExchange {
+    /// An HTTP request from a client to a plugin's route, numbered by the host.
     Inbound(u64),
-    /// A request from a plugin to another server, numbered by the instance.
+    /// A plugin's HTTP request or socket operation, numbered by the instance.
     Outbound(u64),
 }
 
@@ -124,7 +124,7 @@ pub enum Event<M> {
     Inspect { request: u64, subject: Inspect },
     /// The request of an inbound exchange, or the response or failure of an outbound one, which
     /// may never arrive. `message` is encoded as `basalt-plugin-abi` defines.
-    Http { exchange: HttpExchange, message: Bytes },
+    Plugin { exchange: PluginExchange, message: Bytes },
     /// A memory usage sample, taken several times per second while the instance is active. Hosts
     /// that cannot measure memory never send it.
     Memory(AllocatorMemory),

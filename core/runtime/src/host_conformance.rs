@@ -299,7 +299,7 @@ impl<M: ConformanceMessage> ConformanceTest<M> {
                 effects.push(Effect::Inspected { request, body: String::new() });
             }
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
-            Event::Boot | Event::Flushed { .. } | Event::Memory(_) | Event::Http { .. } => {}
+            Event::Boot | Event::Flushed { .. } | Event::Memory(_) | Event::Plugin { .. } => {}
         }
     }
 

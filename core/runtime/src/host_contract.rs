@@ -94,7 +94,7 @@ impl Contract {
             Event::DiskDone { op, .. } => ensure(self.disk.remove(op), || {
                 format!("`DiskDone` for {op:?}, which is not pending")
             }),
-            Event::Http { .. } => Ok(()),
+            Event::Plugin { .. } => Ok(()),
             Event::Inspect { request, .. } => ensure(self.inspections.insert(*request), || {
                 format!("duplicate `Inspect` {request}")
             }),

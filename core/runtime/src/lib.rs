@@ -48,7 +48,7 @@ pub mod trace;
 pub use cost_meter::{TurnWork, WorkKind, WorkMeter};
 pub use disk::{DiskError, DiskErrorKind, DiskOk, DiskOp, DiskResult, FileId, OpenMode, Sync};
 pub use effect::{Effect, Effects, Lane, StopReason};
-pub use event::{AllocatorMemory, ConnKind, Event, HttpExchange, Inspect, PeerAddr};
+pub use event::{AllocatorMemory, ConnKind, Event, Inspect, PeerAddr, PluginExchange};
 pub use executor::{Completion, Executor, Resolver, Spawner, TaskId};
 pub use recording::{
     BadRecording, RecordTooLarge, Recorded, RecordingHeader, RecordingItem, RecordingReader,

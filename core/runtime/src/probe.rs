@@ -142,6 +142,8 @@ canaries! {
     CommitAfterConflict => "invariants",
     /// A plugin's background jobs keep running after their service has stopped.
     JobOutlivesService => "invariants resources",
+    /// A call that was sent to another tier is sent again although it may have committed.
+    RemoteCallRepeated => "invariants",
     /// A unique index is built without checking for duplicates.
     BuildUniqueBlindly => "sql",
     /// Every instance draws the same random numbers after each restart.

@@ -21,7 +21,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::disk::{DiskError, DiskErrorKind, DiskOk, DiskResult};
 use super::effect::Effect;
-use super::event::{AllocatorMemory, ConnKind, Event, HttpExchange, Inspect, PeerAddr};
+use super::event::{AllocatorMemory, ConnKind, Event, Inspect, PeerAddr, PluginExchange};
 use super::time::{Mono, Now, Wall};
 use super::trace::{Trace, Traced};
 
@@ -331,9 +331,9 @@ fn write_event<M: Recorded>(w: &mut Writer, event: &Event<M>) {
                 Inspect::Health => 2,
             });
         }
-        Event::Http { exchange, message } => {
-            let (HttpExchange::Inbound(number) | HttpExchange::Outbound(number)) = exchange;
-            w.u8(if matches!(exchange, HttpExchange::Inbound(_)) { 14 } else { 15 });
+        Event::Plugin { exchange, message } => {
+            let (PluginExchange::Inbound(number) | PluginExchange::Outbound(number)) = exchange;
+            w.u8(if matches!(exchange, PluginExchange::Inbound(_)) { 14 } else { 15 });
             w.varint(*number);
             w.bytes(message);
         }
@@ -375,8 +375,10 @@ fn read_event<M: Recorded>(r: &mut Reader) -> CodecResult<Event<M>> {
                 tag => return r.unknown_tag(tag),
             },
         },
-        14 => Event::Http { exchange: HttpExchange::Inbound(r.varint()?), message: r.bytes()? },
-        15 => Event::Http { exchange: HttpExchange::Outbound(r.varint()?), message: r.bytes()? },
+        14 => Event::Plugin { exchange: PluginExchange::Inbound(r.varint()?), message: r.bytes()? },
+        15 => {
+            Event::Plugin { exchange: PluginExchange::Outbound(r.varint()?), message: r.bytes()? }
+        }
         12 => Event::Shutdown,
         13 => Event::Memory(AllocatorMemory { allocated: r.varint()?, resident: r.varint()? }),
         tag => return r.unknown_tag(tag),

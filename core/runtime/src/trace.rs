@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::disk::{DiskOk, DiskOp, DiskResult, Sync};
 use super::effect::{Effect, Lane, StopReason};
-use super::event::{ConnKind, Event, HttpExchange, Inspect, PeerAddr};
+use super::event::{ConnKind, Event, Inspect, PeerAddr, PluginExchange};
 use super::time::Now;
 
 /// A peer message that can be added to the trace hash in its wire format.
@@ -159,7 +159,7 @@ impl Trace {
                     Inspect::Health => 2,
                 });
             }
-            Event::Http { exchange, message } => self.http(14, *exchange, message),
+            Event::Plugin { exchange, message } => self.plugin(14, *exchange, message),
             Event::Shutdown => self.number(12),
             Event::Memory(memory) => self.numbers([13, memory.allocated, memory.resident]),
         }
@@ -193,7 +193,7 @@ impl Trace {
             Effect::Wake { at } => {
                 self.numbers([106, at.0]);
             }
-            Effect::Http { exchange, message } => self.http(109, *exchange, message),
+            Effect::Plugin { exchange, message } => self.plugin(109, *exchange, message),
             Effect::Inspected { request, body } => {
                 self.number(107);
                 self.number(*request);
@@ -279,10 +279,10 @@ impl Trace {
         }
     }
 
-    fn http(&mut self, tag: u64, exchange: HttpExchange, message: &[u8]) {
+    fn plugin(&mut self, tag: u64, exchange: PluginExchange, message: &[u8]) {
         self.numbers(match exchange {
-            HttpExchange::Inbound(number) => [tag, 0, number],
-            HttpExchange::Outbound(number) => [tag, 1, number],
+            PluginExchange::Inbound(number) => [tag, 0, number],
+            PluginExchange::Outbound(number) => [tag, 1, number],
         });
         self.bytes(message);
     }

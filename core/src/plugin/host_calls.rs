@@ -1,11 +1,10 @@
-//! The requests of plugin code that do not run SQL: waits, outbound HTTP, logging and information
-//! about the instance.
+//! The requests of plugin code that need neither SQL nor the network: waits, logging, password
+//! checks and information about the instance.
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
-use basalt_plugin_abi::protocol::{HttpFetch, Info, Reply, encode};
-use basalt_runtime::{Effect, HttpExchange};
+use basalt_base::{GroupId, SqlResult};
+use basalt_plugin_abi::protocol::{Info, Reply};
 use basalt_session::Engine;
 use basalt_types::privilege::RoleAttribute;
 
@@ -111,30 +110,6 @@ pub fn wait(
 pub fn wake(module: &Module, key: u64) {
     let waiters = module.waiters.borrow_mut().remove(&key);
     waiters.into_iter().flatten().for_each(|waiter| waiter.resolve(()));
-}
-
-/// Sends an HTTP request through the instance's host.
-///
-/// # Errors
-/// `08006` if there is no complete response in time. The server may have received the request.
-pub fn fetch(host: &SqlHost<'_>, request: &HttpFetch) -> SqlResult<Reply> {
-    let (number, response, timer) = {
-        let state = &mut *host.instance.borrow_mut();
-        state.plugins.last_fetch += 1;
-        let number = state.plugins.last_fetch;
-        let (response, resolver) = state.spawner.completion();
-        state.plugins.fetches.insert(number, resolver);
-        let exchange = HttpExchange::Outbound(number);
-        state.effects.push(Effect::Http { exchange, message: encode(request).into() });
-        let deadline = state.now.mono + timeout(request.timeout_us);
-        (number, response, state.deadline(deadline))
-    };
-    let response = host.wait(with_timeout(response, timer));
-    host.instance.borrow_mut().plugins.fetches.remove(&number);
-    let response = response?.unwrap_or_else(|| Err("timed out".to_owned()));
-    response.map(Reply::Http).map_err(|reason| {
-        SqlError::new(SqlState::ConnectionFailure, format!("HTTP request failed: {reason}"))
-    })
 }
 
 /// Returns whether `user` may log in with `password`.

@@ -1,12 +1,16 @@
-//! The HTTP routes of plugins, and the responses to their outbound requests.
+//! The HTTP routes of plugins.
+
+use std::collections::BTreeSet;
 
 use basalt_base::{SqlError, SqlState};
 use basalt_plugin_abi::protocol::{
     HttpRequest, HttpResponse, Input, Output, Route, decode, encode,
 };
-use basalt_runtime::{Effect, HttpExchange};
+use basalt_runtime::{Effect, PluginExchange};
+use itertools::Itertools;
 
 use super::admission::{self, Lookup};
+use super::network;
 use crate::state::{InstanceHandle, State};
 
 /// The values of a route's path parameters, by name.
@@ -21,20 +25,12 @@ pub fn has_enabled_plugin(state: &State) -> bool {
 pub fn on_message(
     instance: &InstanceHandle,
     state: &mut State,
-    exchange: HttpExchange,
+    exchange: PluginExchange,
     message: &[u8],
 ) {
     match exchange {
-        HttpExchange::Outbound(number) => {
-            let result = decode(message).unwrap_or_else(|| Err("malformed response".to_owned()));
-            state
-                .plugins
-                .fetches
-                .remove(&number)
-                .into_iter()
-                .for_each(|waiter| waiter.resolve(result.clone()));
-        }
-        HttpExchange::Inbound(_) => {
+        PluginExchange::Outbound(number) => network::on_result(state, number, message),
+        PluginExchange::Inbound(_) => {
             let (instance, request) = (instance.clone(), decode(message));
             state.spawner.spawn(async move {
                 let response = match request {
@@ -42,7 +38,7 @@ pub fn on_message(
                     None => HttpResponse::text(400, "malformed HTTP request\n"),
                 };
                 let message = encode(&response).into();
-                instance.borrow_mut().effects.push(Effect::Http { exchange, message });
+                instance.borrow_mut().effects.push(Effect::Plugin { exchange, message });
             });
         }
     }
@@ -50,17 +46,41 @@ pub fn on_message(
 
 async fn serve(instance: &InstanceHandle, request: HttpRequest) -> HttpResponse {
     let path = request.target.split(['?', '#']).next().unwrap_or_default();
-    let (call, parameters) =
-        match admission::admit(instance, |state| find(state, &request.method, path)).await {
-            Ok(Some(found)) => found,
-            Ok(None) => return HttpResponse::text(404, "not found\n"),
-            Err(error) => return HttpResponse::text(503, format!("{}\n", error.message)),
-        };
+    let lookup = |state: &State| match find(state, &request.method, path) {
+        // The process omits the body of the response.
+        Lookup::Missing if request.method == "HEAD" => find(state, "GET", path),
+        found => found,
+    };
+    let (call, parameters) = match admission::admit(instance, lookup).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return no_route(&instance.borrow(), path),
+        Err(error) => return HttpResponse::text(503, format!("{}\n", error.message)),
+    };
     match call.run(instance, Input::Http { request, parameters }).await {
         Ok(Output::Http(response)) => response,
         Ok(_) => HttpResponse::text(500, "the handler returned no response\n"),
         Err(error) => error_response(&error),
     }
+}
+
+/// Returns 405 if `path` has routes for other methods than that of the request, and otherwise 404.
+fn no_route(state: &State, path: &str) -> HttpResponse {
+    let mut allowed = BTreeSet::new();
+    for service in state.plugins.services().filter(|service| service.is_serving()) {
+        for (_, route) in service.routes.borrow().iter() {
+            if let Route::Http { method, path: pattern } = route
+                && match_path(pattern, path).is_some()
+            {
+                allowed.insert(method.clone());
+            }
+        }
+    }
+    if allowed.is_empty() {
+        return HttpResponse::text(404, "not found\n");
+    }
+    let mut response = HttpResponse::text(405, "method not allowed\n");
+    response.headers.push(("allow".to_owned(), allowed.iter().join(", ")));
+    response
 }
 
 /// Returns the response for an error of a handler. The client is anonymous, so it learns the

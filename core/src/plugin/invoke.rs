@@ -22,7 +22,7 @@ use basalt_session::{Interrupt, InterruptReason, SessionContext, session_values}
 use super::message::RpcRequest;
 use super::state::{Counters, Module, Service, ServicePhase};
 use super::values::{to_error, to_failure};
-use super::{host_calls, queries, rpc, tables};
+use super::{host_calls, network, queries, rpc, tables};
 use crate::errors::starting;
 use crate::routine::host::{Retries, SqlHost};
 use crate::state::{InstanceHandle, State};
@@ -175,7 +175,8 @@ fn run(
     service: &Rc<Service>,
     callback: &Callback,
 ) -> SqlResult<Output> {
-    let mut invocation = Invocation { host, module, service, own_transaction: None };
+    let mut invocation =
+        Invocation { host, module, service, own_transaction: None, is_cancelled: false };
     let result = module.library.invoke(callback, &mut |request| invocation.answer(request));
     let is_panic = result.as_ref().is_err_and(|failure| failure.is_panic);
     module.counters.update(|Counters { calls, errors, panics }| Counters {
@@ -205,19 +206,30 @@ struct Invocation<'a, 'h> {
     service: &'a Rc<Service>,
     /// The attempts of the transaction that the plugin itself has begun, if there is one.
     own_transaction: Option<Retries>,
+    /// Whether the plugin has been told to unwind.
+    is_cancelled: bool,
 }
 
 impl Invocation<'_, '_> {
     fn answer(&mut self, request: HostCall) -> Reply {
         let may_wait = request.may_wait();
         if may_wait && self.host.charge().and_then(|()| self.check_cancelled()).is_err() {
-            return Reply::Cancelled;
+            return self.cancel();
         }
         match self.execute(request) {
             Ok(reply) => reply,
-            Err(_) if may_wait && self.check_cancelled().is_err() => Reply::Cancelled,
+            Err(_) if may_wait && self.check_cancelled().is_err() => self.cancel(),
             Err(error) => Reply::Failed(to_failure(error)),
         }
+    }
+
+    /// Returns the reply that unwinds the plugin. A plugin that catches the unwinding in a loop
+    /// would never give up the thread, so each further reply is delayed.
+    fn cancel(&mut self) -> Reply {
+        if std::mem::replace(&mut self.is_cancelled, true) {
+            self.host.block_on(wait::pause(self.host.instance));
+        }
+        Reply::Cancelled
     }
 
     fn check_cancelled(&self) -> SqlResult<()> {
@@ -230,6 +242,9 @@ impl Invocation<'_, '_> {
 
     fn execute(&mut self, request: HostCall) -> SqlResult<Reply> {
         let (host, module) = (&mut *self.host, self.module);
+        if host.context.transaction.is_some() {
+            check_repeatable(&request)?;
+        }
         match request {
             HostCall::Access { table, operation, values } => {
                 return tables::access(host, module, table, operation, values);
@@ -251,12 +266,19 @@ impl Invocation<'_, '_> {
             HostCall::Authenticate { user, password } => {
                 return host_calls::authenticate(host, &user, &password);
             }
-            HostCall::Fetch(request) => {
-                check_no_transaction(host, "an HTTP request")?;
-                return host_calls::fetch(host, &request);
+            HostCall::Fetch(request) => return network::fetch(host, request),
+            HostCall::Listen => return network::listen(host, self.service),
+            HostCall::Accept => return network::accept(host, self.service),
+            HostCall::Receive { connection, timeout_us } => {
+                return network::receive(host, self.service, connection, timeout_us);
+            }
+            HostCall::Send { connection, bytes } => {
+                return network::send(host, self.service, connection, bytes);
+            }
+            HostCall::Close { connection } => {
+                network::close(&mut host.instance.borrow_mut(), self.service, connection);
             }
             HostCall::Rpc { target, to, path, body, timeout_us } => {
-                check_no_transaction(host, "an RPC request")?;
                 let (id, body) = (host.instance.borrow_mut().random_uuid(), body.into());
                 let request = RpcRequest {
                     plugin: to.plugin,
@@ -305,12 +327,9 @@ impl Invocation<'_, '_> {
 
     fn register(&self, handler: u32, route: Route) -> SqlResult<()> {
         let service = self.service;
-        if route == Route::Job {
-            check_no_transaction(self.host, "a background job")?;
-            if service.jobs.get() + service.routes.borrow().len() >= JOBS_MAX {
-                let message = format!("a service may have at most {JOBS_MAX} jobs and handlers");
-                return Err(SqlError::new(SqlState::InsufficientResources, message));
-            }
+        if route == Route::Job && service.jobs.get() + service.routes.borrow().len() >= JOBS_MAX {
+            let message = format!("a service may have at most {JOBS_MAX} jobs and handlers");
+            return Err(SqlError::new(SqlState::InsufficientResources, message));
         }
         check_route(&self.host.instance.borrow(), service, &route)?;
         service.routes.borrow_mut().retain(|(_, known)| !route.replaces(known));
@@ -320,13 +339,17 @@ impl Invocation<'_, '_> {
     }
 }
 
-/// Fails with SQLSTATE 25001 in a transaction, which may be repeated or rolled back after `effect`.
-fn check_no_transaction(host: &SqlHost<'_>, effect: &str) -> SqlResult<()> {
-    let message = || format!("{effect} cannot be started inside a transaction");
-    match host.context.transaction {
-        Some(_) => Err(SqlError::new(SqlState::ActiveSqlTransaction, message())),
-        None => Ok(()),
-    }
+/// Fails with SQLSTATE 25001 if `request` has an effect that a transaction cannot repeat or undo.
+fn check_repeatable(request: &HostCall) -> SqlResult<()> {
+    let effect = match request {
+        HostCall::Fetch(_) => "an HTTP request",
+        HostCall::Rpc { .. } => "an RPC request",
+        HostCall::Register { route: Route::Job, .. } => "a background job",
+        HostCall::Accept | HostCall::Receive { .. } | HostCall::Send { .. } => "a socket operation",
+        _ => return Ok(()),
+    };
+    let message = format!("{effect} cannot be started inside a transaction");
+    Err(SqlError::new(SqlState::ActiveSqlTransaction, message))
 }
 
 /// Checks that requests for `route` would reach `service`.

@@ -7,7 +7,7 @@ use basalt_catalog::plugins::PluginDef;
 use bytes::Bytes;
 use uuid::Uuid;
 
-/// A request about one plugin. All but `Rpc` are idempotent.
+/// A request about one plugin. `Rpc` and `Call` are not idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PluginRequest {
     /// Gets ready for a change that has not committed yet.
@@ -17,6 +17,21 @@ pub enum PluginRequest {
     Settle { plugin: String, index: LogIndex },
     /// Runs an RPC handler.
     Rpc(RpcRequest),
+    /// Runs a procedure as a transaction of its own.
+    Call(CallRequest),
+}
+
+/// A `CALL` from an instance that does not run the procedure's service. The sender has checked the
+/// caller's privileges.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CallRequest {
+    /// The OID of the procedure.
+    pub procedure: u32,
+    /// The encoded values of the input parameters.
+    pub arguments: Bytes,
+    pub is_read_only: bool,
+    /// The index up to which the sender has applied the ring.
+    pub index: LogIndex,
 }
 
 /// An uncommitted change of a plugin.
@@ -49,6 +64,8 @@ wire_enum!(PluginRequest {
     0 = Prepare(proposal),
     1 = Settle { plugin, index },
     2 = Rpc(request),
+    3 = Call(request),
 });
 wire_struct!(Proposal { plugin, version, def, transaction, index, holds_calls });
 wire_struct!(RpcRequest { plugin, version, service, path, id, body });
+wire_struct!(CallRequest { procedure, arguments, is_read_only, index });

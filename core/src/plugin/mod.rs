@@ -6,7 +6,7 @@
 //! match the catalog.
 //!
 //! ```text
-//!   client's instance                     every online instance
+//!   client's instance                     every online instance except arbiters
 //!   begin; migrations; change the draft
 //!   Prepare ────────────────────────────► load the library, start new services (staged), or hold
 //!   commit (one ring entry)               calls if the configuration changes
@@ -24,7 +24,9 @@
 //! | `state`, `admission` | the running services, and the choice of one for a call |
 //! | `invoke`, `host_calls` | running plugin code on a fiber, and its requests |
 //! | `queries`, `tables`, `dialect`, `values` | SQL and typed access for plugin code |
+//! | `network` | outbound HTTP requests, and the TCP connections of services |
 //! | `procedure`, `http`, `rpc`, `metrics` | the ways in which services are called |
+//! | `remote_call` | a `CALL` from a tier that does not run the procedure's service |
 //!
 //! Libraries and files come from a [`Loader`], which the host provides. They are inputs of the state
 //! machine like its configuration, and a plugin must be deterministic for the instance to be.
@@ -40,9 +42,11 @@ pub mod message;
 pub(crate) mod metrics;
 mod migrations;
 mod modules;
+mod network;
 pub(crate) mod peer;
 pub(crate) mod procedure;
 mod queries;
+pub(crate) mod remote_call;
 mod rpc;
 pub(crate) mod state;
 pub(crate) mod statement;

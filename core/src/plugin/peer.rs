@@ -5,12 +5,13 @@ use std::time::Duration;
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState};
 use basalt_plugin_abi::protocol::{Input, Output, Route};
 use basalt_runtime::Mono;
+use basalt_session::Interrupt;
 use basalt_shard::transactions::transaction_lost;
 
 use super::admission::{self, Lookup};
 use super::message::{PluginRequest, Proposal, RpcRequest};
 use super::state::{Service, placed};
-use super::{modules, procedure, rpc, supervisor};
+use super::{modules, procedure, remote_call, rpc, supervisor};
 use crate::errors::starting;
 use crate::membership::readiness;
 use crate::rpc::message::ResponseKind;
@@ -23,8 +24,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Executes `request`. The response `NotLeader` means that the sender should repeat it.
-pub async fn handle(instance: &InstanceHandle, request: PluginRequest) -> ResponseKind {
+pub async fn handle(
+    instance: &InstanceHandle,
+    request: PluginRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
     let result = match request {
+        PluginRequest::Call(request) => {
+            let served = remote_call::serve(instance, request, interrupt).await;
+            return served.unwrap_or_else(ResponseKind::Failed);
+        }
         PluginRequest::Rpc(request) => {
             return serve(instance, request).await.unwrap_or_else(ResponseKind::Failed);
         }

@@ -3,7 +3,7 @@
 //! A procedure belongs to the plugin whose role owns it, and runs as that role. Only a superuser or
 //! the plugin itself can therefore expose one of its handlers to SQL.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::plugins::{PluginDef, plugin_of_role};
 use basalt_plugin_abi::protocol::{Callback, Input, Output, Route, ValueKind};
@@ -18,7 +18,8 @@ use super::values::{is_compatible, to_datums, to_value};
 use crate::routine::host::SqlHost;
 use crate::state::State;
 
-fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {
+/// Returns the name of the installed plugin whose role owns the procedure `def`.
+pub fn plugin_of<'a>(state: &'a State, def: &FunctionDef) -> Option<&'a str> {
     plugin_of_role(state.plugin_defs(), def.owner)
 }
 
@@ -28,8 +29,23 @@ pub fn is_hosted(state: &State, def: &FunctionDef) -> bool {
         || matches!(find(state, def), Lookup::Found(..) | Lookup::Pending)
 }
 
+/// Returns the tiers that run a service of the plugin whose procedure is `def`, possibly repeated.
+pub fn service_tiers<'a>(state: &'a State, def: &FunctionDef) -> impl Iterator<Item = &'a String> {
+    let enabled =
+        plugin_of(state, def).and_then(|name| state.plugin_defs()[name].enabled_version());
+    let services = enabled.into_iter().flat_map(|(_, version)| version.services.values());
+    services.flat_map(|service| &service.tiers)
+}
+
+/// Returns whether the instances of the replica set `group` may be able to run the procedure `def`.
+pub fn may_run_in(state: &State, def: &FunctionDef, group: GroupId) -> bool {
+    let tier = || state.ring.as_ref()?.state.tier_of(group);
+    def.body != FunctionBody::Plugin
+        || tier().is_none_or(|tier| service_tiers(state, def).any(|name| *name == tier.name))
+}
+
 /// Looks for the handler of the procedure `def`.
-fn find(state: &State, def: &FunctionDef) -> Lookup<()> {
+pub fn find(state: &State, def: &FunctionDef) -> Lookup<()> {
     let is_named = |route: &Route| {
         matches!(route, Route::Procedure { name, .. } if *name == def.query).then_some(())
     };

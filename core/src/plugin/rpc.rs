@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use basalt_base::{BucketId, GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_catalog::plugins::ServiceDef;
+use basalt_cluster::RingState;
 use basalt_plugin_abi::protocol::RpcTarget;
 use bytes::Bytes;
 
@@ -76,6 +77,13 @@ pub fn check_size(body: &[u8]) -> SqlResult<()> {
     Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
 }
 
+/// Returns the tier whose buckets a service in the tier `own` means by default.
+fn bucket_tier<'a>(ring: &'a RingState, own: &'a String) -> &'a String {
+    let stores_rows = ring.tiers.get(own).is_some_and(|tier| tier.buckets.count() > 0);
+    let default = ring.tiers.values().find(|tier| tier.is_default && !stores_rows);
+    default.map_or(own, |tier| &tier.name)
+}
+
 /// Returns an instance that matches `target` and runs the service, or `None` if there is none at
 /// the moment. Prefers this instance.
 fn choose(
@@ -104,7 +112,7 @@ fn choose(
             Some((set.ok_or_else(|| undefined(format!("replica set \"{name}\"")))?.id, *to_leader))
         }
         RpcTarget::Bucket { tier, bucket, to_leader } => {
-            let tier = tier.as_ref().unwrap_or(&state.config.tier);
+            let tier = tier.as_ref().unwrap_or_else(|| bucket_tier(ring, &state.config.tier));
             let owner = match u16::try_from(*bucket) {
                 Ok(number) if number == BucketId::GLOBAL.0 => {
                     Some(state.bucket_map.owner(BucketId::GLOBAL))

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use basalt_base::{InstanceId, SqlError};
 use basalt_catalog::plugins::{PluginDef, PluginVersion, ServiceConfig, ServiceDef};
 use basalt_plan::Prepared;
-use basalt_plugin_abi::protocol::{FetchResult, Operation, Route, ServiceIdentity};
+use basalt_plugin_abi::network::NetworkResult;
+use basalt_plugin_abi::protocol::{Operation, Route, ServiceIdentity};
 use basalt_runtime::{Completion, Mono, Resolver, Spawner};
 use basalt_session::SessionContext;
 use basalt_types::SqlType;
@@ -26,10 +27,28 @@ pub struct PluginState {
     pub is_closing: bool,
     /// The last number given to a service.
     pub last_service: u32,
-    /// The last number given to an outbound HTTP request.
-    pub last_fetch: u64,
-    /// The outbound HTTP requests that await their responses.
-    pub fetches: BTreeMap<u64, Resolver<FetchResult>>,
+    pub network: NetworkState,
+}
+
+/// The network operations and TCP connections of all plugins on an instance.
+#[derive(Default)]
+pub struct NetworkState {
+    /// The last number given to a request.
+    pub last_request: u64,
+    /// The requests that await their results.
+    pub pending: BTreeMap<u64, Resolver<NetworkResult>>,
+    /// The accept in progress on each port, or `None` while a fiber waits for it. It outlives its
+    /// service, so that the next version receives the connection.
+    pub accepts: BTreeMap<String, Option<Completion<NetworkResult>>>,
+    pub connections: BTreeMap<u64, Connection>,
+}
+
+/// A TCP connection that a service has accepted.
+pub struct Connection {
+    /// The [`Service::id`] of its owner.
+    pub service: u32,
+    /// A read whose wait has timed out. The next read takes its result, so that no bytes are lost.
+    pub unfinished_read: Option<Completion<NetworkResult>>,
 }
 
 /// The state of one plugin on an instance.
@@ -121,6 +140,8 @@ pub struct Service {
     pub next_health_check: Cell<Mono>,
     /// The time at which the service is recreated because its state may be inconsistent.
     pub restart_at: Cell<Mono>,
+    /// Ends the wait for a connection when it is dropped.
+    pub acceptor: RefCell<Option<Resolver<()>>>,
     /// The invocations to wake when the service is canceled.
     stop_signals: RefCell<Vec<Resolver<()>>>,
 }
@@ -202,6 +223,7 @@ impl Service {
             is_healthy: Cell::new(true),
             next_health_check: Cell::new(Mono::NEVER),
             restart_at: Cell::new(Mono::NEVER),
+            acceptor: RefCell::default(),
             stop_signals: RefCell::default(),
         }
     }

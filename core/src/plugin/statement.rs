@@ -188,7 +188,8 @@ impl<'a, 'h> Change<'a, 'h> {
                 }
                 None => (SqlState::UndefinedObject, "does not exist"),
             };
-        Err(SqlError::new(state, format!("tier \"{tier}\" {problem}")))
+        Err(SqlError::new(state, format!("tier \"{tier}\" {problem}"))
+            .with_hint("The table _pico_tier lists the tiers."))
     }
 
     fn create(&mut self, if_not_exists: bool) -> SqlResult<()> {
@@ -306,6 +307,12 @@ impl<'a, 'h> Change<'a, 'h> {
     fn migrate(&mut self) -> SqlResult<()> {
         let (module, version) = self.load()?;
         let migrations = self.read_migrations(&version)?;
+        if let Some(later) = self.def.applied.get(migrations.len()) {
+            let warning = format!("the later migration \"{}\" remains applied", later.file);
+            let hint = "To revert the migrations of a version, use DROP PLUGIN ... WITH DATA.";
+            let warning = SqlError::new(SqlState::Warning, warning).with_hint(hint);
+            self.host.notices.push(Notice::warning(warning));
+        }
         let all = Some(version.migration_context.clone().into_iter().collect());
         let callback = Callback::ValidateMigrationContext { changed: Vec::new(), all };
         self.validate(&module, "migration parameters", callback)?;
@@ -430,7 +437,8 @@ fn announce(host: &mut SqlHost<'_>, stmt: &PluginStmt) {
     }
 }
 
-/// Repeats `request` until every online instance, including this one, has fulfilled it.
+/// Repeats `request` until every online instance, including this one, has fulfilled it. Arbiters
+/// are left out, because they run no services and need not have the plugin's files.
 ///
 /// # Errors
 /// The first error of an instance, or `57P03` at `deadline`.
@@ -440,11 +448,16 @@ async fn send_to_all(
     deadline: Mono,
 ) -> SqlResult<()> {
     let names = |ids: &BTreeSet<InstanceId>| broadcast::instance_names(instance, ids).join(", ");
+    let is_arbiter = |id: InstanceId| {
+        let state = instance.borrow();
+        let Some(ring) = &state.ring else { return false };
+        ring.state.instances.get(&id).is_some_and(|member| ring.state.is_arbiter(member))
+    };
     let mut done = BTreeSet::new();
     loop {
         let mut pending = broadcast::online_peers(instance);
         pending.insert(instance.borrow().instance_id());
-        pending.retain(|id| !done.contains(id));
+        pending.retain(|id| !done.contains(id) && !is_arbiter(*id));
         if pending.is_empty() {
             return Ok(());
         }

@@ -18,7 +18,7 @@ use basalt_runtime::Mono;
 use super::state::{
     Leaders, Placed, Service, ServicePhase, Slot, StartFailure, config_json, placed,
 };
-use super::{invoke, modules};
+use super::{invoke, modules, network};
 use crate::rpc::client;
 use crate::rpc::message::RequestKind;
 use crate::state::{InstanceHandle, State};
@@ -263,6 +263,7 @@ async fn start(instance: &InstanceHandle, plugin: &str, def: &PluginDef, name: &
 /// Lets a service finish its calls, stops it, and then cancels whatever it still runs.
 async fn stop(instance: &InstanceHandle, service: &Rc<Service>) {
     service.phase.set(ServicePhase::Stopping);
+    service.acceptor.take();
     drain(instance, || service.calls.get() == 0).await;
     if !basalt_runtime::canary!(JobOutlivesService) {
         let _ = notify(instance, service, Callback::Stop { service: service.id }).await;
@@ -284,6 +285,7 @@ async fn stop(instance: &InstanceHandle, service: &Rc<Service>) {
 
 fn remove(instance: &InstanceHandle, service: &Service) {
     service.cancel();
+    network::close_all(&mut instance.borrow_mut(), service);
     with_slot(instance, &service.module.plugin, |slot| {
         slot.services.retain(|other| other.id != service.id)
     });

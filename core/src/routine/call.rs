@@ -19,7 +19,7 @@ use basalt_types::function_def::FunctionBody;
 use super::host::{Retries, SqlHost};
 use super::{body, routed};
 use crate::errors::failed;
-use crate::plugin;
+use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::engine::InstanceEngine;
 use crate::query::side_effects::SideEffects;
@@ -76,6 +76,13 @@ async fn run(instance: &InstanceHandle, call: &Call<'_>, plan: &CallPlan) -> Sql
     if is_autocommit
         && routed::remote_owner(&instance.borrow(), plan, &arguments).is_some()
         && let Some(done) = Box::pin(routed::send(instance, call, plan, &arguments)).await?
+    {
+        let notices = done.notices.into_iter().map(routed::as_notice).collect();
+        return Ok(Called { outputs: done.outputs, notices, barrier: None });
+    }
+    if is_autocommit
+        && remote_call::is_needed(&instance.borrow(), &plan.procedure)
+        && let Some(done) = Box::pin(remote_call::send(instance, call, plan, &arguments)).await?
     {
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
         return Ok(Called { outputs: done.outputs, notices, barrier: None });

@@ -48,8 +48,8 @@ pub fn as_notice(message: SqlError) -> Notice {
     Notice { severity: if is_warning { "WARNING" } else { "NOTICE" }, message }
 }
 
-/// Returns the replica set that a call should be sent to, or `None` if the procedure has no route
-/// or this instance leads that replica set.
+/// Returns the replica set that a call should be sent to, or `None` if the procedure has no route,
+/// this instance leads that replica set, or its tier does not run the procedure's plugin.
 pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Option<GroupId> {
     let route = plan.route.as_ref()?;
     if route.arguments.iter().any(|at| arguments[*at].is_null()) {
@@ -62,7 +62,8 @@ pub fn remote_owner(state: &State, plan: &CallPlan, arguments: &[Datum]) -> Opti
     };
     let bucket = key_encoding::bucket(&route.table, value);
     let owner = state.bucket_map.owner(bucket.ok()?);
-    (owner != state.own_group() || !state.is_shard_leader()).then_some(owner)
+    let is_remote = owner != state.own_group() || !state.is_shard_leader();
+    (is_remote && plugin::procedure::may_run_in(state, &plan.procedure, owner)).then_some(owner)
 }
 
 /// Runs an autocommit call at the leader of its route. Returns `None` if nothing has happened and
@@ -204,13 +205,15 @@ fn attempt(
     }
 }
 
-fn encode(value: &impl Wire) -> Bytes {
+/// Encodes the arguments or the result of a call.
+pub fn encode(value: &impl Wire) -> Bytes {
     let mut writer = Writer::new();
     value.write(&mut writer);
     writer.into_bytes()
 }
 
-fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
+/// Decodes the arguments or the result of a call.
+pub fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
     let decoded = T::read(&mut Reader::new(bytes, "routed call"));
     decoded.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))
 }

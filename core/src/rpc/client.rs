@@ -144,17 +144,24 @@ pub async fn call_leader_interruptible(
         .presumed_leader(group)
         .filter(|id| *id != instance.borrow().instance_id());
     let Some(leader) = leader else { return Some(RpcOutcome::NotExecuted) };
-    let Some((guard, completion)) = start_request(instance, leader, group, kind, deadline) else {
-        return Some(note_redirect(instance, leader, group, RpcOutcome::NotExecuted));
+    call_instance_interruptible(instance, leader, group, kind, deadline, interrupt).await
+}
+
+/// Sends a request about `group` to the instance `to`, as [`call_leader_interruptible`] does.
+pub async fn call_instance_interruptible(
+    instance: &InstanceHandle,
+    to: InstanceId,
+    group: GroupId,
+    kind: RequestKind,
+    deadline: Mono,
+    interrupt: &Interrupt,
+) -> Option<RpcOutcome> {
+    let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
+        return Some(note_redirect(instance, to, group, RpcOutcome::NotExecuted));
     };
     let mut completion = pin!(completion);
     if let Some(outcome) = wait::unless_interrupted(interrupt, &mut completion).await {
-        return Some(note_redirect(
-            instance,
-            leader,
-            group,
-            outcome.unwrap_or(RpcOutcome::Unknown),
-        ));
+        return Some(note_redirect(instance, to, group, outcome.unwrap_or(RpcOutcome::Unknown)));
     }
     let timer = {
         let state = &mut *instance.borrow_mut();

@@ -93,7 +93,7 @@ pub async fn dispatch(
             _ => not_leader(instance, group),
         },
         RequestKind::Plugin(request) => {
-            Box::pin(crate::plugin::peer::handle(instance, *request)).await
+            Box::pin(crate::plugin::peer::handle(instance, *request, interrupt)).await
         }
         RequestKind::Ring { entry } => propose_ring_entry(instance, entry).await,
         RequestKind::CommitDraft(_) if !is_leader_of(instance, GroupId::RING) => {

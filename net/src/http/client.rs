@@ -8,10 +8,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use basalt_core::plugin::abi::protocol::{
-    FetchResult, HttpFetch, HttpRequest, HttpResponse, decode, encode,
-};
-use bytes::Bytes;
+use basalt_core::plugin::abi::protocol::{HttpFetch, HttpRequest, HttpResponse};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -52,24 +49,18 @@ pub struct Client {
 }
 
 impl Client {
-    /// Starts the encoded [`HttpFetch`] in `message`. The future returns its encoded [`FetchResult`].
-    pub fn send(&self, message: &[u8]) -> impl Future<Output = Bytes> + use<> {
+    /// Sends `request` and returns its response.
+    pub async fn send(&self, request: HttpFetch) -> io::Result<HttpResponse> {
         let (sender, receiver) = oneshot::channel();
         let token = self.in_progress.clone();
-        if let Some(request) =
-            decode(message).filter(|_| Arc::strong_count(&token) <= REQUESTS_MAX + 1)
-        {
-            let _ = std::thread::Builder::new().name("http-client".to_owned()).spawn(move || {
-                let _ = sender.send(fetch(&request).map_err(|error| error.to_string()));
-                drop(token);
-            });
+        if Arc::strong_count(&token) > REQUESTS_MAX + 1 {
+            return Err(io::Error::other("too many requests are in progress"));
         }
-        async {
-            let result: FetchResult = receiver
-                .await
-                .unwrap_or_else(|_| Err("too many requests are in progress".to_owned()));
-            encode(&result).into()
-        }
+        std::thread::Builder::new().name("http-client".to_owned()).spawn(move || {
+            let _ = sender.send(fetch(&request));
+            drop(token);
+        })?;
+        receiver.await.map_err(io::Error::other)?
     }
 }
 

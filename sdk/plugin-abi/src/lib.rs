@@ -16,6 +16,7 @@
 //! | [`protocol`] | the messages, encoded with `postcard` |
 //! | [`guest`], [`host`] | safe interfaces for the two sides, with all `unsafe` code |
 //! | `tables` | the `repr(C)` function tables |
+//! | [`network`] | the requests that an instance makes to its process on behalf of plugins |
 //! | [`manifest`] | the contents of `manifest.yaml` |
 //! | [`simulation`] | the description of a simulation test, which `basalt-sim plugin` runs |
 //!
@@ -28,6 +29,7 @@
 pub mod guest;
 pub mod host;
 pub mod manifest;
+pub mod network;
 pub mod protocol;
 pub mod simulation;
 mod tables;

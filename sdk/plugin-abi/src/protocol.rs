@@ -245,6 +245,26 @@ pub enum HostCall {
         user: String,
         password: String,
     },
+    /// Returns the `Address` of the running service's TCP port, or `Done` if it has none.
+    Listen,
+    /// Waits for a connection to the service's port, and returns `Accepted`. Fails once the service
+    /// is stopping.
+    Accept,
+    /// Returns the next `Bytes` of a connection, which are empty at its end, or `Done` if the
+    /// timeout expires first.
+    Receive {
+        connection: u64,
+        timeout_us: Option<u64>,
+    },
+    /// Waits until all `bytes` have been written to a connection.
+    Send {
+        connection: u64,
+        bytes: Vec<u8>,
+    },
+    /// Closes a connection.
+    Close {
+        connection: u64,
+    },
 }
 
 /// An operation on an open table.
@@ -269,7 +289,8 @@ pub enum RpcTarget {
         name: String,
         to_leader: bool,
     },
-    /// The replica set that owns a bucket of `tier`, or of the default tier.
+    /// The replica set that owns a bucket of `tier`. That defaults to the sender's tier if it has
+    /// buckets, and otherwise to the default tier.
     Bucket {
         tier: Option<String>,
         bucket: u64,
@@ -307,6 +328,13 @@ pub enum Reply {
     },
     Bytes(Vec<u8>),
     Http(HttpResponse),
+    /// The `host:port` of a listening socket.
+    Address(String),
+    /// The number of a new connection, and the client's `host:port`.
+    Accepted {
+        connection: u64,
+        peer: String,
+    },
 }
 
 /// The current state of the instance on which a plugin runs.
@@ -361,9 +389,6 @@ pub struct HttpFetch {
     pub response_bytes_max: u64,
 }
 
-/// The response to an [`HttpFetch`], or the reason why there is none.
-pub type FetchResult = Result<HttpResponse, String>;
-
 impl Failure {
     /// Creates an error with the SQLSTATE `code`.
     pub fn new(code: &str, message: impl Into<String>) -> Failure {
@@ -394,8 +419,8 @@ impl HostCall {
     /// Returns whether the call can suspend its invocation. The others also work after the
     /// invocation has been canceled, so that destructors can release what they hold.
     pub fn may_wait(&self) -> bool {
-        use HostCall::{Info, Log, Now, Unregister, Wake};
-        !matches!(self, Info | Now | Log { .. } | Unregister { .. } | Wake { .. })
+        use HostCall::{Close, Info, Log, Now, Unregister, Wake};
+        !matches!(self, Info | Now | Log { .. } | Unregister { .. } | Wake { .. } | Close { .. })
     }
 }
 
@@ -464,6 +489,8 @@ mod tests {
         let response = HttpResponse { status: 200, headers: Vec::new(), body: vec![7] };
         assert_eq!(encode(&Output::Http(response.clone())), [5, 200, 1, 0, 1, 7]);
         assert_eq!(encode(&Reply::Http(response))[0], 10);
+        assert_eq!(encode(&HostCall::Close { connection: 7 }), [21, 7]);
+        assert_eq!(encode(&Reply::Accepted { connection: 7, peer: String::new() }), [12, 7, 0]);
         assert_eq!((encode(&ValueKind::Array), encode(&Operation::Delete)), (vec![9], vec![3]));
     }
 }

@@ -21,6 +21,9 @@ pub struct SimulationSpec {
     /// Pairs of `service.key` and value, set one by one while the clients run.
     pub reconfigurations: Vec<(String, String)>,
     pub has_faults: bool,
+    /// Whether the cluster has several tiers, of which only one runs the services.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_tiers: bool,
     /// SQL scripts to run once the plugin is enabled.
     pub setup: Vec<String>,
     pub clients: Vec<ClientSpec>,
@@ -36,14 +39,24 @@ pub struct SimulationSpec {
 /// A request that simulated clients repeat with random arguments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientSpec {
-    /// The HTTP method, or `None` for SQL.
+    /// The HTTP method, or `None` for SQL and TCP.
     pub method: Option<String>,
-    /// The statement or path, in which `$1`, `$2` and so on stand for the arguments. `$0` stands for
-    /// a number that no other request has.
+    /// The recipient of a request over TCP.
+    pub tcp: Option<TcpClientSpec>,
+    /// The statement, path or TCP request, in which `$1`, `$2` and so on stand for the arguments.
+    /// `$0` stands for a number that no other request has.
     pub text: String,
     pub arguments: Vec<RangeInclusive<i64>>,
     /// A query with the same arguments that must return true once the request has succeeded.
     pub check: Option<String>,
+}
+
+/// The recipient of a client's requests over TCP.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TcpClientSpec {
+    pub service: String,
+    /// The text with which the response to a successful request starts.
+    pub success: String,
 }
 
 /// The response of a simulated external server to the URLs that start with `prefix`.

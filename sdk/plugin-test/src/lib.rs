@@ -22,7 +22,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `BASALT_SEED` | runs only this seed, or a range such as `0..1000` |
-//! | `BASALT_SIM` | the path of `basalt-sim`, if it is neither in the Basalt checkout nor in `PATH` |
+//! | `BASALT_SIM` | the path of `basalt-sim`; by default the newest build in the Basalt checkout, or else the one in `PATH` |
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -32,7 +32,7 @@ mod driver;
 use std::ops::{Range, RangeInclusive};
 use std::path::PathBuf;
 
-use basalt_plugin_abi::simulation::{ClientSpec, HttpStub, SimulationSpec};
+use basalt_plugin_abi::simulation::{ClientSpec, HttpStub, SimulationSpec, TcpClientSpec};
 
 /// The faults to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,6 +141,24 @@ impl Simulation {
         self.add_client(Some(method), path, arguments)
     }
 
+    /// Adds a request to the TCP port of `service` like [`Simulation::client`]. The client
+    /// connects, sends `request`, closes its side, and reads until the plugin closes the
+    /// connection. The request has succeeded if the response starts with `success`.
+    ///
+    /// Requests arrive in pieces. Under faults, some connections break.
+    pub fn tcp_client(
+        self,
+        service: &str,
+        request: &str,
+        success: &str,
+        arguments: impl IntoIterator<Item = RangeInclusive<i64>>,
+    ) -> Simulation {
+        let mut simulation = self.add_client(None, request, arguments);
+        let tcp = TcpClientSpec { service: service.to_owned(), success: success.to_owned() };
+        simulation.spec.clients.last_mut().expect("a client was added").tcp = Some(tcp);
+        simulation
+    }
+
     /// Adds a query that must return true after each success of the last client's request. It has
     /// the same arguments.
     ///
@@ -207,6 +225,7 @@ impl Simulation {
         let (method, arguments) = (method.map(str::to_owned), arguments.into_iter().collect());
         self.spec.clients.push(ClientSpec {
             method,
+            tcp: None,
             text: text.to_owned(),
             arguments,
             check: None,

@@ -107,7 +107,7 @@ impl Router {
 
     /// Makes `handler` serve the requests with `method`, or any method for `ANY`, and `path`. A
     /// segment `:name` matches any segment, and a final `*name` the rest of the path. Each request
-    /// has a fiber of its own, and no transaction.
+    /// has a fiber of its own, and no transaction. A route for `GET` also serves `HEAD`.
     ///
     /// # Errors
     /// `42710` if the server or another plugin has the path.

@@ -64,6 +64,7 @@ mod error;
 pub mod fiber;
 pub mod http;
 pub mod internal;
+mod listener;
 pub mod log;
 mod rpc;
 #[doc(hidden)]
@@ -119,8 +120,18 @@ pub mod plugin {
     }
 }
 
-/// Requests between services.
+/// Requests between services, and connections from clients.
 pub mod transport {
+    /// A service's own TCP port. See [`PicoListener`](listener::PicoListener).
+    pub mod listener {
+        pub use crate::listener::{PicoListener, PicoListenerError};
+    }
+
+    /// The connections to a service's own TCP port.
+    pub mod stream {
+        pub use crate::listener::{PicoStream, PicoStreamError};
+    }
+
     /// Remote procedure calls. See [`RouteBuilder`](rpc::RouteBuilder) and
     /// [`RequestBuilder`](rpc::RequestBuilder).
     pub mod rpc {

@@ -173,7 +173,8 @@ pub enum RequestTarget<'a> {
     Any,
     /// The instance with this name.
     InstanceName(&'a str),
-    /// The replica set that owns a bucket of this instance's tier.
+    /// The replica set that owns a bucket of this instance's tier, or of the default tier if this
+    /// is a compute tier. The service must run in that tier.
     BucketId(u64, bool),
     /// The replica set that owns a bucket of a tier.
     TierAndBucketId(&'a str, u64, bool),

@@ -75,6 +75,7 @@ pub fn instances(
                 advertise: None,
                 pg_listen: Some(pg.to_string()),
                 http_listen: Some(http.to_string()),
+                plugin_listen: member.plugin_listen.clone(),
                 admin_socket: Some(data_dir.join("admin.sock")),
                 connections_max: limits.connections,
                 peer_connections_max: reactor::PEER_CONNECTIONS_MAX,
@@ -91,9 +92,9 @@ pub fn instances(
                 cluster_name: Some("demo".to_owned()),
                 instance_name: Some(member.name.clone()),
                 replicaset_name: Some(member.replica_set.clone()),
-                tier: member.tier.to_owned(),
+                tier: member.tier.clone(),
                 tiers: topology.tiers.clone(),
-                replication_factor: topology.tiers[member.tier].replication_factor.unwrap_or(1),
+                replication_factor: topology.tiers[&member.tier].replication_factor.unwrap_or(1),
                 failure_domain: member
                     .data_center
                     .iter()

@@ -25,7 +25,8 @@ use crate::shell::{self, Connection, Shell, Target, TerminalGuard};
 use crate::{logging, print_stdout, secret};
 use cluster::Directory;
 use instances::Instances;
-use topology::{Member, Topology};
+use topology::Member;
+pub use topology::Topology;
 
 const LOG_FILE: &str = "demo.log";
 
@@ -69,9 +70,18 @@ impl Mode {
 }
 
 /// Runs `basalt demo`: starts a local cluster, runs the shell or waits for a signal, and stops the
-/// cluster. Returns the process's exit status. `statements` run once the cluster is ready.
-pub fn run(arguments: &DemoArguments, statements: Vec<String>) -> Result<ExitCode> {
-    let topology = Topology::of(arguments)?;
+/// cluster. Returns the process's exit status.
+pub fn run(arguments: &DemoArguments) -> Result<ExitCode> {
+    run_topology(arguments, Topology::of(arguments)?, Vec::new())
+}
+
+/// Runs a demo with `topology` in place of the one in `arguments`. `statements` run once the
+/// cluster is ready.
+pub fn run_topology(
+    arguments: &DemoArguments,
+    topology: Topology,
+    statements: Vec<String>,
+) -> Result<ExitCode> {
     let mode = Mode::of(arguments);
     let directory = Directory::open(arguments.data_dir.as_deref())?;
     if mode == Mode::Serve {

@@ -1,5 +1,7 @@
 //! The tiers, replica sets and data centers of a demo cluster.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, bail};
 use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
 
@@ -20,9 +22,11 @@ pub struct Topology {
 pub struct Member {
     pub name: String,
     pub replica_set: String,
-    pub tier: &'static str,
+    pub tier: String,
     pub data_center: Option<&'static str>,
     pub is_arbiter: bool,
+    /// The addresses of the TCP ports of plugins, by `plugin.service`.
+    pub plugin_listen: BTreeMap<String, String>,
 }
 
 impl Topology {
@@ -63,7 +67,7 @@ impl Topology {
     /// Adds `count` instances of a tier, assigned to `data_centers` round-robin.
     pub fn add_tier(
         &mut self,
-        tier: &'static str,
+        tier: &str,
         definition: TierDefinition,
         count: u8,
         data_centers: &[&'static str],
@@ -75,9 +79,10 @@ impl Topology {
             Member {
                 name: format!("{replica_set}_{}", k % factor + 1),
                 replica_set,
-                tier,
+                tier: tier.to_owned(),
                 data_center: data_centers.next(),
                 is_arbiter: definition.arbiter == Some(true),
+                plugin_listen: BTreeMap::new(),
             }
         }));
         self.tiers.insert(tier.to_owned(), definition);

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `project` | creating, building and packaging a project |
-//! | `topology` | the statements that install the plugins of a `topology.toml` |
+//! | `topology` | the cluster of a `topology.toml`, and the statements that install its plugins |
 
 mod project;
 mod topology;
@@ -49,11 +49,11 @@ fn read(path: &Path) -> Result<String> {
 fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
     let PluginRunArguments { build, topology, data_dir, log_level, no_shell, shell } = arguments;
     let path = build.plugin_path.join(topology);
-    let topology =
-        Topology::parse(&read(&path)?).with_context(|| format!("cannot use {}", path.display()))?;
-    let (nodes, replication_factor) = topology.cluster_size()?;
+    let cannot_use = || format!("cannot use {}", path.display());
+    let topology = Topology::parse(&read(&path)?).with_context(cannot_use)?;
+    let cluster = topology.cluster().with_context(cannot_use)?;
     let own = project::build(&build.plugin_path, build.release)?;
-    let mut statements = Vec::new();
+    let mut statements = topology.pre_install_sql.clone();
     for (name, plugin) in &topology.plugin {
         let version = match &plugin.path {
             Some(path) => {
@@ -67,27 +67,29 @@ fn run_cluster(arguments: PluginRunArguments) -> Result<ExitCode> {
         };
         statements.extend(plugin.statements(name, &version));
     }
-    let (replication_factor, share_dir) = (Some(replication_factor), own.share_dir);
-    let cluster = DemoArguments {
-        nodes,
-        replication_factor,
+    statements.extend(topology.post_install_sql);
+    let arguments = DemoArguments {
+        nodes: 0,
+        replication_factor: None,
         topology: None,
         data_dir,
         log_level,
-        share_dir,
+        share_dir: own.share_dir,
         empty: true,
         no_shell,
         shell,
     };
-    demo::run(&cluster, statements)
+    demo::run_topology(&arguments, cluster, statements)
 }
 
 /// Sets the values in `file` with one statement, so that they take effect together.
 fn configure(name: &str, version: &str, file: &Path, connect: &str) -> Result<String> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || ".-+".contains(c);
     anyhow::ensure!(version.chars().all(is_part), "invalid version \"{version}\"");
-    let services: BTreeMap<String, Config> = serde_yaml_ng::from_str(&read(file)?)
-        .with_context(|| format!("cannot use {}", file.display()))?;
+    let services: BTreeMap<String, Config> =
+        serde_yaml_ng::from_str(&read(file)?).with_context(|| {
+            format!("{} must have the form SERVICE: {{KEY: VALUE}}", file.display())
+        })?;
     let target = match connect.contains("://") {
         true => Target::from_url(connect, |name| std::env::var(name).ok())?,
         false => Target::admin(Path::new(connect)),

@@ -3,13 +3,23 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
+use basalt_core::cluster::tiers::{self, TierDefinition};
 use basalt_core::types::{quote_identifier, quote_literal};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::demo;
+use crate::instance_options::plugin_ports;
+use crate::settings::HostPort;
+
 /// The largest local cluster.
-const INSTANCES_MAX: u8 = 32;
+const INSTANCES_MAX: usize = 32;
+/// The data center of each member of a replica set, in a cluster with arbiters. Their number limits
+/// the replication factor.
+const DATA_CENTERS: [&str; 9] = ["dc1", "dc2", "dc3", "dc4", "dc5", "dc6", "dc7", "dc8", "dc9"];
+/// The data center of arbiters, which must be outside those of the replica sets.
+const ARBITER_DATA_CENTER: [&str; 1] = ["witness"];
 
 /// The settings of one service.
 pub type Config = BTreeMap<String, Value>;
@@ -18,9 +28,17 @@ pub type Config = BTreeMap<String, Value>;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Topology {
+    /// The tier of tables that name none. Defaults to the only tier with buckets, or to `default`.
+    default_tier: Option<String>,
     tier: BTreeMap<String, Tier>,
     #[serde(default)]
     pub plugin: BTreeMap<String, Plugin>,
+    /// Statements that run before the plugins are installed.
+    #[serde(default)]
+    pub pre_install_sql: Vec<String>,
+    /// Statements that run once the plugins are enabled.
+    #[serde(default)]
+    pub post_install_sql: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -28,6 +46,9 @@ pub struct Topology {
 struct Tier {
     replicasets: u8,
     replication_factor: u8,
+    bucket_count: Option<u16>,
+    can_vote: Option<bool>,
+    arbiter: Option<bool>,
 }
 
 /// A plugin to install.
@@ -55,6 +76,8 @@ struct Service {
     tiers: Vec<String>,
     #[serde(default)]
     config: Config,
+    /// The address of the service's TCP port on its first instance. The others use the next ports.
+    listen: Option<String>,
 }
 
 impl Topology {
@@ -62,20 +85,88 @@ impl Topology {
         Ok(toml::from_str(text)?)
     }
 
-    /// Returns the number of instances and the replication factor.
-    pub fn cluster_size(&self) -> Result<(u8, u8)> {
-        let (Some(tier), 1) = (self.tier.get("default"), self.tier.len()) else {
-            bail!("a local cluster has exactly one tier, [tier.default]");
-        };
-        let count = tier.replicasets.checked_mul(tier.replication_factor);
-        let count = count
-            .filter(|count| (1..=INSTANCES_MAX).contains(count) && tier.replication_factor <= 9);
-        let limits = || {
-            format!(
-                "a local cluster has 1 to {INSTANCES_MAX} instances, and at most 9 in a replica set"
-            )
-        };
-        Ok((count.with_context(limits)?, tier.replication_factor))
+    /// Returns the instances of the cluster.
+    ///
+    /// # Errors
+    /// Fails if a tier is invalid or unknown, or if there are too many instances.
+    pub fn cluster(&self) -> Result<demo::Topology> {
+        let default = self.default_tier()?;
+        let has_arbiter = self.tier.values().any(Tier::is_arbiter);
+        let mut cluster = demo::Topology::default();
+        // The tier of the first instance becomes the default one.
+        let others = self.tier.keys().map(String::as_str).filter(|name| *name != default);
+        for name in [default].into_iter().chain(others) {
+            let tier = &self.tier[name];
+            let factor = usize::from(tier.replication_factor);
+            ensure!(
+                tier.replicasets > 0 && (1..=DATA_CENTERS.len()).contains(&factor),
+                "tier {name} needs at least one replica set, of 1 to {} instances",
+                DATA_CENTERS.len()
+            );
+            ensure!(
+                cluster.members.len() + usize::from(tier.replicasets) * factor <= INSTANCES_MAX,
+                "a local cluster has at most {INSTANCES_MAX} instances"
+            );
+            let data_centers = match tier.is_arbiter() {
+                true => &ARBITER_DATA_CENTER[..],
+                false => &DATA_CENTERS[..if has_arbiter { factor } else { 0 }],
+            };
+            let count = tier.replicasets * tier.replication_factor;
+            cluster.add_tier(name, tier.definition(), count, data_centers);
+        }
+        tiers::bootstrap(default, &cluster.tiers)
+            .map_err(|error| anyhow::anyhow!(error.message))?;
+        for (plugin, Plugin { service: services, .. }) in &self.plugin {
+            for (name, service) in services {
+                service.place(&format!("{plugin}.{name}"), &mut cluster)?;
+            }
+        }
+        Ok(cluster)
+    }
+
+    fn default_tier(&self) -> Result<&str> {
+        let stores_rows =
+            |(_, tier): &(&String, &Tier)| !tier.is_arbiter() && tier.bucket_count != Some(0);
+        let storage: Vec<_> = self.tier.iter().filter(stores_rows).collect();
+        let implied = if let [(only, _)] = storage[..] { only.as_str() } else { "default" };
+        Some(self.default_tier.as_deref().unwrap_or(implied))
+            .filter(|name| self.tier.contains_key(*name))
+            .context("set default_tier to one of the tiers, or define [tier.default]")
+    }
+}
+
+impl Tier {
+    fn is_arbiter(&self) -> bool {
+        self.arbiter == Some(true)
+    }
+
+    fn definition(&self) -> TierDefinition {
+        let Tier { replication_factor, bucket_count, can_vote, arbiter, .. } = *self;
+        TierDefinition {
+            replication_factor: Some(replication_factor),
+            bucket_count,
+            can_vote,
+            arbiter,
+        }
+    }
+}
+
+impl Service {
+    /// Checks the tiers of the service `name`, and gives their instances its TCP port.
+    fn place(&self, name: &str, cluster: &mut demo::Topology) -> Result<()> {
+        for tier in &self.tiers {
+            ensure!(
+                cluster.tiers.contains_key(tier),
+                "tier {tier} of service {name} is not defined"
+            );
+        }
+        let Some(address) = &self.listen else { return Ok(()) };
+        let port = BTreeMap::from([(name.to_owned(), HostPort::parse(address)?)]);
+        let hosts = cluster.members.iter_mut().filter(|member| self.tiers.contains(&member.tier));
+        for (k, host) in hosts.enumerate() {
+            host.plugin_listen.extend(plugin_ports(&port, k)?);
+        }
+        Ok(())
     }
 }
 
@@ -149,7 +240,7 @@ mod tests {
             plugin.p.service.s = { tiers = ["default"], config = { n = [1], t = "x" } }
         "#;
         let topology = Topology::parse(text).unwrap();
-        assert_eq!(topology.cluster_size().unwrap(), (6, 3));
+        assert_eq!(topology.cluster().unwrap().members.len(), 6);
         let expected = [
             "CREATE PLUGIN IF NOT EXISTS p 1.0.0",
             "ALTER PLUGIN p 1.0.0 SET migration_context.a = 'it''s'",
@@ -159,11 +250,39 @@ mod tests {
             "ALTER PLUGIN p 1.0.0 ENABLE",
         ];
         assert_eq!(topology.plugin["p"].statements("p", "1.0.0"), expected);
-        assert!(
-            Topology::parse(&text.replace("tier.default", "tier.hot"))
-                .unwrap()
-                .cluster_size()
-                .is_err()
-        );
+    }
+
+    #[test]
+    fn tiers_become_instances_with_the_default_tier_first() {
+        let text = r#"
+            tier.hot = { replicasets = 1, replication_factor = 2 }
+            tier.apps = { replicasets = 2, replication_factor = 1, bucket_count = 0 }
+            tier.third = { replicasets = 1, replication_factor = 1, arbiter = true }
+            plugin.p.service.s = { tiers = ["apps"], listen = ":7000" }
+        "#;
+        let cluster = |text: &str| Topology::parse(text).unwrap().cluster();
+        let members = cluster(text).unwrap().members;
+        let places: Vec<_> =
+            members.iter().map(|one| (&*one.name, one.data_center.unwrap())).collect();
+        let expected = [
+            ("hot_1_1", "dc1"),
+            ("hot_1_2", "dc2"),
+            ("apps_1_1", "dc1"),
+            ("apps_2_1", "dc1"),
+            ("third_1_1", "witness"),
+        ];
+        assert_eq!(places, expected);
+        assert!(members[0].plugin_listen.is_empty());
+        assert_eq!(members[3].plugin_listen["p.s"], "127.0.0.1:7001");
+        for (old, new, problem) in [
+            ("bucket_count = 0", "bucket_count = 9", "set default_tier"),
+            ("tier.hot", "default_tier = 'apps'\ntier.hot", "must have buckets"),
+            ("[\"apps\"]", "[\"app\"]", "tier app of service p.s is not defined"),
+            ("replication_factor = 2", "replication_factor = 0", "1 to 9 instances"),
+            ("replicasets = 2", "replicasets = 200", "at most 32"),
+        ] {
+            let error = cluster(&text.replace(old, new)).unwrap_err().to_string();
+            assert!(error.contains(problem), "{new}: {error}");
+        }
     }
 }

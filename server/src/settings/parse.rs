@@ -72,6 +72,20 @@ pub fn peers(text: &str) -> Result<Vec<HostPort>> {
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(HostPort::parse).collect()
 }
 
+/// Parses comma-separated `PLUGIN.SERVICE=HOST:PORT` pairs.
+pub fn plugin_ports(text: &str) -> Result<BTreeMap<String, HostPort>> {
+    let mut ports = BTreeMap::new();
+    for pair in text.split(',').map(str::trim) {
+        let Some((name, address)) = pair.split_once('=').filter(|(name, _)| name.contains('.'))
+        else {
+            bail!("{pair:?} is not a plugin's port; expected for example billing.main=:7000");
+        };
+        let known = ports.insert(name.to_owned(), HostPort::parse(address)?);
+        ensure!(known.is_none(), "service {name:?} is given twice");
+    }
+    Ok(ports)
+}
+
 /// Parses a size in bytes with an optional suffix K, M, G or T (powers of 1,024).
 pub fn size(text: &str) -> Result<u64> {
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -142,6 +156,14 @@ pub fn failure_domain(text: &str) -> Result<BTreeMap<String, String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn plugin_ports_name_a_service_once() {
+        assert_eq!(plugin_ports("p.a=:1, p.b=h:2").unwrap()["p.b"].to_string(), "h:2");
+        for text in [":1", "p=:1", "p.a=1", "p.a=:1,p.a=:2"] {
+            assert!(plugin_ports(text).is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn addresses() {

@@ -37,6 +37,8 @@ pub struct ServerOptions {
     pub memory_bytes: u64,
     pub admin_sock: Option<PathBuf>,
     pub share_dir: PathBuf,
+    /// The TCP ports of plugins, by `plugin.service`.
+    pub plugin_listen: BTreeMap<String, HostPort>,
     /// The directory for flight recordings, or `None` if recording is disabled.
     pub record: Option<PathBuf>,
     pub log_level: String,
@@ -92,6 +94,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
         admin_sock: path("admin-sock")?,
         share_dir: path("share-dir")?.ok_or_else(|| missing("share-dir"))?,
+        plugin_listen: read(values, "plugin-listen", parse::plugin_ports)?.unwrap_or_default(),
         record: path("record")?,
         log_level: text("log-level")?.ok_or_else(|| missing("log-level"))?,
         log_format: read(values, "log-format", log_format)?.unwrap_or(LogFormat::Plain),

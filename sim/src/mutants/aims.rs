@@ -64,6 +64,7 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     (ordinary("plugin", |plan| plan.faults.is_empty()), &["JobOutlivesService"]),
     (ordinary("plugin", |plan| plan.topology.has_several_sets()), &["CommitAfterConflict"]),
     (ordinary("plugin", loses_routed_responses), &["CallWithoutReceipt"]),
+    (ordinary("plugin-tiers", loses_routed_responses), &["RemoteCallRepeated"]),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),

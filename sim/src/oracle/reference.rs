@@ -186,7 +186,7 @@ impl Reference {
             Effect::Close { .. }
             | Effect::Throttle { .. }
             | Effect::Inspected { .. }
-            | Effect::Http { .. } => {}
+            | Effect::Plugin { .. } => {}
         }
         Ok(())
     }

@@ -1,11 +1,11 @@
-//! The plugin of the `plugin` scenario.
+//! The plugin of the scenarios `plugin` and `plugin-tiers`.
 //!
 //! It speaks the plugin protocol directly, because a library that is linked into the simulator could
 //! not have separate statics for each instance. Its handlers test the server's promises:
 //!
 //! | handler | promise |
 //! |---|---|
-//! | `count_call` | a routed call runs once, also if its response is lost |
+//! | `count_call` | a routed or remote call runs once, also if its response is lost |
 //! | `transfer` | a transaction is repeated after a conflict, also if the plugin ignores the error |
 //! | an HTTP route that calls an RPC route | both reach a service throughout an upgrade |
 //! | a job | it has ended before the job of the next version starts |
@@ -43,6 +43,7 @@ const RPC_TRANSFER: u32 = 3;
 pub fn spec(seed: u64) -> SimulationSpec {
     let transfer = |method: Option<&str>, text: &str| ClientSpec {
         method: method.map(str::to_owned),
+        tcp: None,
         text: text.to_owned(),
         arguments: vec![1..=6, 1..=6, 1..=9],
         check: None,
@@ -77,6 +78,14 @@ pub fn spec(seed: u64) -> SimulationSpec {
         }],
         ..SimulationSpec::default()
     }
+}
+
+/// Returns the test of this plugin for `seed` in a cluster with tiers. It has no HTTP client,
+/// because that route needs the service in the tier of the rows.
+pub fn spec_with_tiers(seed: u64) -> SimulationSpec {
+    let mut spec = SimulationSpec { has_tiers: true, ..spec(seed) };
+    spec.clients.retain(|client| client.method.is_none());
+    spec
 }
 
 pub(super) fn manifest(version: &str) -> Manifest {

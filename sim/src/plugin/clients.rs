@@ -8,7 +8,7 @@
 use std::rc::Rc;
 
 use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
-use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec};
+use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec, TcpClientSpec};
 use basalt_core::runtime::Rng;
 use basalt_core::types::{quote_identifier, quote_literal};
 use basalt_sqlgen::program::{Reply, Request};
@@ -24,6 +24,12 @@ const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
 const EVENTUALLY_NS: u64 = 60 * SECOND_NS;
 /// The classes of the errors that a plugin may return to any request.
 const OWN_ERROR_CLASSES: [&str; 3] = ["22", "23", "P0"];
+
+/// The method of an HTTP request that stands for a TCP connection to the port in its target.
+pub const TCP_METHOD: &str = "(tcp)";
+/// The condition that selects the one tier for the services in a cluster that has several.
+const IN_ONE_TIER: &str = " AND t.name = (SELECT name FROM _pico_tier WHERE name <> 'arbiter' \
+                           ORDER BY name <> 'compute', name LIMIT 1)";
 
 type Outcome = Result<(), Problem>;
 
@@ -113,7 +119,7 @@ impl Tester {
         self.alter(&format!("{version} SET {} = {}", key.join("."), quote_literal(value))).await
     }
 
-    /// Installs `version`, and places its services in all tiers.
+    /// Installs `version`, and places its services in the only tier, or in one of several.
     async fn deploy(&mut self, version: &str, settings: &[(String, String)]) -> Outcome {
         let (name, literal) =
             (quote_identifier(&self.spec.plugin), quote_literal(&self.spec.plugin));
@@ -122,9 +128,10 @@ impl Tester {
             self.set(version, key, value).await?;
         }
         self.alter(&format!("MIGRATE TO {version}")).await?;
+        let in_tier = if self.spec.has_tiers { IN_ONE_TIER } else { "" };
         let unplaced = format!(
             "SELECT format('ADD SERVICE %I TO TIER %I', s.name, t.name) FROM _pico_service s, _pico_tier t \
-             WHERE s.plugin_name = {literal} AND s.version = '{version}' ORDER BY 1"
+             WHERE s.plugin_name = {literal} AND s.version = '{version}'{in_tier} ORDER BY 1"
         );
         for action in self
             .run(&unplaced)
@@ -178,6 +185,9 @@ impl Tester {
 
     /// Sends a request once, and returns whether it is known to have succeeded.
     async fn send(&mut self, client: &ClientSpec, text: &str) -> Result<bool, Problem> {
+        if let Some(tcp) = &client.tcp {
+            return self.send_over_tcp(tcp, text).await;
+        }
         let (is_allowed, reason) = match &client.method {
             Some(method) => {
                 let request = HttpRequest {
@@ -221,6 +231,21 @@ impl Tester {
             Ok(false)
         } else {
             Err(Problem::Violation(format!("{text} failed with: {reason}")))
+        }
+    }
+
+    /// Sends a request to a service's port, and returns whether it is known to have succeeded.
+    async fn send_over_tcp(&mut self, tcp: &TcpClientSpec, text: &str) -> Result<bool, Problem> {
+        let request = HttpRequest {
+            method: TCP_METHOD.to_owned(),
+            target: format!("{}.{}", self.spec.plugin, tcp.service),
+            body: text.into(),
+            ..HttpRequest::default()
+        };
+        match self.session.http(encode(&request)).await?.and_then(|message| decode(&message)) {
+            Some(HttpResponse { body, .. }) => Ok(body.starts_with(tcp.success.as_bytes())),
+            None if self.spec.has_faults => Ok(false),
+            None => Err(Problem::Violation(format!("{text:?} failed with: no response"))),
         }
     }
 

@@ -168,7 +168,7 @@ impl Cluster {
             }
             Effect::Wake { at } => self.push(node, at.0, Event::Tick),
             Effect::Stop(reason) => return Err(format!("instance {node} stopped: {reason:?}")),
-            Effect::Http { .. }
+            Effect::Plugin { .. }
             | Effect::Close { .. }
             | Effect::Throttle { .. }
             | Effect::Inspected { .. } => {}

@@ -102,8 +102,8 @@ pub enum SimEvent {
         number: u64,
         message: Bytes,
     },
-    /// The result of an instance's HTTP request reaches it.
-    HttpResult {
+    /// The result of an instance's HTTP request or socket operation reaches it.
+    NetworkResult {
         host: u16,
         incarnation: u32,
         number: u64,
@@ -184,6 +184,8 @@ pub struct World<'a, N: Node> {
     pinned_clients: BTreeMap<u16, u16>,
     /// The clients that run generated SQL programs, by client ID.
     program_clients: BTreeMap<u16, ProgramClient>,
+    /// The TCP ports of plugins, by host and incarnation.
+    plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
     connections: Vec<Connection>,
     history: History,
     /// The instances chosen for partial healing, or `None` if everything heals or the fault phase
@@ -277,6 +279,7 @@ impl<'a, N: Node> World<'a, N> {
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
             program_clients: BTreeMap::new(),
+            plugin_sockets: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),
             chosen_core: None,
@@ -363,8 +366,8 @@ impl<'a, N: Node> World<'a, N> {
             SimEvent::HttpResponse { number, message } => {
                 self.http_response_arrives(number, message)
             }
-            SimEvent::HttpResult { host, incarnation, number, message } => {
-                self.http_result_arrives(host, incarnation, number, message);
+            SimEvent::NetworkResult { host, incarnation, number, message } => {
+                self.network_result_arrives(host, incarnation, number, message);
             }
             SimEvent::FaultStart { fault } => self.start_fault(fault),
             SimEvent::FaultEnd { fault } => self.end_fault(fault),

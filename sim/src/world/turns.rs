@@ -204,8 +204,8 @@ impl<N: Node> World<'_, N> {
                 }
                 self.schedule_wake(host, at_ns);
             }
-            Effect::Http { exchange, message } => {
-                self.node_sends_http(host, at_ns, exchange, message)
+            Effect::Plugin { exchange, message } => {
+                self.node_sends_for_plugin(host, at_ns, exchange, message)
             }
             Effect::Inspected { .. } => {}
             Effect::Stop(reason) => self.stopped(host, reason),

@@ -1,6 +1,7 @@
 //! A plugin that uses every part of the SDK, with some deliberate mistakes.
 
 mod benchmark;
+mod line_protocol;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashSet;
@@ -62,6 +63,17 @@ fn act(context: &PicoContext, action: &str) -> CallbackResult<String> {
             fiber::sleep(Duration::from_secs(3_600));
             String::new()
         }
+        "stubborn" => {
+            while !IS_RELEASED.get() {
+                let _ = std::panic::catch_unwind(|| fiber::sleep(Duration::from_secs(3_600)));
+                WAS_CANCELED.set(true);
+            }
+            String::new()
+        }
+        "release" => {
+            IS_RELEASED.set(WAS_CANCELED.get());
+            IS_RELEASED.get().to_string()
+        }
         "rpc" => RequestBuilder::new(RequestTarget::Any)
             .pico_context(context)
             .path("/add")
@@ -81,6 +93,13 @@ fn act(context: &PicoContext, action: &str) -> CallbackResult<String> {
         "instance" => internal::instance_info()?.name().to_owned(),
         sql => sql::query(sql).fetch::<Vec<String>>()?.concat().join(" "),
     })
+}
+
+thread_local! {
+    /// Whether the action `stubborn` has ignored a cancellation.
+    static WAS_CANCELED: Cell<bool> = const { Cell::new(false) };
+    /// Whether that action may return.
+    static IS_RELEASED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// A static whose address differs between the copies of the library.
@@ -191,6 +210,7 @@ impl Service for Testbed {
         context.procedure("add", move |t, (id, step)| Ok(add(items, t, id, step)?))?;
         context.procedure("act", move |_, action: String| act(&own, &action))?;
         benchmark::register(context)?;
+        line_protocol::serve(context, items)?;
         self.register_routes(context, items)?;
         self.register_jobs(context, items)
     }

@@ -21,6 +21,8 @@ fn every_kind_of_handler_works_under_faults() {
         .then("SELECT value = $1 FROM item WHERE id = $0")
         .http_client("POST /testbed/items/$0?step=$1", [1..=9])
         .then("SELECT value = $1 FROM item WHERE id = $0")
+        .tcp_client("main", "$0 $1\n", "ok", [1..=9])
+        .then("SELECT value = $1 FROM item WHERE id = $0")
         .http_client("/testbed/fetch?url=http://example/", [])
         .client("CALL testbed.act('worker', NULL)", [])
         // The standard library's clock and hash order must not make the two runs of a seed differ.
@@ -39,6 +41,10 @@ fn mistakes_of_a_plugin_are_reported() {
     assert!(report.contains("check determinism failed"), "{report}");
     let report = failure(Simulation::new().always("SELECT count(*) = 0 FROM item"));
     assert!(report.contains("not true: SELECT count(*) = 0"), "{report}");
+    let unchecked = Simulation::new().tcp_client("main", "1 1\n", "ok", []);
+    let report = failure(unchecked.then("SELECT value = 0 FROM item WHERE id = 1"));
+    assert!(report.contains("not true: SELECT value = 0"), "{report}");
+    assert!(Simulation::new().seeds(Default::default()).try_run().is_err());
     let report = failure(Simulation::new().set("main.fails_to_start", "true"));
     assert!(report.contains("told to fail"), "{report}");
 }

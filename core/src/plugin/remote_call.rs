@@ -1,0 +1,182 @@
+//! A `CALL` from an instance whose tier does not run the procedure's service.
+//!
+//! A shard-aware driver connects to the instances that store the rows, while the service may run in
+//! a compute tier. An autocommit call is then sent to an instance of that tier, which runs it as a
+//! transaction of its own. The catalog does not say which service registers a procedure, so the
+//! sender tries the plugin's tiers in turn.
+//!
+//! Unlike a [routed call](crate::routine::routed), the transaction may span replica sets. Its
+//! result is not logged, so a lost response leaves the outcome unknown.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, wire_struct};
+use basalt_plan::CallPlan;
+use basalt_session::{Call, Interrupt, RoutineState};
+use basalt_types::Datum;
+use basalt_types::function_def::{FunctionBody, FunctionDef};
+use bytes::Bytes;
+
+use super::admission::Lookup;
+use super::message::{CallRequest, PluginRequest};
+use super::procedure::{self, plugin_of, service_tiers};
+use super::{invoke, rpc};
+use crate::errors::{outcome_unknown, starting};
+use crate::membership::readiness;
+use crate::routine::host::{Retries, SqlHost};
+use crate::routine::routed::{decode, encode};
+use crate::rpc::client;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The result of a call that has committed.
+pub struct CallResult {
+    pub outputs: Vec<Datum>,
+    pub notices: Vec<SqlError>,
+}
+
+wire_struct!(CallResult { outputs, notices });
+
+/// Returns whether only another tier could run the procedure `def`.
+pub fn is_needed(state: &State, def: &FunctionDef) -> bool {
+    def.body == FunctionBody::Plugin
+        && service_tiers(state, def).any(|tier| *tier != state.config.tier)
+        && matches!(procedure::find(state, def), Lookup::Missing)
+}
+
+/// Runs an autocommit call in another tier. Returns `None` if no tier has the procedure.
+///
+/// # Errors
+/// The procedure's error, `57P03` if no instance can be reached, or `08007` if the outcome is
+/// unknown.
+pub async fn send(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    plan: &CallPlan,
+    arguments: &[Datum],
+) -> SqlResult<Option<CallResult>> {
+    let (def, arguments) = (&*plan.procedure, encode(&arguments.to_vec()));
+    rpc::check_size(&arguments)?;
+    let (mut tiers, index, deadline) = {
+        let state = instance.borrow();
+        let others = service_tiers(&state, def).filter(|tier| **tier != state.config.tier);
+        let tiers: BTreeSet<String> = others.cloned().collect();
+        (tiers, state.ring.as_ref().ok_or_else(starting)?.applied, state.leader_wait_deadline())
+    };
+    let is_read_only = call.context.settings.borrow().read_only();
+    let request = CallRequest { procedure: def.oid, arguments, is_read_only, index };
+    while !tiers.is_empty() {
+        call.interrupt.check()?;
+        if instance.borrow().now.mono >= deadline {
+            let message =
+                format!("no instance that runs procedure {} is reachable", def.signature());
+            return Err(SqlError::new(SqlState::CannotConnectNow, message));
+        }
+        let Some((to, tier)) = choose(&mut instance.borrow_mut(), def, &tiers) else {
+            wait::pause(instance).await;
+            continue;
+        };
+        let kind = RequestKind::Plugin(Box::new(PluginRequest::Call(request.clone())));
+        let (group, interrupt) = (GroupId::RING, call.interrupt);
+        match client::call_instance_interruptible(instance, to, group, kind, deadline, interrupt)
+            .await
+        {
+            Some(RpcOutcome::Response(ResponseKind::Payload(result))) => {
+                match decode(result).map_err(|_| outcome_unknown())? {
+                    Some(result) => return Ok(Some(result)),
+                    None => drop(tiers.remove(&tier)),
+                }
+            }
+            Some(RpcOutcome::Response(ResponseKind::Failed(error))) => {
+                let cause = interrupt.check().err();
+                return Err(cause
+                    .filter(|_| error.state == SqlState::QueryCanceled)
+                    .unwrap_or(error));
+            }
+            Some(RpcOutcome::NotExecuted | RpcOutcome::Response(ResponseKind::NotLeader(_))) => {
+                wait::pause(instance).await;
+            }
+            _ if basalt_runtime::canary!(RemoteCallRepeated) => {}
+            _ => return Err(outcome_unknown()),
+        }
+    }
+    Ok(None)
+}
+
+/// Returns a random online instance of `tiers` and its tier. Prefers one on which no service of the
+/// plugin of `def` is failing.
+fn choose(
+    state: &mut State,
+    def: &FunctionDef,
+    tiers: &BTreeSet<String>,
+) -> Option<(InstanceId, String)> {
+    let (plugin, ring) = (plugin_of(state, def)?.to_owned(), &state.ring.as_ref()?.state);
+    let (failing, healthy): (Vec<_>, Vec<_>) = ring.online_in(tiers).partition(|host| {
+        let failing = ring.failing_services.get(&(host.id, plugin.clone()));
+        failing.is_some_and(|services| !services.is_empty())
+    });
+    let hosts = if healthy.is_empty() { failing } else { healthy };
+    let chosen = state.rng.choose(&hosts)?;
+    Some((chosen.id, chosen.tier.clone()))
+}
+
+/// Runs `request` for another instance. The response is an encoded [`CallResult`], an encoded
+/// `None` if this tier does not have the procedure, or `NotLeader` if the sender should try again.
+pub async fn serve(
+    instance: &InstanceHandle,
+    request: CallRequest,
+    interrupt: &Interrupt,
+) -> SqlResult<ResponseKind> {
+    let find = || hosted_procedure(&instance.borrow(), request.procedure);
+    // The procedure or the placement of its service may be new to this instance.
+    let deadline = instance.borrow().leader_wait_deadline();
+    let is_behind =
+        find().is_none() && !readiness::wait_ring_applied(instance, request.index, deadline).await;
+    if is_behind || instance.borrow().plugins.is_closing {
+        return Ok(ResponseKind::NotLeader(None));
+    }
+    let Some(def) = find() else { return Ok(ResponseKind::Payload(encode(&None::<CallResult>))) };
+    let arguments: Vec<Datum> = decode(request.arguments)?;
+    let context = {
+        let state = instance.borrow();
+        // The handler runs with the context of its own version, whatever the dialect of this one.
+        invoke::new_context(&state, plugin_of(&state, &def).unwrap_or_default(), true)?
+    };
+    let routines = RoutineState { is_read_only: request.is_read_only, ..RoutineState::default() };
+    SqlHost::run(instance, interrupt, context, |host| {
+        let mut retries = Retries::default();
+        loop {
+            host.begin(false);
+            host.transaction()?.routines.set(routines);
+            let error = match attempt(host, &def, &arguments) {
+                Ok(result) => return Ok(ResponseKind::Payload(result)),
+                Err(error) => host.abort(error),
+            };
+            host.notices.clear();
+            host.retry(error, &mut retries)?;
+        }
+    })
+    .await
+}
+
+/// Returns the plugin procedure `oid`, unless no service in this instance's tier registers it.
+fn hosted_procedure(state: &State, oid: u32) -> Option<Arc<FunctionDef>> {
+    let def = state.ring.as_ref()?.state.catalog.functions.iter().find(|def| def.oid == oid)?;
+    let is_hosted =
+        def.body == FunctionBody::Plugin && !matches!(procedure::find(state, def), Lookup::Missing);
+    is_hosted.then(|| def.clone())
+}
+
+/// Runs the procedure `def` once, commits its transaction, and returns the encoded result.
+fn attempt(host: &mut SqlHost<'_>, def: &FunctionDef, arguments: &[Datum]) -> SqlResult<Bytes> {
+    let outputs = procedure::call(host, def, arguments)?;
+    let notices = host.notices.drain(..).map(|notice| notice.message).collect();
+    let result = encode(&Some(CallResult { outputs, notices }));
+    rpc::check_size(&result)?;
+    host.commit_durably()?;
+    host.send_notifications();
+    Ok(result)
+}
