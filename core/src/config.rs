@@ -110,6 +110,56 @@ pub struct Limits {
     /// The number of buckets in the default tier, unless [`Config::tiers`] has one. Used only when
     /// bootstrapping a cluster.
     pub buckets: u16,
+    pub cold: ColdLimits,
+}
+
+/// The sizes that govern cold tables, in bytes unless stated otherwise.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ColdLimits {
+    /// The total size of the write buffers at which a flush starts.
+    pub flush_at: u64,
+    /// The total size of the write buffers at which writes stop. They slow down from half of it on.
+    pub write_buffer: u64,
+    /// The largest size of the block cache. It is smaller while other uses need the memory.
+    pub cache: u64,
+    /// The size of a block before compression.
+    pub block: usize,
+    /// The number of blocks that share an index block and a Bloom filter.
+    pub partition_blocks: usize,
+    pub file: u64,
+    /// The number of keys that a flush or compaction processes per turn while it keeps up.
+    pub slice_keys: usize,
+}
+
+impl ColdLimits {
+    /// Derives the limits for an instance with `memory` bytes of memory, of which the write buffers
+    /// get 15% and the cache up to 40%.
+    pub fn for_memory(memory: u64) -> ColdLimits {
+        let write_buffer = memory / 100 * 15;
+        ColdLimits {
+            flush_at: write_buffer / 3,
+            write_buffer,
+            cache: memory / 100 * 40,
+            block: 8 << 10,
+            partition_blocks: 32,
+            file: (memory / 64).clamp(1 << 20, 64 << 20),
+            slice_keys: 128,
+        }
+    }
+
+    /// Returns limits under which a few rows fill several blocks, files and levels, for tests.
+    pub fn tiny() -> ColdLimits {
+        ColdLimits {
+            flush_at: 2 << 10,
+            write_buffer: 256 << 10,
+            cache: 4 << 10,
+            block: 256,
+            partition_blocks: 4,
+            file: 4 << 10,
+            slice_keys: 16,
+        }
+    }
 }
 
 fn slice_rows() -> usize {
@@ -172,6 +222,7 @@ impl Default for Limits {
             entry_rows: TURN_ROWS,
             page_rows: 1_024,
             buckets: DEFAULT_BUCKET_COUNT,
+            cold: ColdLimits::for_memory(1 << 30),
         }
     }
 }
@@ -207,6 +258,7 @@ impl Limits {
             spill_from: statement_memory / 4 * 3,
             temporary: memory.saturating_mul(TEMPORARY_MEMORY_MULTIPLE),
             statements_memory: (fraction(2, 32 << 20) as usize).max(2 * statement_memory),
+            cold: ColdLimits::for_memory(memory),
             ..defaults
         }
     }

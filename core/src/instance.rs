@@ -171,6 +171,7 @@ impl Instance {
             state.housekeeping_due(is_due)
         };
         instance_startup::stop_if_entries_lost(&self.state);
+        crate::cold::maintenance::advance(&self.state);
         if runs_housekeeping {
             self.state.borrow_mut().run_maintenance();
             commit::advance(&self.state);
@@ -346,6 +347,9 @@ impl State {
         }
         if let Some(offer) = message.snapshot() {
             install::on_snapshot_offer(shared, self, group, offer, message);
+            return;
+        }
+        if self.refuses_entries(group) && message.entry_bytes() > 0 {
             return;
         }
         let now = self.now.mono;

@@ -20,6 +20,7 @@
 //! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `advisory` | cluster-wide advisory locks |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
+//! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
 //! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
 //! | `membership` | startup, recovery, joining, status reports and shutdown |
 //! | `quorum_loss` | recovery of a group that has permanently lost its quorum |
@@ -50,6 +51,7 @@
 
 mod advisory;
 mod clients;
+mod cold;
 pub mod config;
 mod ddl;
 mod errors;
@@ -94,7 +96,7 @@ pub use basalt_storage as storage;
 pub use basalt_sysviews as sysviews;
 pub use basalt_types as types;
 
-pub use config::{Config, Limits, Times};
+pub use config::{ColdLimits, Config, Limits, Times};
 pub use instance::Instance;
 pub use membership::identity::FILE as IDENTITY_FILE;
 pub use rpc::message::Msg;

@@ -13,6 +13,8 @@
 //! Because of fragmentation, freed blocks stay resident until their neighbors are freed too. New
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
+//!
+//! The block cache of cold tables counts as free memory. It only takes what the rest leaves.
 
 use std::time::Duration;
 
@@ -70,7 +72,8 @@ impl State {
     /// statement memory pools to the remaining capacity. Clears the plan cache if no capacity
     /// remains.
     pub fn record_memory_sample(&mut self, held: AllocatorMemory) {
-        let uncounted = held.allocated.saturating_sub(self.counted_bytes());
+        let uncounted =
+            held.allocated.saturating_sub(self.counted_bytes() + self.cold.space.cache_bytes());
         self.memory_sample =
             MemorySample { uncounted, resident: held.resident, ..self.memory_sample };
         if self.memory_use().available(MemoryDemand::Delete) == 0 {
@@ -147,6 +150,7 @@ impl State {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
         self.replication.snapshots.in_progress() > 0
+            || self.cold.is_flushing
             || self.groups().any(will_be_compacted)
             || self.shard.as_ref().is_some_and(has_garbage)
     }

@@ -27,6 +27,7 @@ use basalt_storage::disk::DiskHandle;
 
 use crate::advisory::state::AdvisoryState;
 use crate::clients::state::Clients;
+use crate::cold::state::ColdState;
 use crate::config::Config;
 use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;
@@ -95,6 +96,7 @@ pub struct State {
     pub rpc: RpcState,
     pub membership: MembershipState,
     pub replication: ReplicationState,
+    pub cold: ColdState,
     pub query: QueryState,
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
@@ -140,6 +142,7 @@ impl State {
         let disk = DiskHandle::new(spawner.clone());
         let temporary = SpillSpace::new(&disk, config.limits.temporary);
         let work = WorkMeter::default();
+        let cold = ColdState::new(&disk, config.limits.cold, rng.fork("cold files"), &work);
         let boot = BootId(rng.fork("requests").next_u64());
         let transactions = Transactions::new(rng.fork("transactions").next_u64(), &work)
             .with_entry_rows(config.limits.entry_rows);
@@ -166,6 +169,7 @@ impl State {
             rpc: RpcState::new(boot),
             membership: MembershipState::default(),
             replication: ReplicationState::default(),
+            cold,
             query: QueryState::new(resources),
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),

@@ -39,6 +39,48 @@ pub struct Activity {
     pub routing: BTreeMap<InstanceId, RoutingCounters>,
     /// The outbound migration of each replica set that has one.
     pub migrations: Vec<MigrationProgress>,
+    /// The cold storage of each instance that has cold tables.
+    pub cold: BTreeMap<InstanceId, ColdStatistics>,
+}
+
+/// The disk and memory use of one instance's cold tables, and its counters since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ColdStatistics {
+    pub files: u64,
+    /// The size of all files, including the obsolete ones that snapshots and readers still need.
+    pub disk_bytes: u64,
+    pub disk_free_bytes: u64,
+    /// Whether writes are refused for lack of disk space.
+    pub is_disk_low: bool,
+    pub buffer_bytes: u64,
+    pub cache_bytes: u64,
+    /// The data blocks that statements found in the cache, and those that they had to wait for.
+    pub cache_hits: u64,
+    pub cache_misses: u64,
+    /// The read operations on files, for any purpose.
+    pub reads: u64,
+    pub flushed_bytes: u64,
+    pub compacted_bytes: u64,
+    /// The bytes that compaction has to move until all levels are within their limits.
+    pub compaction_debt_bytes: u64,
+    /// The time for which writes were throttled.
+    pub throttled_ms: u64,
+    pub damaged_files: u64,
+    pub repairs: u64,
+}
+
+impl ColdStatistics {
+    /// Returns the share of block lookups that the cache served, or `None` if there were none.
+    pub fn cache_hit_ratio(&self) -> Option<f64> {
+        let lookups = self.cache_hits + self.cache_misses;
+        (lookups > 0).then(|| self.cache_hits as f64 / lookups as f64)
+    }
+
+    /// Returns the bytes written to files per byte flushed, or `None` before the first flush.
+    pub fn write_amplification(&self) -> Option<f64> {
+        let written = self.flushed_bytes + self.compacted_bytes;
+        (self.flushed_bytes > 0).then(|| written as f64 / self.flushed_bytes as f64)
+    }
 }
 
 /// The progress of a bucket migration, as reported by the leader of its source.
@@ -140,6 +182,7 @@ pub static EMPTY: Activity = Activity {
     loads: BTreeMap::new(),
     migrations: Vec::new(),
     routing: BTreeMap::new(),
+    cold: BTreeMap::new(),
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -308,6 +351,24 @@ wire_struct!(Activity {
     loads,
     routing,
     migrations,
+    cold,
+});
+wire_struct!(ColdStatistics {
+    files,
+    disk_bytes,
+    disk_free_bytes,
+    is_disk_low,
+    buffer_bytes,
+    cache_bytes,
+    cache_hits,
+    cache_misses,
+    reads,
+    flushed_bytes,
+    compacted_bytes,
+    compaction_debt_bytes,
+    throttled_ms,
+    damaged_files,
+    repairs,
 });
 wire_struct!(MigrationProgress {
     source,
@@ -378,6 +439,7 @@ impl Activity {
         self.loads.extend(other.loads);
         self.migrations.extend(other.migrations);
         self.routing.extend(other.routing);
+        self.cold.extend(other.cold);
         let (sum, more) = (&mut self.counts, other.counts);
         sum.commits += more.commits;
         sum.rollbacks += more.rollbacks;

@@ -151,12 +151,19 @@ impl<'p> TableScanExec<'p> {
         }
         if self.processed == self.stored.len() {
             let (mut consume, mut step) = (Some(consume), Ok(ScanStep::End));
-            context.reader.lend_rows(&mut |lender| {
+            let is_cold = self.plan.table.is_cold();
+            let mut read = |lender: Option<&dyn crate::Reader>| {
                 let context = ExecContext { reader: lender.unwrap_or(context.reader), ..*context };
                 if let Some(consume) = consume.take() {
                     step = self.read_batch(&context, consume);
                 }
-            })?;
+            };
+            // A lender cannot wait, as reading a cold table may require.
+            if is_cold {
+                read(None)
+            } else {
+                context.reader.lend_rows(&mut read)?
+            }
             match step? {
                 ScanStep::End => return Poll::Ready(Ok(None)),
                 ScanStep::Consumed(output) => {

@@ -75,6 +75,12 @@ pub enum Definition {
         if_exists: bool,
         to: String,
     },
+    /// `ALTER TABLE … SET ACCESS METHOD`, which changes the table's engine.
+    SetAccessMethod {
+        name: QualifiedName,
+        if_exists: bool,
+        engine: Engine,
+    },
     /// An `ALTER TABLE` that changes the table's distribution.
     SetDistribution {
         name: QualifiedName,
@@ -416,7 +422,7 @@ pub enum RoleName {
 }
 
 /// The distribution clause of `CREATE TABLE`: `DISTRIBUTED GLOBALLY` or
-/// `DISTRIBUTED BY (…) [IN TIER name]`.
+/// `DISTRIBUTED BY (…) [IN TIER name]`. `IN TIER` alone has no columns, which selects the default key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DistributedClause {
     Globally,

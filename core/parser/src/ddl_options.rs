@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Engine;
 use sqlparser::ast::{CreateTable, Statement};
 use sqlparser::tokenizer::Token;
@@ -40,8 +40,8 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
         }
         if cursor.consume_keyword("DISTRIBUTED") {
             ddl.distribution = Some(distributed(cursor)?);
-        } else if cursor.peek_keywords_at(0, &["IN", "TIER"]) {
-            return Err(cursor.unexpected().with_hint("IN TIER must follow DISTRIBUTED BY (…)."));
+        } else if let tier @ Some(_) = tier(cursor)? {
+            ddl.distribution = Some(DistributedClause::By { columns: Vec::new(), tier });
         }
     }
     ddl.options = options(cursor)?;
@@ -63,14 +63,16 @@ pub fn options(cursor: &mut Cursor<'_>) -> SqlResult<DdlOptions> {
     Ok(options)
 }
 
-fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
-    if cursor.consume_keyword("MEMTX") {
-        Ok(Engine::Memtx)
-    } else if cursor.consume_keyword("VINYL") {
-        Ok(Engine::Vinyl)
-    } else {
-        Err(cursor.unexpected())
-    }
+/// Parses the name of a table access method.
+///
+/// # Errors
+/// `42704` if there is no such method.
+pub fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
+    let name = cursor.name()?;
+    Engine::from_access_method(&name).ok_or_else(|| {
+        let message = format!("access method \"{name}\" does not exist");
+        SqlError::new(SqlState::UndefinedObject, message)
+    })
 }
 
 /// Parses the rest of a distribution clause, after the keyword `DISTRIBUTED`.
@@ -85,8 +87,12 @@ pub fn distributed(cursor: &mut Cursor<'_>) -> SqlResult<DistributedClause> {
         columns.push(cursor.ident()?);
     }
     cursor.expect_token(&Token::RParen)?;
-    let tier = if cursor.consume_keywords(&["IN", "TIER"]) { Some(cursor.name()?) } else { None };
-    Ok(DistributedClause::By { columns, tier })
+    Ok(DistributedClause::By { columns, tier: tier(cursor)? })
+}
+
+/// Parses an optional `IN TIER` clause, and returns the tier's name.
+fn tier(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
+    cursor.consume_keywords(&["IN", "TIER"]).then(|| cursor.name()).transpose()
 }
 
 fn wait(cursor: &mut Cursor<'_>) -> SqlResult<WaitApplied> {

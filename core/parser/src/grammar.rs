@@ -1,6 +1,7 @@
 //! Basalt's own grammar, for statements that sqlparser does not parse as PostgreSQL does. A
 //! statement is recognized by its leading keywords.
 
+mod access_method;
 mod acl;
 mod alter_system;
 mod comment;
@@ -57,6 +58,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     for parse in [
         sequence::parse,
         distribution::parse,
+        access_method::parse,
         view::parse,
         create_table_as::parse,
         user_type::parse,

@@ -3,7 +3,6 @@
 
 use basalt_base::UserId;
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
-use basalt_types::schema::Engine;
 
 /// The plan of one DDL statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,11 +65,9 @@ impl Ddl {
     /// Returns a warning for each option that is accepted but has no effect.
     pub fn warnings(&self) -> Vec<String> {
         let Some(DdlRequest::CreateTable(create)) = &self.request else { return Vec::new() };
-        let CreateTableRequest { name, unlogged, engine, .. } = create;
+        let CreateTableRequest { name, unlogged, .. } = create;
         let logged =
             unlogged.then(|| format!("UNLOGGED has no effect: table \"{name}\" is logged"));
-        let in_memory = (*engine == Engine::Vinyl)
-            .then(|| format!("USING VINYL has no effect: table \"{name}\" is kept in memory"));
-        logged.into_iter().chain(in_memory).collect()
+        logged.into_iter().collect()
     }
 }

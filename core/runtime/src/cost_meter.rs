@@ -71,6 +71,8 @@ kinds! {
     Snapshot => "snapshot", 100;
     /// One byte of a log entry encoded or decoded.
     Code => "code", 1;
+    /// One entry of a cold table that is flushed, merged or evicted.
+    Merge => "merge", 250;
 }
 
 /// The work counters of one instance. Clones share the same counters.

@@ -85,6 +85,15 @@ pub enum DiskOp {
     SyncDir {
         dir: Arc<str>,
     },
+    /// Reads from a file that is completely written, without opening it. The read is not ordered
+    /// with other operations, so it does not wait for their syncs.
+    ReadSealed {
+        path: Arc<str>,
+        offset: u64,
+        len: u32,
+    },
+    /// Measures the space that is available in the data directory's file system.
+    FreeSpace,
 }
 
 /// The result of a successful disk operation.
@@ -98,6 +107,8 @@ pub enum DiskOk {
     /// The bytes that were read. Fewer than requested are returned only at the end of the file.
     Read(Bytes),
     Names(Vec<String>),
+    /// The available space, in bytes.
+    FreeSpace(u64),
 }
 
 /// The category of a disk error.

@@ -48,6 +48,32 @@ canaries! {
     /// An entry proposed before leadership was lost is reported as committed, although a different
     /// entry replaced it.
     AckReplaced => "acks linearizability sql invariants",
+    /// A cold table is flushed beyond the snapshot of a reader, which then reads the new files.
+    FlushPastPin => "serializability invariants linearizability sql",
+    /// A flush writes row versions that are not committed.
+    FlushUncommitted => "replicas acks linearizability serializability invariants",
+    /// Validation ignores the writes that a flush has evicted.
+    ValidatePastFlush => "serializability invariants linearizability sql",
+    /// Garbage collection frees the deletion of a cold row before it is flushed.
+    PruneUnflushedDelete => "replicas invariants serializability sql",
+    /// A flush does not delete the index entries of the rows that it replaces.
+    SkipIndexTombstone => "replicas invariants sql",
+    /// A flush does not maintain the part of an index that a build has already written.
+    FlushSkipsIndexBuild => "replicas invariants sql",
+    /// Compaction drops tombstones above the last level.
+    DropTombstoneEarly => "replicas invariants sql",
+    /// Compaction revives the rows of a dropped bucket.
+    ReviveDroppedBucket => "replicas ownership invariants sql linearizability",
+    /// A snapshot omits the rows of cold tables that are not flushed yet.
+    SnapshotOmitsUnflushed => "replicas acks",
+    /// A cold file is not synced before a snapshot refers to it.
+    SkipColdFileSync => "replicas crash acks liveness",
+    /// The directory of the cold files is not synced before a snapshot refers to them.
+    SkipColdDirSync => "replicas crash acks liveness raft",
+    /// A cold file is removed although a snapshot refers to it.
+    RemoveRetainedFile => "replicas crash acks liveness raft",
+    /// A cold row whose block is not cached is reported as absent.
+    MissIsAbsent => "linearizability serializability invariants sql acks",
     /// The WAL is written but never synced.
     SkipSync => "raft acks replicas",
     /// A failed WAL write or sync is treated as successful.

@@ -396,6 +396,10 @@ fn write_result(w: &mut Writer, result: &DiskResult) {
             w.u8(3);
             w.bytes(bytes);
         }
+        Ok(DiskOk::FreeSpace(bytes)) => {
+            w.u8(6);
+            w.varint(*bytes);
+        }
         Ok(DiskOk::Names(names)) => {
             w.u8(4);
             w.list(names, |w, name| w.str(name));
@@ -419,6 +423,7 @@ fn read_result(r: &mut Reader) -> CodecResult<DiskResult> {
         2 => Ok(DiskOk::Opened { len: r.varint()? }),
         3 => Ok(DiskOk::Read(r.bytes()?)),
         4 => Ok(DiskOk::Names(r.list(Reader::string)?)),
+        6 => Ok(DiskOk::FreeSpace(r.varint()?)),
         5 => Err(DiskError {
             kind: match r.u8()? {
                 0 => DiskErrorKind::NotFound,

@@ -276,6 +276,13 @@ impl Trace {
                 self.number(11);
                 self.bytes(dir.as_bytes());
             }
+            DiskOp::ReadSealed { path, offset, len } => {
+                self.number(12);
+                self.bytes(path.as_bytes());
+                self.number(*offset);
+                self.number(u64::from(*len));
+            }
+            DiskOp::FreeSpace => self.number(13),
         }
     }
 
@@ -297,6 +304,10 @@ impl Trace {
             Ok(DiskOk::Read(bytes)) => {
                 self.number(3);
                 self.bytes(bytes);
+            }
+            Ok(DiskOk::FreeSpace(bytes)) => {
+                self.number(6);
+                self.number(*bytes);
             }
             Ok(DiskOk::Names(names)) => {
                 self.number(4);

@@ -519,6 +519,12 @@ impl Settings {
         self.read_only && !self.is_read_committed
     }
 
+    /// Returns the engine that `default_table_access_method` selects.
+    pub fn default_engine(&self) -> Option<basalt_types::schema::Engine> {
+        let name = self.raw(definitions::position("default_table_access_method"));
+        basalt_types::schema::Engine::from_access_method(&name)
+    }
+
     /// Returns the value of `check_function_bodies`.
     pub fn checks_function_bodies(&self) -> bool {
         self.raw(definitions::position("check_function_bodies")) == "on"

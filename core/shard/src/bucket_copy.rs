@@ -18,6 +18,9 @@ use std::ops::Bound;
 
 use basalt_base::{BucketId, CatalogVersion, TableId, Timestamp};
 use basalt_runtime::WorkKind;
+use basalt_storage::cold::{ColdReader, ColdWait, ScanPlan};
+use basalt_storage::inline_key::Key;
+use basalt_storage::lsm::Access;
 use basalt_storage::{ChangeTracker, Store};
 use basalt_types::RowWrite;
 use bytes::Bytes;
@@ -27,6 +30,8 @@ use crate::schema_change::FENCED;
 
 /// The maximum number of keys that one batch examines, including those without a row to send.
 const KEYS_EXAMINED_MAX: usize = 2 * TURN_ROWS;
+/// The number of blocks of a cold table that are read at once.
+const READ_AHEAD_BLOCKS: usize = 32;
 
 /// The progress of copying some buckets.
 #[derive(Debug)]
@@ -60,6 +65,8 @@ pub struct RowBatch {
     /// The tables whose rows from earlier batches the destination must drop first.
     pub cleared: Vec<TableId>,
     pub rows: Vec<RowWrite>,
+    /// The disk reads without which the batch cannot grow.
+    pub wait: Option<ColdWait>,
     bytes: usize,
     examined: usize,
 }
@@ -73,6 +80,7 @@ impl RowBatch {
         self.rows.len() >= rows_max
             || self.bytes >= TURN_BYTES
             || self.examined >= KEYS_EXAMINED_MAX
+            || self.wait.is_some()
     }
 
     fn push(&mut self, table: TableId, bucket: BucketId, key: &[u8], row: Option<&[u8]>) {
@@ -137,33 +145,47 @@ impl BucketCopy {
         self.tables.get(&table).map(|copy| copy.version)
     }
 
-    /// Returns the next batch, with at most `rows_max` rows. It can be empty before the copy is
-    /// complete.
-    pub fn next_batch(&mut self, shard: &ShardReplica, rows_max: usize) -> RowBatch {
+    /// Adds the next rows to `batch` until it has `rows_max` of them or must wait for the disk, after
+    /// which the same batch can be filled further. It can stay empty before the copy is complete.
+    pub fn fill_batch(&mut self, shard: &ShardReplica, batch: &mut RowBatch, rows_max: usize) {
         self.refresh(shard);
-        let (store, mut batch) = (&shard.store, RowBatch::default());
+        let (store, examined) = (&shard.store, batch.examined);
+        // The destination applies `cleared` first, so rows from an earlier call must not survive it.
+        batch.rows.retain(|row| self.tables.get(&row.table).is_some_and(|copy| !copy.must_clear));
         let source = ScanSource { store, buckets: &self.buckets, changes: &self.changes, rows_max };
         for (id, copy) in &mut self.tables {
             if copy.is_deferred || copy.scan == ScanProgress::Done || batch.is_full(rows_max) {
                 continue;
             }
             batch.cleared.extend(std::mem::take(&mut copy.must_clear).then_some(*id));
-            copy.scan = source.scan(*id, &copy.scan, &mut batch);
+            copy.scan = source.scan(*id, &copy.scan, batch);
         }
-        self.add_changes(store, &mut batch, rows_max);
-        store.work().add(WorkKind::Scan, batch.examined);
-        batch
+        self.add_changes(store, batch, rows_max);
+        store.work().add(WorkKind::Scan, batch.examined - examined);
     }
 
     /// Fills the rest of `batch` with the newest versions of written keys.
     fn add_changes(&self, store: &Store, batch: &mut RowBatch, rows_max: usize) {
         let is_ready = |table| self.tables.get(&table).is_none_or(|copy| !copy.is_deferred);
         while !batch.is_full(rows_max)
-            && let Some((table, bucket, key)) = self.changes.pop(is_ready)
+            && let Some((table, bucket, key)) = self.changes.first(is_ready)
         {
+            let cold = cold_reader(store, table).map(|cold| cold.get(bucket, key.as_slice()));
+            let cold = match cold.transpose() {
+                Ok(cold) => cold,
+                Err(wait) => {
+                    batch.wait = Some(wait);
+                    return;
+                }
+            };
+            let row = match &cold {
+                Some(seen) => seen.row.as_deref(),
+                None => store
+                    .get(table, bucket, key.as_slice(), Timestamp::MAX)
+                    .and_then(|seen| seen.row),
+            };
+            self.changes.pop(is_ready);
             batch.examined += 1;
-            let newest = store.get(table, bucket, key.as_slice(), Timestamp::MAX);
-            let row = newest.and_then(|seen| seen.row);
             let is_omitted = row.is_none() && basalt_runtime::canary!(CatchUpOmitsDeletes);
             if self.tables.contains_key(&table) && !is_omitted {
                 basalt_runtime::sometimes!("buckets: a row is sent after a concurrent write");
@@ -171,6 +193,12 @@ impl BucketCopy {
             }
         }
     }
+}
+
+/// Returns a reader of the newest rows of `table`, if it is cold.
+fn cold_reader(store: &Store, table: TableId) -> Option<ColdReader<'_>> {
+    let reader = store.cold_reader(table, Timestamp::MAX, Access::Background)?;
+    Some(reader.expect("the newest rows are never too old"))
 }
 
 /// The rows that a scan reads.
@@ -185,29 +213,59 @@ impl ScanSource<'_> {
     /// Adds the rows of `table` that follow `from` to `batch` until that is full, and returns the new
     /// position. Skips the rows in the backlog, so that it overtakes writers that append rows.
     fn scan(&self, table: TableId, from: &ScanProgress, batch: &mut RowBatch) -> ScanProgress {
-        let ScanSource { store, buckets, changes, rows_max } = *self;
+        let ScanSource { store, buckets, rows_max, .. } = *self;
         let (Some(first), Some(last)) = (buckets.first(), buckets.last()) else {
             return ScanProgress::Done;
         };
         let (first, after) = match from {
-            ScanProgress::After(bucket, key) => (*bucket, Bound::Excluded(key.as_slice())),
-            _ => (*first, Bound::Unbounded),
+            ScanProgress::After(bucket, key) => (*bucket, key.as_slice()),
+            _ => (*first, &[][..]),
         };
         let stored = store.buckets_from(table, first).take_while(|bucket| bucket <= last);
         for bucket in stored.filter(|bucket| buckets.contains(bucket)) {
-            let start = if bucket == first { after } else { Bound::Unbounded };
-            for (key, seen) in store.scan(table, bucket, (start, Bound::Unbounded), Timestamp::MAX)
-            {
-                let key = key.to_key();
-                batch.examined += 1;
-                if seen.row.is_some() && !changes.contains(&(table, bucket, key.clone())) {
-                    batch.push(table, bucket, key.as_slice(), seen.row);
+            // No key is empty, so the empty key stands for the start of a bucket.
+            let after = if bucket == first { after } else { &[] };
+            let range = (Bound::Excluded(after), Bound::Unbounded);
+            let mut examined = Key::new(after);
+            if let Some(cold) = cold_reader(store, table) {
+                let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
+                for entry in cold.scan(bucket, range, plan) {
+                    match entry {
+                        Ok(entry) => {
+                            self.add(
+                                (table, bucket, entry.key.clone()),
+                                entry.seen.row.as_deref(),
+                                batch,
+                            );
+                            examined = entry.key;
+                        }
+                        Err(wait) => batch.wait = Some(wait),
+                    }
+                    if batch.is_full(rows_max) {
+                        break;
+                    }
                 }
-                if batch.is_full(rows_max) {
-                    return ScanProgress::After(bucket, key.as_slice().to_vec());
+            } else {
+                for (key, seen) in store.scan(table, bucket, range, Timestamp::MAX) {
+                    examined = key.to_key();
+                    self.add((table, bucket, examined.clone()), seen.row, batch);
+                    if batch.is_full(rows_max) {
+                        break;
+                    }
                 }
+            }
+            if batch.is_full(rows_max) {
+                return ScanProgress::After(bucket, examined.as_slice().to_vec());
             }
         }
         ScanProgress::Done
+    }
+
+    /// Examines the scanned key at `location`, whose newest version is `row`.
+    fn add(&self, location: (TableId, BucketId, Key), row: Option<&[u8]>, batch: &mut RowBatch) {
+        batch.examined += 1;
+        if row.is_some() && !self.changes.contains(&location) {
+            batch.push(location.0, location.1, location.2.as_slice(), row);
+        }
     }
 }

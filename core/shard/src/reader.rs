@@ -4,6 +4,11 @@
 //! The reader tracks the highest log index of any uncommitted version it saw, including deletes,
 //! because the reply must wait for that index to commit. In a multi-statement transaction, it also
 //! records the read set.
+//!
+//! A read of a cold table fails if its rows are not in memory. The caller must then [take the
+//! wait](StoreReader::take_wait), and can repeat the read after it.
+
+mod cold;
 
 use std::cell::{Cell, RefCell};
 use std::iter::{Peekable, Rev};
@@ -20,6 +25,7 @@ use basalt_exec::{
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::{ColumnSet, ColumnsRead, PointPlan, RowLock, TableAccess};
+use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
     AllVisibleRows, BucketScan, IndexHit, KeyRange as StoredRange, Store, VisibleVersion,
@@ -60,6 +66,8 @@ pub struct StoreReader<'a> {
     /// The cluster activity and session objects that virtual tables expose.
     view_context: Option<(&'a Activity, &'a SessionObjects)>,
     inputs: Option<FragmentInputs<'a>>,
+    /// The disk reads that the last failed read of a cold table needs.
+    wait: RefCell<Option<Box<ColdWait>>>,
 }
 
 /// The function that takes a fragment's input by its number. See [`Reader::take_input`].
@@ -132,6 +140,7 @@ impl<'a> StoreReader<'a> {
             conflicting_row,
             view_context,
             inputs: None,
+            wait: RefCell::default(),
         }
     }
 
@@ -210,6 +219,14 @@ impl<'a> StoreReader<'a> {
         let Some(bucket) = point_query::locate(plan, params, buffer)? else { return Ok(0) };
         let store = &self.owner_of(&plan.table, bucket)?.store;
         let (table, key) = (plan.table.id, buffer.key());
+        if store.is_cold(table) {
+            // Record the read only if it succeeds, because another path repeats it otherwise.
+            let row = self.get_unvalidated(&plan.table, bucket, key)?;
+            if let Some(own) = self.overlay {
+                own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
+            }
+            return point_query::send(plan, row.as_deref(), sink);
+        }
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
@@ -293,6 +310,9 @@ impl Reader for StoreReader<'_> {
         {
             return Ok(seen.row.map(Bytes::copy_from_slice));
         }
+        if store.is_cold(table.id) {
+            return self.get_cold(store, table.id, bucket, key);
+        }
         let Some(seen) = store.get(table.id, bucket, key, self.snapshot_ts) else {
             return Ok(None);
         };
@@ -327,6 +347,9 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_buckets(bucket);
         }
         let table = request.table.id;
+        if store.is_cold(table) {
+            return self.scan_cold(shard, request, position, limit, rows);
+        }
         let after = position.after.take();
         let resume = after.as_ref().map(|(_, key)| key.as_slice());
         let backwards = position.backwards;
@@ -432,8 +455,8 @@ impl Reader for StoreReader<'_> {
             return Ok(false);
         }
         // During a long scan, another transaction may have locked, changed and released the row.
-        let newest = self.shard(table)?.store.get(table.id, bucket, key, Timestamp::MAX);
-        if newest.is_some_and(|seen| seen.ts > self.snapshot_ts) {
+        let store = &self.shard(table)?.store;
+        if store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
             return Ok(false);
         }
         reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);

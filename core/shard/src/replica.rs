@@ -111,6 +111,9 @@ pub struct ShardReplica {
     intents_term: Term,
     /// Whether a snapshot is due. No new large transaction starts until the snapshot has begun.
     pub snapshot_is_due: bool,
+    /// Whether committed entries wait while this replica is not the leader, because its cold tables
+    /// must first be flushed or repaired.
+    pub is_apply_paused: bool,
     budget: ApplyBudget,
 }
 
@@ -221,6 +224,7 @@ impl ShardReplica {
             rollback_target: None,
             intents_term: Term(0),
             snapshot_is_due: false,
+            is_apply_paused: false,
             budget: ApplyBudget::PER_TURN,
         }
     }

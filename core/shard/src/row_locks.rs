@@ -203,7 +203,7 @@ pub struct RowLocks {
 pub fn write_locks(store: &Store, write: &RowWrite) -> impl Iterator<Item = LockRequest> + use<> {
     let table = write.table;
     let keys = match &write.row {
-        Some(row) => store.unique_key_changes(table, || store.replaced_row(write), row),
+        Some(row) => store.unique_key_changes_of(write, row),
         None => UniqueKeyChanges { added: Vec::new(), removes_referenced: true },
     };
     let mode = if keys.removes_referenced { RowLock::Update } else { RowLock::NoKeyUpdate };

@@ -1114,11 +1114,9 @@ impl ShardReplica {
     /// inserts a row and deletes it again.
     pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
         let stored = |write: &RowWrite| {
-            self.store.get(write.table, write.bucket, &write.key, Timestamp::MAX)
+            self.store.cached_row(write.table, write.bucket, &write.key, Timestamp::MAX)
         };
-        writes.retain(|write| {
-            write.row.is_some() || stored(write).is_some_and(|seen| seen.row.is_some())
-        });
+        writes.retain(|write| write.row.is_some() || !matches!(stored(write), Ok(None)));
         writes
     }
 }

@@ -38,12 +38,22 @@ const SEQUENCE_VALUES_MAX: u64 = 65_536;
 /// Executes `request` as the leader of this instance's replica set.
 pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) -> ResponseKind {
     let (until, mut delay) = (instance.borrow().now.mono + ATTEMPT_PERIOD, FIRST_DELAY);
+    let duplicate = match &request {
+        DraftRequest::Fill { writes, .. } => {
+            crate::cold::read::find_existing(instance, writes).await
+        }
+        _ => Ok(None),
+    };
+    let duplicate = match duplicate {
+        Ok(duplicate) => duplicate,
+        Err(error) => return ResponseKind::Failed(error),
+    };
     loop {
         yield_if_slice_spent(instance).await;
         if !instance.borrow().is_shard_leader() {
             return ResponseKind::NotLeader(None);
         }
-        let attempted = instance.borrow_mut().attempt_draft_request(&request);
+        let attempted = instance.borrow_mut().attempt_draft_request(&request, duplicate);
         match attempted {
             Err(error) => return ResponseKind::Failed(error),
             Ok(status) if !status.values.is_empty() => {
@@ -61,7 +71,13 @@ pub async fn handle_request(instance: &InstanceHandle, request: DraftRequest) ->
 }
 
 impl State {
-    fn attempt_draft_request(&mut self, request: &DraftRequest) -> SqlResult<DraftStatus> {
+    /// Attempts `request` once. `duplicate` is the position of a filled row that a cold table already
+    /// has.
+    fn attempt_draft_request(
+        &mut self,
+        request: &DraftRequest,
+        duplicate: Option<usize>,
+    ) -> SqlResult<DraftStatus> {
         if !matches!(request, DraftRequest::WaitForSchema { .. } | DraftRequest::Lock { .. }) {
             self.check_redundancy()?;
         }
@@ -79,7 +95,9 @@ impl State {
             DraftRequest::Install { transaction, opened_at, tables } => {
                 self.try_install(*transaction, *opened_at, tables)?
             }
-            DraftRequest::Fill { transaction, writes } => self.try_fill(*transaction, writes)?,
+            DraftRequest::Fill { transaction, writes } => {
+                self.try_fill(*transaction, writes, duplicate)?
+            }
             DraftRequest::Sequence { transaction, sequence, operation } => {
                 status.values = self.change_draft_sequence(*transaction, *sequence, *operation)?;
                 true
@@ -173,6 +191,9 @@ impl State {
         {
             return Ok(false);
         }
+        if definitions().any(|(_, draft)| shard.store.has_unbuilt_index(draft.id)) {
+            return if self.is_disk_low() { Err(self.disk_full_error()) } else { Ok(false) };
+        }
         let mut state = draft_state(shard, id, opened_at);
         let mut ops = Vec::new();
         for (one, draft) in definitions() {
@@ -228,9 +249,15 @@ impl State {
     ///
     /// # Errors
     /// `23505` if two rows have the same primary key, or `53200` if they do not fit in memory.
-    fn try_fill(&mut self, progress: TransactionProgress, writes: &[RowWrite]) -> SqlResult<bool> {
+    fn try_fill(
+        &mut self,
+        progress: TransactionProgress,
+        writes: &[RowWrite],
+        duplicate: Option<usize>,
+    ) -> SqlResult<bool> {
         self.begin_statement(progress, std::iter::empty())?;
-        if self.is_log_full() {
+        if self.is_log_full() || self.is_cold_write_delayed(writes.iter().map(|write| write.table))
+        {
             return Ok(false);
         }
         if !self.transactions.is_new_fill(progress) {
@@ -241,9 +268,12 @@ impl State {
         }
         let store = &self.led_shard()?.store;
         let mut keys = BTreeSet::new();
-        for RowWrite { table, bucket, key, row } in writes {
-            let stored = store.get(*table, *bucket, key, Timestamp::MAX);
-            if stored.is_some() || !keys.insert((bucket, key)) {
+        for (at, RowWrite { table, bucket, key, row }) in writes.iter().enumerate() {
+            let is_stored = match store.is_cold(*table) {
+                true => duplicate == Some(at),
+                false => store.get(*table, *bucket, key, Timestamp::MAX).is_some(),
+            };
+            if is_stored || !keys.insert((bucket, key)) {
                 let table = store.table(*table).ok_or_else(transaction_lost)?;
                 let layout = layout_of(table);
                 let row = RowRef::new(&layout, row.as_deref().unwrap_or_default())?.datums()?;
@@ -253,6 +283,7 @@ impl State {
         }
         self.charge_rows(writes.len());
         self.admit(Store::memory_for(writes))?;
+        self.check_disk_space(writes)?;
         let now = self.now;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
         shard.write(now, writes).map(|_| true).map_err(|_| transaction_lost())

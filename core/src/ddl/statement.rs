@@ -404,6 +404,11 @@ impl State {
             Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
                 let mut request = Box::new(request.clone());
                 self.evaluate_stable_defaults(call, &mut request);
+                if let DdlRequest::CreateTable(table)
+                | DdlRequest::CreateMaterializedView { table, .. } = &mut *request
+                {
+                    table.engine = table.engine.or(call.context.settings.borrow().default_engine());
+                }
                 Change::Schema { requester: call.context.user, request }
             }
             Plan::Access(stmt) => {

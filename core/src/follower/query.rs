@@ -121,7 +121,11 @@ impl State {
         let has_prepared = self.shard.as_ref().is_some_and(|shard| shard.ledger.has_prepared());
         let result = match &statement.prepared.plan {
             Plan::Point(plan) if pinned.is_some() || !has_prepared => {
-                self.point(plan, statement.params, pinned.unwrap_or(Timestamp::MAX), sink).0
+                let at = pinned.unwrap_or(Timestamp::MAX);
+                let Some((result, _)) = self.point(plan, statement.params, at, sink) else {
+                    return Poll::Pending;
+                };
+                result
             }
             _ => match StatementAttempt::begin_on_follower(self, statement, pinned) {
                 Ok(attempt) => std::task::ready!(local::try_attempt(self, attempt, sink)).0,

@@ -236,7 +236,7 @@ async fn quarantine_data(disk: &DiskHandle, mark: &str) -> Result<(), BootError>
     let own = [identity::FILE, identity::LOST_FILE].map(str::to_owned).into_iter();
     let mut files: Vec<String> = own.filter(|name| names.contains(name)).collect();
     let mut dirs: Vec<String> = vec![QUARANTINE_DIR.into(), ROOT_DIR.into()];
-    let mut data_dirs = vec![WAL_DIR.to_owned()];
+    let mut data_dirs = vec![WAL_DIR.to_owned(), basalt_storage::lsm::COLD_DIR.to_owned()];
     // Each group keeps its snapshots in its own subdirectory.
     let groups = disk.list(SNAPSHOT_DIR).await?;
     data_dirs.extend(groups.into_iter().map(|group| format!("{SNAPSHOT_DIR}/{group}")));

@@ -84,12 +84,14 @@ async fn start_recovered(
     };
     let (ring, ring_state) =
         load_snapshot(disk, GroupId::RING, &ring, identity.ring_founder, load_ring).await?;
+    // An earlier attempt of this process may have loaded files that have since been moved aside.
+    instance.borrow_mut().cold.snapshot_files.clear();
     let work = instance.borrow().work.clone();
     let load_shard = async |index| match index {
         index if index == ORIGIN => {
             let ledger = Ledger::new(identity.group);
             Ok((
-                Store::with_work(&work),
+                Store::with_cold_tables(&work),
                 ShardSnapshotState { ledger, ..ShardSnapshotState::default() },
             ))
         }
@@ -97,6 +99,9 @@ async fn start_recovered(
     };
     let (data, (store, position)) =
         load_snapshot(disk, identity.group, &data, identity.group_founder, load_shard).await?;
+    if restarted {
+        crate::cold::snapshot_files::finish_recovery(instance, identity.group).await?;
+    }
     let ring_log = build_log(instance, log_owner(identity), &ring, ring_log).await?;
     let data_log = build_log(instance, log_owner(identity), &data, data_log).await?;
     let mut hard = start_witnesses(instance, identity, recovered.groups).await?;

@@ -91,6 +91,11 @@ impl State {
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
             counts,
+            cold: self
+                .cold_statistics()
+                .map(|cold| (self.instance_id(), cold))
+                .into_iter()
+                .collect(),
             migrations: self.migration_progress().into_iter().collect(),
             loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
             routing: [(self.instance_id(), self.monitor.collector.metrics.routing)].into(),

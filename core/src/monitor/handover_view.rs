@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{BucketId, CatalogVersion, GroupId, TableId, Timestamp};
+use basalt_base::{BucketId, CatalogVersion, GroupId, TableId};
 use basalt_shard::txn::ledger::OwnershipState;
-use basalt_storage::{ALL_KEYS, Store};
+use basalt_storage::Store;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::instance::Instance;
@@ -68,12 +68,9 @@ impl Instance {
 fn digests(store: &Store, buckets: &[BucketId]) -> RowDigests {
     let digest = |table: TableId| {
         let mut hasher = Xxh3::new();
-        let scan = |bucket: &BucketId| store.scan(table, *bucket, ALL_KEYS, Timestamp::MAX);
-        buckets
-            .iter()
-            .flat_map(scan)
-            .filter_map(|(_, seen)| seen.row)
-            .for_each(|row| hasher.update(row));
+        for bucket in buckets {
+            store.audit_rows(table, *bucket, &mut |_, row| hasher.update(row));
+        }
         hasher.digest()
     };
     store.tables().map(|table| ((table.id, table.version), digest(table.id))).collect()

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{BucketId, GroupId, IndexId, SqlResult, TableId, Timestamp};
+use basalt_base::{BucketId, GroupId, IndexId, SqlResult, TableId};
 use basalt_exec::global_index::IndexTable;
 use basalt_exec::key_encoding::{bucket, has_unique_key, primary_key};
 use basalt_plan::layout_of;
@@ -128,11 +128,11 @@ fn for_each_row(
     table: TableId,
     mut visit: impl FnMut(BucketId, &[u8], &[u8]) -> SqlResult<()>,
 ) -> SqlResult<()> {
-    let everything = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
+    let mut result = Ok(());
     for bucket in shard.store.buckets_from(table, BucketId(0)).filter(|b| shard.ledger.owns(*b)) {
-        for (key, version) in shard.store.scan(table, bucket, everything, Timestamp::MAX) {
-            version.row.map_or(Ok(()), |row| visit(bucket, &key.to_vec(), row))?;
-        }
+        shard.store.audit_rows(table, bucket, &mut |key, row| {
+            result = result.clone().and_then(|()| visit(bucket, key, row));
+        });
     }
-    Ok(())
+    result
 }

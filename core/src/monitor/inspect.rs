@@ -175,6 +175,7 @@ impl State {
         let mut metrics = Metrics {
             uptime_seconds: stats.uptime_seconds(self.now.mono),
             memory: self.memory_use(),
+            cold: self.cold_statistics().unwrap_or_default(),
             statements: sessions.statements,
             errors: sessions.errors,
             transactions: self.transactions.count() as u64,
@@ -197,14 +198,15 @@ impl State {
         if let Some(shard) = &self.shard {
             metrics.groups.insert(shard.group.id(), group_metrics(&shard.group, shard.applied));
             for table in shard.store.tables().filter(|table| table.indexed_table().is_none()) {
-                let stored = table.index_tables().chain([table]);
-                let bytes = stored.map(|stored| shard.store.table_bytes(stored.id)).sum();
+                let stored = || table.index_tables().chain([table]).map(|stored| stored.id);
+                let bytes = stored().map(|id| shard.store.table_bytes(id)).sum();
+                let disk_bytes = stored().map(|id| shard.store.table_size(id)).sum::<u64>() - bytes;
                 let rows = shard.store.table_keys(table.id);
                 let name = match &*table.schema {
                     PUBLIC_SCHEMA => table.name.clone(),
                     schema => format!("{schema}.{}", table.name),
                 };
-                metrics.tables.insert(name, TableMetrics { rows, bytes });
+                metrics.tables.insert(name, TableMetrics { rows, bytes, disk_bytes });
             }
         }
         metrics

@@ -10,6 +10,7 @@ use basalt_consensus::group::Group;
 use basalt_runtime::{Mono, Now};
 use basalt_shard::ShardReplica;
 use basalt_storage::Store;
+use basalt_storage::lsm::Archive;
 use basalt_storage::wal::Wal;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -102,6 +103,14 @@ pub struct HeldResources {
     pub log_bytes: u64,
     /// The bytes of log between two snapshots at the current data size.
     pub snapshot_interval: u64,
+    /// The number of flushes, compactions and repairs of cold tables in progress.
+    pub cold_jobs: u64,
+    /// The number of earlier states of cold tables that are retained for readers.
+    pub cold_snapshots: u64,
+    /// The number of cold files that await removal.
+    pub obsolete_files: u64,
+    /// The number of blocks that could not be read since the instance started.
+    pub corrupt_blocks: u64,
 }
 
 /// Returns whether a schema change is pending or unapplied. A leaderless replica set is exempt,
@@ -155,7 +164,26 @@ impl Instance {
             snapshot_readers: state.replication.snapshots.readers() as u64,
             log_bytes: state.replication.persistence.wal().map_or(0, Wal::bytes_retained),
             snapshot_interval: state.snapshot_interval(),
+            cold_jobs: [state.cold.is_flushing, state.cold.is_compacting, state.cold.is_repairing]
+                .map(u64::from)
+                .iter()
+                .sum(),
+            cold_snapshots: of_store(Store::retained_states),
+            obsolete_files: state.cold.space.obsolete_files() as u64,
+            corrupt_blocks: state.cold.space.counters().corrupt_blocks,
         }
+    }
+
+    /// Copies the blocks of cold tables to `archive` as they are written. The views that read whole
+    /// tables need it, and it must be shared by all instances of the cluster and survive them.
+    pub fn archive_cold_files(&self, archive: &Archive) {
+        self.state.borrow().cold.space.set_archive(archive.clone());
+    }
+
+    /// Returns the paths of the cold files that the instance has a use for.
+    pub fn cold_files(&self) -> BTreeSet<std::sync::Arc<str>> {
+        let files = self.state.borrow().cold.space.files().into_iter();
+        files.filter(|file| file.is_present()).map(|file| file.name().path()).collect()
     }
 
     /// Returns the boot ID that a request must carry for this process to execute it.
@@ -337,13 +365,10 @@ impl Instance {
         let store = &state.shard.as_ref().filter(|_| state.owns(BucketId::GLOBAL))?.store;
         let mut hasher = xxhash_rust::xxh3::Xxh3::new();
         for table in store.tables() {
-            let (all, newest) = (basalt_storage::ALL_KEYS, basalt_base::Timestamp::MAX);
-            for (_, seen) in store.scan(table.id, BucketId::GLOBAL, all, newest) {
-                if let Some(row) = seen.row {
-                    hasher.update(&table.id.0.to_be_bytes());
-                    hasher.update(row);
-                }
-            }
+            store.audit_rows(table.id, BucketId::GLOBAL, &mut |_, row| {
+                hasher.update(&table.id.0.to_be_bytes());
+                hasher.update(row);
+            });
         }
         Some(hasher.digest())
     }

@@ -63,6 +63,9 @@ pub struct StatementAttempt<'a> {
     pub conflicting_row: Option<LockKey>,
     /// The owner of the row locks that do not block this statement.
     pub lock_owner: Option<TransactionId>,
+    /// Whether the statement is likely to wait, so that its writes are validated by the rows that it
+    /// has read instead of by their tables.
+    validates_reads: bool,
 }
 
 /// The state of an attempt that runs on a follower.
@@ -176,7 +179,13 @@ impl<'a> StatementAttempt<'a> {
     ) -> SqlResult<StatementAttempt<'a>> {
         let execution =
             Execution::new(statement.prepared, statement.params, state.statement_memory())?;
+        let access = &statement.prepared.access;
+        let store = state.shard.as_ref().map(|shard| &shard.store);
+        let store = store.filter(|store| store.has_cold_tables() && !access.writes.is_empty());
+        let uses_cold_table =
+            store.is_some_and(|store| access.tables().any(|id| store.is_cold(id)));
         Ok(StatementAttempt {
+            validates_reads: access.may_wait || uses_cold_table,
             statement,
             execution: Some(execution.constraint_modes(constraint_modes)),
             time: state.now.wall.since_2000(),
@@ -231,7 +240,7 @@ impl<'a> StatementAttempt<'a> {
         // against the writes that commit while the statement waits.
         let has_prepared = shard.is_some_and(|shard| shard.ledger.has_prepared());
         let touches = &prepared.access;
-        let needs_overlay = has_prepared || touches.may_wait || touches.locks_any_rows();
+        let needs_overlay = has_prepared || self.validates_reads || touches.locks_any_rows();
         let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
         let locks_all = touches.locks_rows.is_some();
         let locking = (locks_all || touches.skips_locked).then_some(LockContext {
@@ -267,7 +276,9 @@ impl State {
         let calls = CallContext::new(CallMode::FastPath(self), attempt.statement);
         let read = attempt.with_reader(self, &attempt.statement.setting_rows(), |reader| {
             let advance = |eval: EvalContext<'_>| execution.advance(reader, eval, &slice, sink);
-            (calls.evaluate(time, &slice, advance), reader.observed(), reader.take_conflict())
+            let advanced = calls.evaluate(time, &slice, advance);
+            let advanced = if reader.take_wait().is_some() { Poll::Pending } else { advanced };
+            (advanced, reader.observed(), reader.take_conflict())
         });
         attempt.execution = Some(execution);
         let (advanced, observed, conflicting_row) = read?;
@@ -346,7 +357,9 @@ impl State {
         let is_written = tables.any(|table| shard.store.newest_write(*table) > attempt.read_ts);
         let is_read_committed = attempt.transaction.is_some_and(|own| own.is_read_committed);
         let has_valid_reads = || {
-            touches.may_wait && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
+            attempt.validates_reads
+                && attempt.snapshot_pin.is_some()
+                && attempt.reads.borrow().is_valid_since(&shard.store, attempt.read_ts)
         };
         let changed = is_written
             && !self.reads_fixed_snapshot(attempt)

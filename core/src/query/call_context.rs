@@ -116,7 +116,7 @@ impl<'a> CallContext<'a> {
         let context = self.statement.context;
         self.with_state(|state| {
             let table_bytes =
-                |table| state.shard.as_ref().map_or(0, |shard| shard.store.table_bytes(table));
+                |table| state.shard.as_ref().map_or(0, |shard| shard.store.table_size(table));
             let ring_functions = RingFunctions {
                 ring: &*state.ring_for(context)?,
                 user: context.user,

@@ -88,7 +88,7 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn table_bytes(&self, id: TableId) -> Option<u64> {
-        self.store.map(|store| store.table_bytes(id))
+        self.store.map(|store| store.table_size(id))
     }
 
     fn distribution_key_count(&self, id: TableId) -> Option<u64> {

@@ -159,7 +159,8 @@ pub async fn run(
             if let Err(error) = interrupt.check() {
                 return Some((Err(error), None));
             }
-            let is_late = instance.borrow().now.mono >= deadline && reason != WriteDelay::Migration;
+            let is_paced = matches!(reason, WriteDelay::Migration | WriteDelay::ColdThrottle);
+            let is_late = instance.borrow().now.mono >= deadline && !is_paced;
             if is_late
                 && (reason != WriteDelay::LargeTransaction
                     || instance.borrow().has_large_in_doubt())

@@ -139,9 +139,9 @@ impl LocalReader<'_, '_> {
     }
 
     /// Calls `read` to read stored rows, at a point where the statement could wait for them.
-    fn read<T>(&self, read: impl FnOnce(&StoreReader<'_>) -> SqlResult<T>) -> SqlResult<T> {
+    fn read<T>(&self, mut read: impl FnMut(&StoreReader<'_>) -> SqlResult<T>) -> SqlResult<T> {
         self.fiber.possible_wait()?;
-        self.with_store(&[], read)?
+        self.fiber.read_rows(|| self.with_store(&[], |reader| reader.or_wait(read(reader)))?)
     }
 }
 
@@ -233,7 +233,7 @@ impl Reader for LocalReader<'_, '_> {
 }
 
 /// A sink that copies borrowed rows into a sink that outlives the borrow.
-struct CopyingSink<'r, 's>(&'r mut dyn ScanSink<'s>);
+pub struct CopyingSink<'r, 's>(pub &'r mut dyn ScanSink<'s>);
 
 impl ScanSink<'_> for CopyingSink<'_, '_> {
     fn add(&mut self, row: &[u8]) {

@@ -23,7 +23,7 @@ impl State {
     /// Executes a primary key lookup without the general executor, and sends the row to `sink`.
     /// [`State::can_run_locally`] must hold. Returns `None`, without side effects, if `call` is
     /// another kind of statement or needs the general path, for example because the shard has
-    /// prepared transactions.
+    /// prepared transactions or the row must be read from disk.
     pub fn try_point(
         &mut self,
         call: &Call<'_>,
@@ -35,9 +35,9 @@ impl State {
         }
         let touches = &call.prepared.access;
         match &call.context.transaction {
-            None => Some(self.point(plan, call.params, Timestamp::MAX, sink)),
+            None => self.point(plan, call.params, Timestamp::MAX, sink),
             Some(_) if touches.locks_any_rows() || touches.reads_sequence => None,
-            Some(transaction) => Some(self.point_in_transaction(transaction, plan, call, sink)),
+            Some(transaction) => self.point_in_transaction(transaction, plan, call, sink),
         }
     }
 
@@ -54,25 +54,26 @@ impl State {
         self.is_shard_leader()
             && self.shard.as_ref().is_some_and(|shard| !shard.ledger.has_prepared())
             && self.blocked_table(None, table_admission::uses_of(&prepared.access)).is_none()
-            && matches!(self.point(plan, params, Timestamp::MAX, sink), (Ok(_), None))
+            && matches!(self.point(plan, params, Timestamp::MAX, sink), Some((Ok(_), None)))
     }
 
     /// Executes the primary key lookup `plan` with `params` at the timestamp `at`, without regard to
-    /// transactions, and sends the row to `sink`.
+    /// transactions, and sends the row to `sink`. Returns `None` if the row must be read from disk.
     pub fn point(
         &mut self,
         plan: &PointPlan,
         params: &[Datum],
         at: Timestamp,
         sink: &mut dyn RowSink,
-    ) -> StatementResult {
+    ) -> Option<StatementResult> {
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
-            return (Err(starting()), None);
+            return Some((Err(starting()), None));
         };
         let reader = StoreReader::new(Some(shard), &ring.state, UserId(0), &[], at);
         let sent = reader.point(plan, params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
-        (sent.map(CommandTag::Select), self.uncommitted_index(observed))
+        let is_done = sent.is_ok() || reader.take_wait().is_none();
+        is_done.then(|| (sent.map(CommandTag::Select), self.uncommitted_index(observed)))
     }
 
     /// Executes the primary key lookup `plan`, with the parameters of `call`, and sends the row to
@@ -84,15 +85,15 @@ impl State {
         plan: &PointPlan,
         call: &Call<'_>,
         sink: &mut dyn RowSink,
-    ) -> StatementResult {
+    ) -> Option<StatementResult> {
         let group = self.own_group();
         let progress = transaction.progress(group);
         let at = match self.begin_statement(progress, call.prepared.access.tables()) {
             Ok(at) => at,
-            Err(error) => return (Err(error), None),
+            Err(error) => return Some((Err(error), None)),
         };
         let (Some(ring), Some(shard)) = (&self.ring, &self.shard) else {
-            return (Err(starting()), None);
+            return Some((Err(starting()), None));
         };
         let reads = RefCell::new(self.transactions.take_reads(progress.id));
         let writes = self.transactions.writes_of(progress.id);
@@ -102,15 +103,17 @@ impl State {
         let reader = reader.with_columns(&call.prepared.access.columns_read);
         let sent = reader.point(plan, call.params, &mut self.query.resources.key, sink);
         let observed = reader.observed();
+        let is_done = sent.is_ok() || reader.take_wait().is_none();
         let written = sent.is_ok().then_some(&[][..]);
         let recorded = self.transactions.record(shard, progress, reads.take(), written, Vec::new());
         match (&sent, &recorded) {
             (Ok(_), Ok(())) => transaction.advance(group, false),
             (Ok(_), Err(_)) => {}
+            (Err(_), _) if !is_done => return None,
             // A failed statement still counts as a read, because its error may depend on rows.
             (Err(_), _) => transaction.record_response(group),
         }
         let tag = sent.and_then(|rows| recorded.map(|()| CommandTag::Select(rows)));
-        (tag, self.uncommitted_index(observed))
+        Some((tag, self.uncommitted_index(observed)))
     }
 }

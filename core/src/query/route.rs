@@ -17,7 +17,7 @@ use basalt_exec::{
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_types::Datum;
-use basalt_types::schema::TableDef;
+use basalt_types::schema::{Deferral, TableDef};
 use bytes::Bytes;
 
 use super::call_context::{CallContext, CallMode};
@@ -72,12 +72,17 @@ impl State {
         if statement.context.transaction.as_ref().is_some_and(|own| own.needs_shared_snapshot()) {
             return Route::Several;
         }
-        let prepared = statement.prepared;
+        let (prepared, in_transaction) =
+            (statement.prepared, statement.context.transaction.is_some());
+        let defers_keys =
+            || in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared));
         if reads_ring_only(prepared) {
             return Route::One(self.own_group());
         }
         if let Some(only) = self.bucket_map.sole_owner() {
-            return Route::One(only);
+            // A leader runs deferred checks in the turn of the commit, where it cannot read from disk.
+            let needs_coordinator = defers_keys() && self.has_deferrable_key_on_cold_table();
+            return if needs_coordinator { Route::Several } else { Route::One(only) };
         }
         if statement.context.settings.borrow().requires_snapshot()
             && super::distributed::coordinator::may_take_snapshot(statement)
@@ -86,8 +91,7 @@ impl State {
             // a snapshot that agrees with this statement's result.
             return Route::Several;
         }
-        let in_transaction = statement.context.transaction.is_some();
-        if in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared)) {
+        if defers_keys() {
             // A row's parent may be on any replica set, so the coordinator must collect the
             // deferred checks.
             return Route::Several;
@@ -96,6 +100,20 @@ impl State {
             return Route::Several;
         }
         predict()
+    }
+
+    /// Returns whether the child or the parent of any deferrable foreign key is a cold table.
+    fn has_deferrable_key_on_cold_table(&self) -> bool {
+        let Some(catalog) = self.ring.as_ref().map(|ring| &ring.state.catalog) else {
+            return false;
+        };
+        catalog.tables.iter().filter(|table| table.is_cold()).any(|table| {
+            let children =
+                table.constraints.referenced_by.iter().filter_map(|id| catalog.by_id(*id));
+            let mut keys =
+                children.chain([table]).flat_map(|child| &child.constraints.foreign_keys);
+            keys.any(|key| key.deferral != Deferral::NotDeferrable)
+        })
     }
 
     fn predict_route(&self, statement: &Statement<'_>) -> Route {

@@ -36,7 +36,8 @@ type Versions = BTreeMap<TableId, CatalogVersion>;
 /// the schema version `schema`. This is idempotent.
 ///
 /// # Errors
-/// `53200` if the rows do not fit in memory. After any other error, the part may be sent again.
+/// `53200` or `53100` if the rows do not fit in memory or on disk. After any other error, the
+/// part may be sent again.
 pub async fn ingest(
     instance: &InstanceHandle,
     schema: CatalogVersion,
@@ -46,6 +47,7 @@ pub async fn ingest(
 ) -> SqlResult<()> {
     let term = instance.borrow().leading_term()?;
     if !part.rows.is_empty() {
+        instance.borrow().check_disk_space(&part.rows)?;
         wait_for_memory(instance, Store::memory_for(&part.rows), interrupt).await?;
     }
     let deadline = instance.borrow().now.mono + PART_TIMEOUT;
@@ -181,6 +183,7 @@ impl State {
         next >= part.part
             && shard.may_serve(self.now)
             && shard.schema >= schema
+            && (part.is_last || !self.is_cold_write_delayed(part.rows.iter().map(|row| row.table)))
             && !shard.has_pending_schema_change()
             && versions.keys().all(|table| shard.fenced_by(*table).is_none())
     }

@@ -12,13 +12,14 @@ use basalt_shard::bucket_copy::{BucketCopy, RowBatch};
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ledger::MigrationPart;
 use basalt_shard::{ShardReplica, TURN_BYTES};
+use basalt_storage::lsm::Pins;
 
 use super::handover::{STEP_TIMEOUT, migration_error};
 use crate::rpc::client;
 use crate::rpc::message::{ResponseKind, ShardRequest};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::wait;
+use crate::{cold, wait};
 
 /// The number of parts that are sent concurrently.
 const PARTS_PER_ROUND: usize = 4;
@@ -108,8 +109,8 @@ impl<'a> RowStream<'a> {
         let mut parts = Vec::with_capacity(PARTS_PER_ROUND);
         for _ in 0..PARTS_PER_ROUND {
             wait::next_turn(self.instance).await;
+            let batch = self.next_batch().await?;
             let state = &mut *self.instance.borrow_mut();
-            let batch = self.next_batch(state)?;
             let is_keepalive = parts.is_empty() && !self.is_confirmed(state.now.mono);
             if !batch.is_empty() || is_keepalive {
                 parts.push(self.request(state, batch, false)?);
@@ -134,12 +135,10 @@ impl<'a> RowStream<'a> {
         let deadline = self.instance.borrow().now.mono + LAST_ROWS_TIMEOUT.max(4 * self.round_time);
         let mut parts = Vec::with_capacity(PARTS_PER_ROUND);
         while self.instance.borrow().now.mono < deadline {
-            {
+            let batch = self.next_batch().await?;
+            if !batch.is_empty() || self.copy.is_complete() {
                 let state = &mut *self.instance.borrow_mut();
-                let batch = self.next_batch(state)?;
-                if !batch.is_empty() || self.copy.is_complete() {
-                    parts.push(self.request(state, batch, self.copy.is_complete())?);
-                }
+                parts.push(self.request(state, batch, self.copy.is_complete())?);
             }
             if self.copy.is_complete() {
                 return self.deliver(parts, deadline).await;
@@ -160,9 +159,21 @@ impl<'a> RowStream<'a> {
         state.shard.as_ref().filter(leads).ok_or_else(transaction_lost)
     }
 
-    fn next_batch(&mut self, state: &State) -> SqlResult<RowBatch> {
-        let mut batch = self.copy.next_batch(self.source(state)?, self.part_rows);
-        state.charge_rows(batch.rows.len());
+    async fn next_batch(&mut self) -> SqlResult<RowBatch> {
+        let (instance, mut batch, mut pins) = (self.instance, RowBatch::default(), Pins::default());
+        loop {
+            let sent = batch.rows.len();
+            {
+                let state = instance.borrow();
+                self.copy.fill_batch(self.source(&state)?, &mut batch, self.part_rows);
+                state.charge_rows(batch.rows.len().saturating_sub(sent));
+            }
+            let Some(wait) = batch.wait.take() else { break };
+            if batch.rows.len() > sent {
+                pins = Pins::default();
+            }
+            pins.absorb(cold::read::load(instance, wait).await?);
+        }
         if basalt_runtime::canary!(MoveDropsRow) && batch.rows.len() > 20 {
             batch.rows.pop();
         }
@@ -208,7 +219,7 @@ impl<'a> RowStream<'a> {
             match wait::first_of_repeated(instance, resend_interval, call).await {
                 RpcOutcome::Response(ResponseKind::Done) => return Ok(()),
                 RpcOutcome::Response(ResponseKind::Failed(error))
-                    if error.state == SqlState::OutOfMemory =>
+                    if matches!(error.state, SqlState::OutOfMemory | SqlState::DiskFull) =>
                 {
                     return Err(error);
                 }

@@ -140,6 +140,7 @@ impl State {
     ) -> SqlResult<LogIndex> {
         let now = self.now;
         self.admit(Store::memory_for(writes))?;
+        self.check_disk_space(writes)?;
         let Some(shard) = &mut self.shard else { return Err(starting()) };
         let writes = match writes {
             [some @ .., _] if !some.is_empty() && basalt_runtime::canary!(LoseLastRow) => some,

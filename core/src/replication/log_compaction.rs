@@ -78,12 +78,13 @@ pub fn advance(instance: &InstanceHandle) {
         state.replication.snapshots.next_poll = now + state.config.times.group.tick;
         state.poll_snapshot_transfers();
         state.close_idle_readers();
-        let pinned = state.groups_pinning_wal();
+        let mut pinned = state.groups_pinning_wal();
         state.maintain_witnesses(&pinned);
         state.compact_covered_entries(&pinned);
         state.evict_applied_entries();
         state.evict_replicated_entries();
         state.enforce_wal_limit(&pinned);
+        pinned.extend(state.group_wanting_cold_snapshot());
         state.bump_idle_groups(&pinned);
         let due = state.snapshots_due(&pinned);
         // Creating a snapshot includes a cleanup, so those groups need no separate one.
@@ -223,7 +224,7 @@ impl State {
                 due.push(group);
             }
         }
-        due.retain(|group| self.quiesce_for_snapshot(*group));
+        due.retain(|group| self.flush_before_snapshot(*group) && self.quiesce_for_snapshot(*group));
         due
     }
 

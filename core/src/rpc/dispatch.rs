@@ -43,7 +43,11 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     instance.borrow_mut().rpc.inflight.end(&from, id);
     // A long result must not delay heartbeats and commits.
-    let lane = if matches!(kind, ResponseKind::Batch(_)) { Lane::Bulk } else { Lane::Fast };
+    let lane = if matches!(kind, ResponseKind::Batch(_) | ResponseKind::FileChunk(_)) {
+        Lane::Bulk
+    } else {
+        Lane::Fast
+    };
     instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
 }
 
@@ -163,6 +167,9 @@ pub async fn dispatch(
         }
         RequestKind::Advisory(kind) => {
             Box::pin(service::handle_request(instance, kind, interrupt)).await
+        }
+        RequestKind::Cold(request) => {
+            Box::pin(crate::cold::transfer::handle_request(instance, request)).await
         }
         RequestKind::Notify(notifications) => {
             instance.borrow().clients.notify(&notifications);

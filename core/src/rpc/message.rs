@@ -12,6 +12,7 @@ pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
     BootId, DescribeFormat, ForwardedStatement, Request, RequestKind, Response, ResponseKind,
 };
+pub use crate::cold::message::ColdRequest;
 pub use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinReply, Report};
 pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
@@ -362,6 +363,7 @@ mod tests {
         ResponseKind::Activity(Box::new(Activity {
             table_locks: Vec::new(),
             migrations: Vec::new(),
+            cold: [(InstanceId(2), Default::default())].into(),
             backends: vec![Backend {
                 pid: 1 << 18 | 1,
                 user: UserId(10),

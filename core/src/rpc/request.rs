@@ -20,6 +20,7 @@ use bytes::Bytes;
 use super::cancel_request::{Signal, SignalOutcome};
 use super::stream_message::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
+use crate::cold::message::ColdRequest;
 use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::fragment_message::FragmentResponse;
@@ -141,6 +142,8 @@ pub enum RequestKind {
     },
     /// Fetches from or closes streams of the recipient, which need not be a leader.
     Stream(StreamRequest),
+    /// Asks another replica for the files of cold tables.
+    Cold(ColdRequest),
 }
 
 impl RequestKind {
@@ -224,6 +227,10 @@ impl RequestKind {
                 w.u8(16);
                 group.write(w);
             }
+            RequestKind::Cold(inner) => {
+                w.u8(139);
+                inner.write(w);
+            }
             RequestKind::Stream(inner) => {
                 w.u8(62);
                 inner.write(w);
@@ -298,6 +305,7 @@ impl RequestKind {
             }
             61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
             62 => RequestKind::Stream(Wire::read(r)?),
+            139 => RequestKind::Cold(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
                 group: Wire::read(r)?,
@@ -469,6 +477,8 @@ pub enum ResponseKind {
     Fragment(Box<FragmentResponse>),
     /// The next part of a stream.
     Batch(StreamBatch),
+    /// The whole blocks that a [`ColdRequest::ReadFile`] has read.
+    FileChunk(Bytes),
     /// Whether an advisory lock was acquired or released.
     Locked(bool),
     /// An instance's advisory lock claims.
@@ -577,6 +587,10 @@ impl ResponseKind {
                 w.u8(13);
                 response.write(w);
             }
+            ResponseKind::FileChunk(chunk) => {
+                w.u8(139);
+                w.bytes(chunk);
+            }
             ResponseKind::Batch(batch) => {
                 w.u8(62);
                 batch.write(w);
@@ -639,6 +653,7 @@ impl ResponseKind {
             12 => ResponseKind::Transactions(Wire::read(r)?),
             13 => ResponseKind::Fragment(Wire::read(r)?),
             62 => ResponseKind::Batch(Wire::read(r)?),
+            139 => ResponseKind::FileChunk(r.bytes()?),
             14 => ResponseKind::Waits(Wire::read(r)?),
             15 => ResponseKind::Locked(r.bool()?),
             16 => ResponseKind::Claims(Wire::read(r)?),

@@ -11,6 +11,10 @@ mod arbiters;
 mod backpressure;
 mod catalog_changes;
 mod closed_drafts;
+mod cold_edge_cases;
+mod cold_faults;
+mod cold_tables;
+mod cold_tiers;
 mod commit_cost;
 mod concurrent_ddl;
 mod constraints;
@@ -69,6 +73,7 @@ use basalt_runtime::{
     ConnKind, DiskError, DiskErrorKind, DiskOp, DiskResult, Effect, Event, Mono, Now, OpenMode,
     PeerAddr, StopReason, Wall,
 };
+use basalt_storage::lsm::Archive;
 use basalt_storage::model_disk::ModelDisk;
 use bytes::Bytes;
 
@@ -77,7 +82,7 @@ use crate::membership::phase::Phase;
 use crate::replication::snapshot::create;
 use crate::rpc::message::{self, Body, Request, RequestKind};
 use crate::state::State;
-use crate::{Config, Instance, Limits, Msg, Times};
+use crate::{ColdLimits, Config, Instance, Limits, Msg, Times};
 
 /// One millisecond, in the nanoseconds of [`World::now`].
 const MS: u64 = 1_000_000;
@@ -172,6 +177,8 @@ struct World {
     /// The minimum delay between a turn and the wake-up that it requests, in nanoseconds, even if
     /// work is pending. A nonzero value makes time-sliced work take simulated time.
     turn_time: u64,
+    /// The blocks of all cold files, from which the consistency checks read.
+    archive: Archive,
 }
 
 impl World {
@@ -184,6 +191,7 @@ impl World {
             last_input_id: 0,
             delayed: Vec::new(),
             turn_time: 0,
+            archive: Archive::default(),
         }
     }
 
@@ -209,7 +217,7 @@ impl World {
             tiers: Default::default(),
             replication_factor: 1,
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
-            limits: Limits { wal_segment: 1 << 16, ..Limits::default() },
+            limits: Limits { wal_segment: 1 << 16, cold: ColdLimits::tiny(), ..Limits::default() },
             times: Times::default(),
         };
         configure(&mut config);
@@ -260,7 +268,9 @@ impl World {
         node.start_count += 1;
         let mut seed = [at as u8; 32];
         seed[0] = node.start_count as u8;
-        node.instance = Some(Instance::new(node.config.clone(), seed));
+        node.instance
+            .insert(Instance::new(node.config.clone(), seed))
+            .archive_cold_files(&self.archive);
         self.push(at, 0, NodeInput::Event(Box::new(Event::Boot)));
     }
 

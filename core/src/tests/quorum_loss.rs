@@ -30,7 +30,7 @@ fn recover(world: &mut World, at: usize, plan: Option<&str>) -> String {
 }
 
 /// Plans a recovery through node `at` and applies it. Returns the plan's description.
-fn plan_and_apply(world: &mut World, at: usize) -> String {
+pub(super) fn plan_and_apply(world: &mut World, at: usize) -> String {
     let plan = recover(world, at, None);
     let applied = recover(world, at, plan.split("--apply ").nth(1));
     assert!(applied.starts_with("applied plan"), "{plan}\n{applied}");

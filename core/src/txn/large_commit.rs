@@ -195,6 +195,7 @@ impl<'a> LargeCommit<'a> {
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
             wanted = wanted.plus(Store::memory_for(batch));
+            self.instance.borrow().check_disk_space(batch).map_err(LargeCommitOutcome::Failed)?;
         }
         wait_for_memory(self.instance, wanted, self.interrupt)
             .await

@@ -607,6 +607,7 @@ impl State {
         let writes = shard.without_noop_deletes(writes);
         transactions.check_writes(shard, &writes, id)?;
         self.admit(Store::memory_for(&writes))?;
+        self.check_disk_space(&writes)?;
         let written: BTreeSet<_> = writes.iter().map(|w| (w.table, &w.key[..])).collect();
         let is_written = |table, key: &[u8]| written.contains(&(table, key));
         // The prepare entry protects only the written rows from a leader change.

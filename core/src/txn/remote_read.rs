@@ -11,16 +11,20 @@ use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
 use basalt_plan::{ColumnsRead, RowLock, layout_of};
 use basalt_session::Interrupt;
+use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, StoreReader, TxnOverlay};
 use basalt_shard::row_locks::LockRequest;
 use basalt_shard::transactions::transaction_lost;
 use basalt_shard::txn::ReadSet;
+use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::Key;
+use basalt_storage::lsm::Pins;
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::schema::TableDef;
 use basalt_types::{RowLayout, RowRef};
 use bytes::Bytes;
 
+use crate::cold::read::{CONCURRENT_READS, load};
 use crate::follower::read_index::wait_for_writer;
 use crate::rpc::message::{Lookup, LookupKind, LookupResult, ResponseKind, WaitingSession};
 use crate::state::{InstanceHandle, State};
@@ -37,6 +41,10 @@ const RESPONSE_BYTES: usize = 4 << 20;
 const EMPTY_PAGES_MAX: usize = 100;
 /// The number of rows scanned between checks of the page size.
 const STEP_ROWS: usize = 16;
+/// The same for a cold table, in which each step has to search the files again.
+const COLD_STEP_ROWS: usize = 256;
+/// The number of blocks that a request waits for before it responds with the results that it has.
+const WAITED_BLOCKS_MAX: usize = 256;
 
 /// How a transaction protects the rows that it reads from concurrent changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,7 +70,7 @@ pub async fn read(
     mode: ReadMode<'_>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
-    let mut pages = 0;
+    let (mut pages, mut pins) = (0, Pins::default());
     let deadline = instance.borrow().leader_wait_deadline();
     loop {
         yield_if_slice_spent(instance).await;
@@ -74,14 +82,19 @@ pub async fn read(
         if !instance.borrow().serves_reads_of(progress.id) {
             return ResponseKind::NotLeader(None);
         }
-        let outcome = instance.borrow_mut().execute_lookups(progress, &lookups, mode);
+        let is_patient = pins.count() < WAITED_BLOCKS_MAX;
+        let outcome = instance.borrow_mut().execute_lookups(progress, &lookups, mode, is_patient);
         match outcome {
+            Ok(LookupOutcome::OnDisk(wait)) => match load(instance, wait).await {
+                Ok(loaded) => pins.absorb(loaded),
+                Err(error) => return ResponseKind::Failed(error),
+            },
             Ok(LookupOutcome::Found(found, index)) => {
                 if let ([lookup], [page_result]) = (&mut lookups[..], &found[..])
                     && pages < EMPTY_PAGES_MAX
                     && lookup.skip_empty_page(page_result)
                 {
-                    pages += 1;
+                    (pages, pins) = (pages + 1, Pins::default());
                     continue;
                 }
                 return respond_when_committed(instance, index, ResponseKind::LookupResults(found))
@@ -107,16 +120,20 @@ enum LookupOutcome {
     Found(Vec<LookupResult>, Option<LogIndex>),
     /// The lookups read rows that this prepared transaction may change.
     InDoubt(TransactionId),
+    /// The lookups must be repeated after these disk reads.
+    OnDisk(ColdWait),
 }
 
 impl State {
+    /// Executes `lookups` in order. If one needs the disk, returns the results so far only if there are
+    /// any and the caller is not `is_patient`.
     fn execute_lookups(
         &mut self,
         progress: TransactionProgress,
         lookups: &[Lookup],
         mode: ReadMode<'_>,
+        is_patient: bool,
     ) -> SqlResult<LookupOutcome> {
-        let skips_validation = matches!(mode, ReadMode::Unchecked(_));
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_sequence = |table: &TableId| {
             store.and_then(|store| store.table(*table)).is_some_and(|t| t.sequence().is_some())
@@ -140,50 +157,32 @@ impl State {
         };
         let mut found = Vec::with_capacity(lookups.len());
         let (mut scanned, mut bytes) = (0, 0);
+        let mut wait: Option<ColdWait> = None;
+        let id = progress.id;
+        let executor = LookupExecutor { state: self, shard, reader: &reader, id, mode, is_patient };
         for lookup in lookups {
-            bytes += found.last().map_or(0, row_bytes);
-            if scanned >= RESPONSE_ROWS || bytes >= RESPONSE_BYTES {
+            let reads = wait.as_ref().map_or(0, ColdWait::reads);
+            if scanned >= RESPONSE_ROWS || bytes >= RESPONSE_BYTES || reads >= CONCURRENT_READS {
                 break;
             }
             let table = self.stored_table(progress.id, lookup.table, lookup.version);
             let table = &*table.ok_or_else(SqlError::table_changed)?;
-            found.push(match &lookup.kind {
-                LookupKind::Key { bucket, key } => {
+            // After a miss, the remaining lookups only add to the reads that are started together.
+            match reader.or_wait(executor.execute(table, &lookup.kind))? {
+                Ok((result, cost)) => {
+                    (scanned, bytes) = (scanned + cost, bytes + row_bytes(&result));
+                    found.extend(wait.is_none().then_some(result));
+                }
+                Err(more) => {
                     scanned += 1;
-                    let row = match mode {
-                        ReadMode::Checked(_) => reader.get(table, *bucket, key)?,
-                        ReadMode::Unchecked(_) => reader.get_unvalidated(table, *bucket, key)?,
-                    };
-                    let rows = row.into_iter().collect();
-                    LookupResult { rows, done: true, ..LookupResult::default() }
+                    wait.get_or_insert_default().absorb(more);
                 }
-                LookupKind::Range { source, range, filter, after, first_rows } => {
-                    let (source, range, filter) = (*source, range.clone(), filter.clone());
-                    let request = ScanRequest { table, source, range, skips_validation, filter };
-                    let served = shard.ledger.owned_count(table.buckets());
-                    let buckets = u16::try_from(served).unwrap_or(u16::MAX);
-                    let schema = shard.schema;
-                    let position = ScanPosition {
-                        after: after.clone(),
-                        done: false,
-                        backwards: first_rows.is_some_and(|first| first.backwards),
-                        first_rows: *first_rows,
-                    };
-                    let skips_locked = skips_validation && self.transactions.locks.count() > 0;
-                    let retain = |rows: &mut Vec<Bytes>| match mode {
-                        ReadMode::Unchecked(mode) if skips_locked => {
-                            self.remove_locked_rows(rows, table, progress.id, mode)
-                        }
-                        _ => Ok(()),
-                    };
-                    let page_rows = self.config.limits.page_rows;
-                    let (found, count) = scan_page(&reader, &request, position, page_rows, retain)?;
-                    scanned += if skips_locked { 2 * count } else { count };
-                    LookupResult { buckets, schema, ..found }
-                }
-            });
+            }
         }
         self.charge_rows(scanned);
+        if let Some(wait) = wait.filter(|_| is_patient || found.is_empty()) {
+            return Ok(LookupOutcome::OnDisk(wait));
+        }
         let observed = reader.observed();
         let reads: ReadSet = reads.into_inner();
         // A global snapshot ignores prepared transactions, because they commit after it.
@@ -224,14 +223,75 @@ impl State {
     }
 }
 
+/// The context in which the lookups of one request run.
+struct LookupExecutor<'a, 'r> {
+    state: &'a State,
+    shard: &'a ShardReplica,
+    reader: &'a StoreReader<'r>,
+    id: TransactionId,
+    mode: ReadMode<'a>,
+    /// Whether a page waits for the disk rather than end early.
+    is_patient: bool,
+}
+
+impl LookupExecutor<'_, '_> {
+    /// Returns the result of one lookup in `table`, and its cost in rows.
+    fn execute(&self, table: &TableDef, kind: &LookupKind) -> SqlResult<(LookupResult, usize)> {
+        let LookupExecutor { state, shard, reader, id, mode, is_patient } = *self;
+        let skips_validation = matches!(mode, ReadMode::Unchecked(_));
+        match kind {
+            LookupKind::Key { bucket, key } => {
+                let row = match skips_validation {
+                    true => reader.get_unvalidated(table, *bucket, key)?,
+                    false => reader.get(table, *bucket, key)?,
+                };
+                let rows = row.into_iter().collect();
+                Ok((LookupResult { rows, done: true, ..LookupResult::default() }, 1))
+            }
+            LookupKind::Range { source, range, filter, after, first_rows } => {
+                let (source, range, filter) = (*source, range.clone(), filter.clone());
+                let request = ScanRequest { table, source, range, skips_validation, filter };
+                let served = shard.ledger.owned_count(table.buckets());
+                let buckets = u16::try_from(served).unwrap_or(u16::MAX);
+                let position = ScanPosition {
+                    after: after.clone(),
+                    done: false,
+                    backwards: first_rows.is_some_and(|first| first.backwards),
+                    first_rows: *first_rows,
+                };
+                let skips_locked = skips_validation && state.transactions.locks.count() > 0;
+                let retain = |rows: &mut Vec<Bytes>| match mode {
+                    ReadMode::Unchecked(mode) if skips_locked => {
+                        state.remove_locked_rows(rows, table, id, mode)
+                    }
+                    _ => Ok(()),
+                };
+                let rows = state.config.limits.page_rows;
+                let size = PageSize { rows, min_rows: if is_patient { rows / 4 } else { 0 } };
+                let (found, count) = scan_page(reader, &request, position, size, retain)?;
+                let cost = if skips_locked { 2 * count } else { count };
+                Ok((LookupResult { buckets, schema: shard.schema, ..found }, cost))
+            }
+        }
+    }
+}
+
+/// The number of rows that one page of a scan examines.
+#[derive(Clone, Copy)]
+struct PageSize {
+    rows: usize,
+    /// The number beyond which the page ends instead of waiting for the disk.
+    min_rows: usize,
+}
+
 /// Scans one page of the range in `request` from `position`, and applies its filter and then
 /// `retain`, which may remove further rows. Returns the page and the number of rows examined,
-/// which is about `page_rows` at most.
+/// which is about `size.rows` at most.
 fn scan_page(
     reader: &StoreReader<'_>,
     request: &ScanRequest<'_>,
     mut position: ScanPosition,
-    page_rows: usize,
+    size: PageSize,
     retain: impl Fn(&mut Vec<Bytes>) -> SqlResult<()>,
 ) -> SqlResult<(LookupResult, usize)> {
     let wanted = position.first_rows.map_or(usize::MAX, |first| first.count as usize);
@@ -240,9 +300,13 @@ fn scan_page(
     let filter = request.filter.clone().map(Expr::from_bytes).transpose();
     let filter =
         filter.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))?;
-    while !position.done && scanned < page_rows && bytes < PAGE_BYTES {
-        let mut step = Vec::with_capacity(STEP_ROWS);
-        scanned += reader.scan(request, &mut position, STEP_ROWS.min(page_rows), &mut step)?.max(1);
+    let step_rows = if request.table.is_cold() { COLD_STEP_ROWS } else { STEP_ROWS }.min(size.rows);
+    while !position.done && scanned < size.rows && bytes < PAGE_BYTES {
+        let mut step = Vec::with_capacity(step_rows);
+        scanned += match reader.scan(request, &mut position, step_rows, &mut step) {
+            Err(_) if scanned > size.min_rows && reader.take_wait().is_some() => break,
+            examined => examined?.max(1),
+        };
         if let Some(filter) = &filter {
             apply_filter(&mut step, &layout, filter);
         }

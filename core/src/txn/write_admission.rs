@@ -30,11 +30,15 @@ pub enum WriteDelay {
     GlobalSnapshot,
     /// A bucket migration is throttling writers in order to catch up.
     Migration,
+    /// The flushes or compactions of cold tables are behind, so writes to them are paced.
+    ColdThrottle,
+    /// The write buffers of cold tables are full.
+    ColdBuffersFull,
 }
 
 impl WriteDelay {
-    /// Returns the error for a write that timed out for this reason: `53200` for replication
-    /// backpressure, and `55P03` otherwise.
+    /// Returns the error for a write that timed out for this reason: `53200` for backpressure, and
+    /// `55P03` otherwise.
     pub fn error(self) -> SqlError {
         let (state, message) = match self {
             WriteDelay::ExclusiveStatement => (
@@ -49,6 +53,9 @@ impl WriteDelay {
             }
             WriteDelay::Migration => {
                 (SqlState::LockNotAvailable, "a bucket migration is catching up with writes")
+            }
+            WriteDelay::ColdThrottle | WriteDelay::ColdBuffersFull => {
+                (SqlState::OutOfMemory, "too many writes are waiting to be flushed to disk")
             }
             WriteDelay::Replication => {
                 (SqlState::OutOfMemory, "too many writes are waiting for replication")
@@ -87,6 +94,12 @@ impl State {
         }
         if self.is_log_full() {
             return Some(WriteDelay::Replication);
+        }
+        if self.is_cold_write_delayed(writes.iter().copied()) {
+            return Some(match self.are_cold_buffers_full() {
+                true => WriteDelay::ColdBuffersFull,
+                false => WriteDelay::ColdThrottle,
+            });
         }
         let mut exclusive = self.query.scheduler.exclusive.iter().filter_map(Weak::upgrade);
         let is_locked_by_other =
@@ -176,6 +189,7 @@ pub async fn pause(instance: &InstanceHandle) {
         .current_leader_state()
         .is_none_or(|leader| leader.freezes.by_transaction.is_empty())
         && !instance.borrow().is_throttled()
+        && !instance.borrow().cold.throttle.is_delaying
     {
         wait::pause(instance).await;
     } else {

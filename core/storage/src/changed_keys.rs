@@ -52,15 +52,21 @@ impl ChangeTracker {
         self.0.borrow().keys.contains_key(key)
     }
 
-    /// Removes and returns the first recorded key of a table that `is_wanted` accepts.
-    pub fn pop(&self, is_wanted: impl Fn(TableId) -> bool) -> Option<ChangedKey> {
-        let changed = &mut *self.0.borrow_mut();
+    /// Returns the first recorded key of a table that `is_wanted` accepts.
+    pub fn first(&self, is_wanted: impl Fn(TableId) -> bool) -> Option<ChangedKey> {
+        let changed = &*self.0.borrow();
         let mut key = changed.keys.first_key_value()?.0;
         while !is_wanted(key.0) {
             let next_table = (TableId(key.0.0.checked_add(1)?), BucketId(0), Key::new(&[]));
             key = changed.keys.range(next_table..).next()?.0;
         }
-        let key = key.clone();
+        Some(key.clone())
+    }
+
+    /// Removes and returns the first recorded key of a table that `is_wanted` accepts.
+    pub fn pop(&self, is_wanted: impl Fn(TableId) -> bool) -> Option<ChangedKey> {
+        let key = self.first(is_wanted)?;
+        let changed = &mut *self.0.borrow_mut();
         changed.row_bytes -= changed.keys.remove(&key)?;
         changed.memory -= memory_of(&key.2);
         Some(key)

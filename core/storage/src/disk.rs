@@ -144,6 +144,17 @@ impl DiskHandle {
     }
 }
 
+impl basalt_lsm::Disk for DiskHandle {
+    fn submit_op(&self, op: DiskOp) -> basalt_lsm::DiskFuture {
+        let completion = self.start(op);
+        Box::pin(async { result_or_canceled(completion.await) })
+    }
+
+    fn new_file_id(&self) -> FileId {
+        self.new_file()
+    }
+}
+
 /// Unwraps the result of an awaited operation. `None` means that it was dropped during shutdown,
 /// which becomes an I/O error.
 pub(super) fn result_or_canceled(result: Option<DiskResult>) -> DiskResult {

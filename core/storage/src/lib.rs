@@ -1,4 +1,4 @@
-//! Storage: in-memory MVCC tables and indexes, snapshots, the write-ahead log and spill files.
+//! Storage: MVCC tables in memory and on disk, snapshots, the write-ahead log and spill files.
 //!
 //! # Modules
 //!
@@ -9,6 +9,7 @@
 //! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
 //! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
 //! | [`secondary`] | secondary indexes |
+//! | [`cold`] | tables whose rows are on disk |
 //! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
 //! | `intents` | the provisional rows of large transactions |
 //! | [`wal`] | the write-ahead log and its recovery |
@@ -36,6 +37,7 @@
 mod btree;
 mod bucket_trees;
 mod changed_keys;
+pub mod cold;
 mod deque;
 mod detached_bucket;
 pub mod disk;
@@ -62,6 +64,7 @@ mod verify;
 pub mod version;
 pub mod wal;
 
+pub use basalt_lsm as lsm;
 pub use btree::AllVisibleRows;
 pub use changed_keys::ChangeTracker;
 pub use disk::DiskHandle;

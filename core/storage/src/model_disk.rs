@@ -44,6 +44,9 @@ pub struct ModelDisk {
     pub ops_left: Option<u64>,
     /// The number of reads that succeed before one read fails. `None` means no failure.
     pub fail_read_after: Option<u64>,
+    /// The size in bytes from which the free space is computed, or `None` for an unlimited disk.
+    /// Writes beyond it succeed.
+    pub capacity: Option<u64>,
 }
 
 impl ModelDisk {
@@ -158,6 +161,19 @@ impl ModelDisk {
         self.inodes[self.open[&file]].bad_sectors.retain(|at| *at + SECTOR <= start || *at >= end);
     }
 
+    fn read(&mut self, inode: usize, offset: u64, len: u32) -> DiskResult {
+        let Inode { content, bad_sectors, .. } = &self.inodes[inode];
+        let start = content.len().min(offset as usize);
+        let end = content.len().min(start + len as usize);
+        let last_bad = bad_sectors.range(..end).next_back();
+        let fails = self.fail_read_after == Some(0);
+        self.fail_read_after = self.fail_read_after.and_then(|reads| reads.checked_sub(1));
+        if fails || start < end && last_bad.is_some_and(|at| at + SECTOR > start) {
+            return Err(DiskError { kind: DiskErrorKind::Io, message: "bad sector".into() });
+        }
+        Ok(DiskOk::Read(Bytes::copy_from_slice(&content[start..end])))
+    }
+
     fn sync(&mut self, file: FileId) {
         let inode = &mut self.inodes[self.open[&file]];
         inode.durable = inode.content.clone();
@@ -195,19 +211,17 @@ impl ModelDisk {
                 self.open.remove(&file).expect("an open file is closed");
             }
             DiskOp::ReadAt { file, offset, len } => {
-                let Inode { content, bad_sectors, .. } = &self.inodes[self.open[&file]];
-                let start = content.len().min(offset as usize);
-                let end = content.len().min(start + len as usize);
-                let last_bad = bad_sectors.range(..end).next_back();
-                let fails = self.fail_read_after == Some(0);
-                self.fail_read_after = self.fail_read_after.and_then(|reads| reads.checked_sub(1));
-                if fails || start < end && last_bad.is_some_and(|at| at + SECTOR > start) {
-                    return Err(DiskError {
-                        kind: DiskErrorKind::Io,
-                        message: "bad sector".into(),
-                    });
-                }
-                return Ok(DiskOk::Read(Bytes::copy_from_slice(&content[start..end])));
+                return self.read(self.open[&file], offset, len);
+            }
+            DiskOp::ReadSealed { path, offset, len } => {
+                let missing =
+                    DiskError { kind: DiskErrorKind::NotFound, message: path.to_string() };
+                return self.read(*self.names.get(&*path).ok_or(missing)?, offset, len);
+            }
+            DiskOp::FreeSpace => {
+                let used = self.names.values().map(|inode| self.inodes[*inode].content.len());
+                let capacity = self.capacity.unwrap_or(u64::MAX);
+                return Ok(DiskOk::FreeSpace(capacity.saturating_sub(used.sum::<usize>() as u64)));
             }
             DiskOp::WriteAt { file, offset, data, then } => {
                 self.write(file, offset, &data);

@@ -1,5 +1,7 @@
 //! Comparison of row versions: the columns and unique keys that a write changes.
 
+use std::cell::OnceCell;
+
 use basalt_base::{BucketId, TableId, Timestamp};
 use basalt_types::{RowRef, RowWrite};
 
@@ -83,8 +85,14 @@ impl Store {
         changes
     }
 
-    /// Returns the newest committed version of the row that `write` replaces, if it exists.
-    pub fn replaced_row(&self, write: &RowWrite) -> Option<&[u8]> {
-        self.get(write.table, write.bucket, &write.key, Timestamp::MAX)?.row
+    /// Compares the unique keys of the row version `new` of `write` with those of the newest committed
+    /// version. If that is a cold row that is not cached, assumes that all keys change.
+    pub fn unique_key_changes_of(&self, write: &RowWrite, new: &[u8]) -> UniqueKeyChanges {
+        let RowWrite { table, bucket, ref key, .. } = *write;
+        let old = OnceCell::new();
+        let read = || old.get_or_init(|| self.cached_row(table, bucket, key, Timestamp::MAX));
+        let mut changes = self.unique_key_changes(table, || read().as_ref().ok()?.as_deref(), new);
+        changes.removes_referenced |= old.get().is_some_and(Result::is_err);
+        changes
     }
 }

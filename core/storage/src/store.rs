@@ -1,4 +1,4 @@
-//! The in-memory MVCC store for the tables of one Raft group.
+//! The MVCC store for the tables of one Raft group.
 //!
 //! # Model
 //!
@@ -20,17 +20,22 @@
 //! not to the table size. A [`GcPin`] protects the versions that a reader or snapshot scan needs.
 //! Dropped tables, indexes and buckets become invisible immediately and are freed in slices.
 //!
+//! For a [cold table](crate::cold), the store holds only the recent writes. Such a table is read
+//! through [`Store::cold_reader`], and the other read functions panic for it.
+//!
 //! The store's contents are identical on all replicas, except for uncollected garbage.
+
+mod garbage;
+mod statistics;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::{Rc, Weak};
 
 use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
-use basalt_runtime::memory::{MemoryDemand, MemoryRequest, allocation_bytes};
+use basalt_runtime::memory::allocation_bytes;
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
-use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
@@ -46,14 +51,11 @@ use crate::deque::SegmentedQueue;
 use crate::detached_bucket::DetachedBucket;
 use crate::inline_key::{Key, KeyRef};
 use crate::merge_iter::MergeIter;
-use crate::mvcc_tree::{MvccTree, VersionChain};
+use crate::mvcc_tree::VersionChain;
 use crate::ordered_map::{KeyRange, OrderedMap};
 
 /// The assumed size of an index key in bytes, for memory estimates.
 const INDEX_KEY_BYTES: usize = 32;
-
-/// An upper bound on the per-row overhead in a tree, in bytes.
-const ENTRY_BYTES: usize = 32;
 
 /// A key written by a log entry, as queued for rollback, read validation and garbage collection.
 #[derive(Clone, Debug)]
@@ -85,6 +87,37 @@ pub(super) fn pop_above(
     is_above.then(|| queue.pop_back()).flatten()
 }
 
+/// A reference to the physical storage that a table has at one time. A truncation or rewrite gives
+/// the table different storage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct TableStorage {
+    pub table: TableId,
+    /// The storage id, which is unique over the lifetime of the store.
+    pub storage_id: u64,
+    /// The position as of which the rows of a cold table are in its files.
+    pub flushed: Option<AsOf>,
+}
+
+/// Returns a table's keys after the position `from`, in bucket and key order.
+fn rows_of<'a>(
+    table: &'a Table,
+    from: KeyPosition<'_>,
+) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
+    keys_after(table.buckets_from(from.bucket), from)
+}
+
+/// A guard that prevents garbage collection of the versions visible at an MVCC position until it is
+/// dropped.
+#[derive(Debug)]
+#[must_use = "the versions may be collected once the pin is dropped"]
+pub struct GcPin(Rc<AsOf>);
+
+impl GcPin {
+    fn is(&self, known: &Weak<AsOf>) -> bool {
+        std::ptr::eq(known.as_ptr(), Rc::as_ptr(&self.0))
+    }
+}
+
 /// A dropped object that is waiting to be freed incrementally.
 #[derive(Debug)]
 enum PendingFree {
@@ -113,32 +146,23 @@ impl DroppedTable {
     }
 }
 
-/// A reference to the physical storage that a table has at one time. A truncation or rewrite gives
-/// the table different storage.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct TableStorage {
-    pub table: TableId,
-    /// The storage id, which is unique over the lifetime of the store.
-    pub storage_id: u64,
-}
+impl PendingFree {
+    fn is_needed(&self) -> bool {
+        match self {
+            PendingFree::Table(dropped) => dropped.is_needed(),
+            PendingFree::Bucket { rows, .. } => rows.is_needed(),
+            PendingFree::Replaced(_) | PendingFree::Index(_) => false,
+        }
+    }
 
-/// Returns a table's keys after the position `from`, in bucket and key order.
-fn rows_of<'a>(
-    table: &'a Table,
-    from: KeyPosition<'_>,
-) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
-    keys_after(table.buckets_from(from.bucket), from)
-}
-
-/// A guard that prevents garbage collection of the versions visible at an MVCC position until it is
-/// dropped.
-#[derive(Debug)]
-#[must_use = "the versions may be collected once the pin is dropped"]
-pub struct GcPin(Rc<AsOf>);
-
-impl GcPin {
-    fn is(&self, known: &Weak<AsOf>) -> bool {
-        std::ptr::eq(known.as_ptr(), Rc::as_ptr(&self.0))
+    fn bytes(&self) -> u64 {
+        match self {
+            PendingFree::Table(dropped) => dropped.table.bytes(),
+            PendingFree::Replaced(table) => table.bytes(),
+            PendingFree::Index(index) => index.bytes(),
+            // These rows are still counted in their table's size.
+            PendingFree::Bucket { .. } => 0,
+        }
     }
 }
 
@@ -164,6 +188,8 @@ pub struct Store {
     undo: SegmentedQueue<WrittenKey>,
     /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<WrittenKey>,
+    /// The same for cold tables, whose keys can also leave the queue when they are flushed.
+    superseded_cold: SegmentedQueue<WrittenKey>,
     /// The keys of arriving buckets that were ingested more than once, in log order. They are not
     /// in `superseded`, which must be ordered by timestamp.
     reingested: SegmentedQueue<WrittenKey>,
@@ -193,6 +219,15 @@ pub struct Store {
     dropped_buckets: Vec<Weak<RefCell<DroppedBuckets>>>,
     /// The oldest readable timestamp. Earlier reads could miss collected versions.
     readable_from: Timestamp,
+    /// Whether tables can be cold. Otherwise all of them are in memory, whatever their engine.
+    allows_cold_tables: bool,
+    cold_table_count: usize,
+    /// The memory, in bytes, used by the write buffers of the cold tables.
+    cold_bytes: u64,
+    /// The total growth of these buffers, in bytes.
+    cold_growth: u64,
+    /// A guard that snapshot scans hold until they have read these buffers.
+    eviction_block: Rc<()>,
     work: WorkMeter,
 }
 
@@ -206,6 +241,39 @@ impl Store {
         Store { work: work.clone(), ..Store::default() }
     }
 
+    /// Creates an empty store for a replica, in which `USING VINYL` tables are cold.
+    pub fn with_cold_tables(work: &WorkMeter) -> Store {
+        Store { allows_cold_tables: true, ..Store::with_work(work) }
+    }
+
+    /// Returns whether any table is cold, in constant time.
+    #[inline]
+    pub fn has_cold_tables(&self) -> bool {
+        self.cold_table_count > 0
+    }
+
+    /// Returns the bytes in the write buffers of the cold tables, except for the tables with intents,
+    /// which cannot be flushed.
+    pub fn cold_buffer_bytes(&self) -> u64 {
+        let with_intents = self.tables_with_intents().into_iter().filter(|id| self.is_cold(*id));
+        self.cold_bytes - with_intents.map(|id| self.table_bytes(id)).sum::<u64>()
+    }
+
+    /// Returns the total number of bytes that writes have added to these buffers.
+    pub fn cold_growth(&self) -> u64 {
+        self.cold_growth
+    }
+
+    /// Returns a guard that keeps flushed rows in the write buffers until it is dropped.
+    pub(super) fn block_eviction(&self) -> Rc<()> {
+        self.eviction_block.clone()
+    }
+
+    /// Returns whether a snapshot scan still needs the flushed rows in the write buffers.
+    pub fn is_eviction_blocked(&self) -> bool {
+        Rc::strong_count(&self.eviction_block) > 1
+    }
+
     /// Returns the meter to which work on this store is charged.
     pub fn work(&self) -> &WorkMeter {
         &self.work
@@ -215,12 +283,18 @@ impl Store {
 
     /// Creates an empty table, or alters the table if its id already exists.
     pub fn create_table(&mut self, def: TableRef) {
-        if self.tables.contains_key(&def.id) {
-            return self.alter_table(def);
+        let is_cold = self.allows_cold_tables && def.is_cold();
+        match self.tables.get(&def.id) {
+            Some(known) if known.cold.is_some() == is_cold => return self.alter_table(def),
+            // Another engine implies a rewrite, so these rows have no place in the new table.
+            Some(_) => self.drop_table(def.id),
+            None => {}
         }
         self.redefine_incompatibly(def.id);
         self.generation.insert(def.id, self.table_changes);
-        self.tables.insert(def.id, Table::new(def, self.table_changes));
+        let (id, table) = (def.id, Table::new(def, self.table_changes));
+        self.cold_table_count += usize::from(is_cold);
+        self.tables.insert(id, if is_cold { table.into_cold() } else { table });
     }
 
     /// Applies a changed table definition. New indexes are built synchronously unless already
@@ -244,7 +318,11 @@ impl Store {
         self.definition_epochs.remove(&table);
         self.incompatible_since.remove(&table);
         self.generation.remove(&table);
-        let Some(table) = self.tables.remove(&table) else { return };
+        let Some(mut table) = self.tables.remove(&table) else { return };
+        if table.cold.take().is_some() {
+            self.cold_table_count -= 1;
+            self.cold_bytes -= table.bytes();
+        }
         // Detach its dropped buckets, so that they are not attributed to a later table with this
         // id.
         self.reassign_dropped_buckets(table.def().id, None);
@@ -257,8 +335,10 @@ impl Store {
 
     /// Takes ownership of a store that this one replaces, to free it incrementally.
     pub fn free_incrementally(&mut self, replaced: Store) {
-        let tables =
-            replaced.tables.into_values().map(|table| PendingFree::Replaced(Box::new(table)));
+        let tables = replaced.tables.into_values().map(|mut table| {
+            table.cold = None;
+            PendingFree::Replaced(Box::new(table))
+        });
         let dropped =
             replaced.pending_free.into_iter().map(|pending_object| match pending_object {
                 // No scan continues on a replaced store, so its dropped tables need not be
@@ -375,7 +455,12 @@ impl Store {
         let table = self.tables.get_mut(&id)?;
         let before = table.bytes();
         let result = change(table);
-        self.held_bytes = self.held_bytes + table.bytes() - before;
+        let after = table.bytes();
+        self.held_bytes = self.held_bytes + after - before;
+        if table.cold.is_some() {
+            self.cold_bytes = self.cold_bytes + after - before;
+            self.cold_growth += after.saturating_sub(before);
+        }
         Some(result)
     }
 
@@ -440,7 +525,8 @@ impl Store {
     /// Estimates the bytes that an additional index on `table` would use, for admission control.
     pub fn index_bytes(&self, table: TableId) -> u64 {
         let entry = OrderedMap::<IndexEntry>::ENTRY_BYTES + allocation_bytes(INDEX_KEY_BYTES);
-        self.table_keys(table) * entry
+        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
+        buckets.map(|(_, tree)| tree.len() as u64).sum::<u64>() * entry
     }
 
     pub fn table(&self, table: TableId) -> Option<&TableRef> {
@@ -464,10 +550,23 @@ impl Store {
         at: Timestamp,
     ) -> Option<VisibleVersion<'_>> {
         Some(visible_version(
-            self.chain(table, bucket, key)?,
+            self.in_memory(table)?.chain(bucket, key)?,
             AsOf::ts(at),
             self.commit_of_intents(),
         ))
+    }
+
+    /// Returns whether the newest committed version of a key that is in memory is later than `at`.
+    pub fn is_written_after(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        at: Timestamp,
+    ) -> bool {
+        let newest =
+            |chain| visible_version(chain, AsOf::ts(Timestamp::MAX), self.commit_of_intents());
+        self.chain(table, bucket, key).is_some_and(|chain| newest(chain).ts > at)
     }
 
     /// Returns all versions of a key, oldest first.
@@ -482,13 +581,15 @@ impl Store {
 
     /// Returns the keys written after `at`, once per write. Large transactions that wrote to no
     /// `wanted` table may be omitted. The result is complete only if `at` has been pinned
-    /// continuously.
+    /// continuously, and not for a table that [was flushed since](Store::is_flushed_after).
     pub fn written_after(
         &self,
         at: Timestamp,
         wanted: impl Fn(TableId) -> bool,
     ) -> impl Iterator<Item = (TableId, BucketId, &[u8])> {
-        let newer = self.superseded.iter().rev().take_while(move |written_key| written_key.ts > at);
+        let is_newer = move |written_key: &&WrittenKey| written_key.ts > at;
+        let newer = self.superseded.iter().rev().take_while(is_newer);
+        let newer = newer.chain(self.superseded_cold.iter().rev().take_while(is_newer));
         let committed = |intents: &&Intents| intents.commit().is_some_and(|commit| commit.ts > at);
         let intents = self.intents.iter().filter(committed);
         let intents =
@@ -505,7 +606,7 @@ impl Store {
 
     /// Returns the keys under which `index` lists the row with the primary key `key`, for the
     /// version visible at `at` and for all later committed versions. Returns nothing if the index
-    /// does not exist.
+    /// does not exist. For a cold table, a version that is only on disk is omitted.
     pub fn index_keys_since(
         &self,
         table: TableId,
@@ -541,7 +642,7 @@ impl Store {
     }
 
     /// Returns the approximate number of row writes after the timestamp `at` that the store still
-    /// tracks, which is the size of the result of [`Store::written_after`].
+    /// tracks, apart from the small writes to cold tables, which a flush frees.
     pub fn writes_after(&self, at: Timestamp) -> usize {
         let large = self.large_writes.iter().filter(|write| write.commit.ts > at);
         let large: usize = large.map(|write| write.keys.len()).sum();
@@ -584,7 +685,7 @@ impl Store {
         range: KeyRange<'_>,
         at: Timestamp,
     ) -> BucketScan<'_> {
-        let tree = self.tables.get(&table).and_then(|t| t.bucket(bucket));
+        let tree = self.in_memory(table).and_then(|t| t.bucket(bucket));
         let rows = tree.map(|tree| tree.range(range)).unwrap_or_default();
         // Use the maximum, because a leaf's upper bound may stem from a rolled-back entry.
         let is_all_committed = self.committed >= self.applied;
@@ -595,7 +696,7 @@ impl Store {
     /// Returns the table's buckets in use, in ascending order from `first`.
     pub fn buckets_from(&self, table: TableId, first: BucketId) -> impl Iterator<Item = BucketId> {
         let table = self.tables.get(&table).into_iter();
-        table.flat_map(move |table| table.buckets_from(first)).map(|(bucket, _)| bucket)
+        table.flat_map(move |table| table.used_buckets_from(first))
     }
 
     /// Scans the primary key range `range` in each bucket of `table` in turn, and returns each key
@@ -607,7 +708,7 @@ impl Store {
         range: KeyRange<'a>,
         at: Timestamp,
     ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
-        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
+        let buckets = self.in_memory(table).into_iter().flat_map(Table::buckets);
         let commit = self.commit_of_intents();
         buckets.flat_map(move |(bucket, tree)| {
             let see =
@@ -625,7 +726,7 @@ impl Store {
         range: KeyRange<'_>,
         at: Timestamp,
     ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VisibleVersion<'a>)> + use<'a> {
-        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
+        let buckets = self.in_memory(table).into_iter().flat_map(Table::buckets);
         let commit = self.commit_of_intents();
         let see = move |chain| visible_version(chain, AsOf::ts(at), commit);
         MergeIter::new(buckets.map(|(bucket, tree)| (bucket, tree.range(range))))
@@ -641,7 +742,7 @@ impl Store {
         range: KeyRange<'_>,
         at: Timestamp,
     ) -> impl DoubleEndedIterator<Item = IndexHit<'a>> + use<'a> {
-        let found = self.tables.get(&table).and_then(|table| Some((table, table.index(index)?)));
+        let found = self.in_memory(table).and_then(|table| Some((table, table.index(index)?)));
         let pending = self.has_dropped_buckets();
         let (at, commit) = (AsOf::ts(at), self.commit_of_intents());
         let hits = found.map(|(table, index)| table.index_scan(index, range, at, commit, pending));
@@ -658,6 +759,14 @@ impl Store {
                 "Row versions that the transaction needs have been removed by garbage collection.",
             )
             .with_hint("Retry the transaction."))
+    }
+
+    /// Returns the table `id` for a read that assumes that all rows are in memory.
+    #[inline]
+    fn in_memory(&self, id: TableId) -> Option<&Table> {
+        let table = self.tables.get(&id)?;
+        assert!(table.cold.is_none(), "cold table {id} is read without its files");
+        Some(table)
     }
 
     fn chain(&self, table: TableId, bucket: BucketId, key: &[u8]) -> Option<VersionChain<'_>> {
@@ -705,16 +814,18 @@ impl Store {
         assert!(!self.has_intents_in(id), "entry {log_index} writes to {id}, which has intents");
         let put = |table: &mut Table| {
             let version = VersionRef { ts, log_index, row: write.row.as_deref() };
-            (table.put(bucket, &write.key, version), table.indexes().len())
+            table.buffer_replaced_row(bucket, &write.key);
+            (table.put(bucket, &write.key, version), table.indexes().len(), table.cold.is_some())
         };
-        let Some((collect, indexes)) = self.change(id, put) else { return };
+        let Some((collect, indexes, is_cold)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
         self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
         let written_key = WrittenKey::new(log_index, ts, write);
         // An insert creates no garbage, but an open transaction may need it for read validation.
         if collect || self.tracks_write_history() {
             self.queued_bytes += written_key.bytes();
-            self.superseded.push_back(written_key.clone());
+            let queue = if is_cold { &mut self.superseded_cold } else { &mut self.superseded };
+            queue.push_back(written_key.clone());
         }
         if log_index > self.committed {
             assert!(
@@ -732,7 +843,10 @@ impl Store {
     pub fn ingest_rows(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };
-            let put = |table: &mut Table| table.put(write.bucket, &write.key, version);
+            let put = |table: &mut Table| {
+                table.cold.iter_mut().for_each(|cold| cold.last_ingest = log_index);
+                table.put(write.bucket, &write.key, version)
+            };
             if self.change(write.table, put) == Some(true) {
                 let written_key = WrittenKey::new(log_index, Timestamp(0), write);
                 self.queued_bytes += written_key.bytes();
@@ -807,7 +921,10 @@ impl Store {
         );
         self.undo_decision_above(index);
         for _ in 0..budget {
-            if let Some(written_key) = pop_above(&mut self.superseded, index) {
+            let queued = pop_above(&mut self.superseded, index);
+            if let Some(written_key) =
+                queued.or_else(|| pop_above(&mut self.superseded_cold, index))
+            {
                 self.queued_bytes -= written_key.bytes();
             } else if let Some(written_key) = pop_above(&mut self.undo, index) {
                 self.queued_bytes -= written_key.bytes();
@@ -833,7 +950,8 @@ impl Store {
             table.take_versions(bucket, key.as_slice(), |tree, key| tree.remove_unless(key, keep));
         });
         let newest = self.chain(id, bucket, key.as_slice()).map(|chain| chain.newest);
-        if let Some(VersionRef { ts, log_index, row: None }) = newest {
+        if let Some(VersionRef { ts, log_index, row: None }) = newest.filter(|_| !self.is_cold(id))
+        {
             // Requeue the uncovered tombstone, because garbage collection may have passed it while
             // a newer version covered it.
             let written_key = WrittenKey { ts, log_index, table: id, bucket, key };
@@ -842,208 +960,7 @@ impl Store {
         }
     }
 
-    // Garbage collection
-
-    /// Protects the versions visible at `at` from garbage collection while the returned pin lives.
-    pub fn pin(&mut self, at: AsOf) -> GcPin {
-        let at = Rc::new(at);
-        self.pins.push(Rc::downgrade(&at));
-        GcPin(at)
-    }
-
-    /// Protects the versions visible at `at` from garbage collection while the returned pin lives,
-    /// and also keeps all current tables from being freed if they are dropped in that time.
-    pub fn pin_tables(&mut self, at: AsOf) -> GcPin {
-        let pin = self.pin(at);
-        self.scans.retain(|(_, scan)| scan.strong_count() > 0);
-        self.scans.push((self.table_changes, Rc::downgrade(&pin.0)));
-        pin
-    }
-
-    /// Registers and returns a container that retains each bucket dropped from the current tables,
-    /// so that a snapshot scan can still read those rows.
-    pub(super) fn retain_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
-        let numbers = self.tables.values().map(Table::storage_id);
-        let retained = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
-        self.dropped_buckets.retain(|retained| retained.strong_count() > 0);
-        self.dropped_buckets.push(Rc::downgrade(&retained));
-        retained
-    }
-
-    /// Returns whether `pin` was created by this store.
-    pub fn owns_pin(&self, pin: &GcPin) -> bool {
-        self.pins.iter().any(|known| pin.is(known))
-    }
-
-    /// Returns the number of live pins.
-    pub fn pins(&self) -> usize {
-        self.pins.iter().filter(|pin| pin.strong_count() > 0).count()
-    }
-
-    /// Returns whether the history of written keys must be kept for read validation
-    /// ([`Store::written_after`]). This is the case while any pin other than a snapshot scan's
-    /// exists.
-    pub(super) fn tracks_write_history(&self) -> bool {
-        self.pins.len() > self.scans.len()
-    }
-
-    /// Returns the number of keys queued for garbage collection.
-    pub fn superseded(&self) -> usize {
-        let large = self.large_writes.iter().map(|write| write.keys.len());
-        self.superseded.len() + self.reingested.len() + large.sum::<usize>()
-    }
-
-    /// Frees up to `budget` rows' versions that neither a pin nor a reader at or after `watermark`
-    /// needs, then dropped objects. Returns `true` if the budget ran out, so more garbage may
-    /// remain.
-    pub fn gc(&mut self, watermark: Timestamp, budget: usize) -> bool {
-        let is_clean = self.superseded() == 0 && self.large_writes.is_empty();
-        if self.pins.is_empty() && is_clean && self.pending_free.is_empty() {
-            return false;
-        }
-        let limit = AsOf { ts: watermark, log_index: self.committed };
-        self.pins.retain(|pin| pin.strong_count() > 0);
-        self.scans.retain(|(_, scan)| scan.strong_count() > 0);
-        let held = self.pins.iter().filter_map(Weak::upgrade);
-        let horizon = held.fold(limit, |at, pin| at.min(*pin));
-        let mut left = budget;
-        while left > 0 && self.collect_one(horizon) {
-            left -= 1;
-        }
-        if self.superseded() == 0 {
-            self.replaced.clear();
-        }
-        while left > 0
-            && let Some(at) =
-                self.pending_free.iter().position(|pending_object| !pending_object.is_needed())
-        {
-            left -= self.sweep_pending(at, left).max(1);
-        }
-        self.work.add(WorkKind::Free, budget - left);
-        left == 0
-    }
-
-    /// Takes one key from the garbage collection queues and frees the versions that no reader at or
-    /// after `horizon` can see. Returns `false` if no queued key was written at or before
-    /// `horizon`.
-    fn collect_one(&mut self, horizon: AsOf) -> bool {
-        let is_collectable =
-            |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
-        let written_key = match self.superseded.front().is_some_and(is_collectable) {
-            true => self.superseded.pop_front(),
-            false if self.reingested.front().is_some_and(is_collectable) => {
-                self.reingested.pop_front()
-            }
-            false => self.next_of_large_write(horizon),
-        };
-        let Some(written_key) = written_key else { return false };
-        self.queued_bytes -= written_key.bytes();
-        self.readable_from = self.readable_from.max(horizon.ts);
-        let table = self.replaced.get(&written_key.table).copied().unwrap_or(written_key.table);
-        self.change(table, |table| {
-            let prune = |tree: &mut MvccTree, key: &[u8]| tree.prune(key, horizon);
-            table.take_versions(written_key.bucket, written_key.key.as_slice(), prune);
-        });
-        true
-    }
-
-    /// Pops the next key of the oldest large transaction, if it committed at or before `horizon`.
-    fn next_of_large_write(&mut self, horizon: AsOf) -> Option<WrittenKey> {
-        while let Some(oldest) = self.large_writes.front_mut()
-            && horizon.includes(oldest.commit)
-        {
-            if let Some(written_key) = oldest.keys.pop_front() {
-                return Some(written_key);
-            }
-            self.large_writes.pop_front();
-        }
-        None
-    }
-
-    /// Frees up to `budget` rows of the dropped object at queue position `at`, and returns how
-    /// many.
-    fn sweep_pending(&mut self, at: usize, budget: usize) -> usize {
-        let Some(mut pending_object) = self.pending_free.remove(at) else { return 0 };
-        let before = pending_object.bytes();
-        let swept = match &mut pending_object {
-            PendingFree::Table(dropped) => dropped.table.sweep(budget),
-            PendingFree::Replaced(table) => table.sweep(budget),
-            PendingFree::Index(index) => index.sweep(budget),
-            PendingFree::Bucket { table, rows } => {
-                let sweep = |table: &mut Table| table.sweep_detached(rows, budget);
-                let swept = table.and_then(|id| self.change(id, sweep));
-                swept.unwrap_or_else(|| rows.sweep(budget))
-            }
-        };
-        self.held_bytes -= before;
-        if swept == budget {
-            self.held_bytes += pending_object.bytes();
-            self.pending_free.insert(at, pending_object);
-        }
-        swept
-    }
-
-    /// Returns whether indexes may still have entries for dropped buckets.
-    fn has_dropped_buckets(&self) -> bool {
-        self.pending_free.iter().any(|pending_object| {
-            matches!(pending_object, PendingFree::Bucket { table: Some(_), .. })
-        })
-    }
-
-    /// Returns the number of dropped objects that are not completely freed.
-    pub fn pending_free(&self) -> usize {
-        self.pending_free.len()
-    }
-
-    // Statistics
-
-    /// Returns the total memory usage of the store in bytes.
-    pub fn bytes(&self) -> u64 {
-        self.held_bytes + self.queued_bytes + self.changes.memory()
-    }
-
-    /// Returns the bytes of a table's rows and indexes, including dropped buckets that are not yet
-    /// freed.
-    pub fn table_bytes(&self, table: TableId) -> u64 {
-        self.tables.get(&table).map_or(0, Table::bytes)
-    }
-
-    /// Returns the number of keys in a table, including uncollected tombstones.
-    pub fn table_keys(&self, table: TableId) -> u64 {
-        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
-        buckets.map(|(_, tree)| tree.len() as u64).sum()
-    }
-
-    /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.
-    pub fn bucket_keys(&self, bucket: BucketId) -> u64 {
-        let trees = self.tables.values().filter_map(|table| table.bucket(bucket));
-        trees.map(|tree| tree.len() as u64).sum()
-    }
-
-    /// Returns how a table's keys, including uncollected tombstones, are spread over its buckets.
-    pub fn bucket_usage(&self, table: TableId) -> BucketUsage {
-        let buckets = self.tables.get(&table).into_iter().flat_map(Table::buckets);
-        BucketUsage::of(buckets.map(|(_, tree)| tree.len() as u64))
-    }
-
-    /// Returns the number of buckets in which a table has a tree, in constant time.
-    pub fn bucket_count(&self, table: TableId) -> usize {
-        self.tables.get(&table).map_or(0, Table::bucket_count)
-    }
-
-    /// Estimates the bytes that applying `write` adds, for admission control.
-    pub fn write_bytes(write: &RowWrite) -> u64 {
-        let row = write.row.as_ref().map_or(0, |row| row.len());
-        allocation_bytes(write.key.len() + row + ENTRY_BYTES) + 2 * size_of::<WrittenKey>() as u64
-    }
-
-    /// Returns the admission control request for applying `writes` together: their estimated size
-    /// in bytes, and whether they add rows or only delete them.
-    pub fn memory_for(writes: &[RowWrite]) -> MemoryRequest {
-        let grows = writes.iter().any(|write| write.row.is_some());
-        let demand = if grows { MemoryDemand::Growth } else { MemoryDemand::Delete };
-        MemoryRequest { bytes: writes.iter().map(Self::write_bytes).sum(), demand }
-    }
+    // Snapshots and verification
 
     /// Returns a hash of all table definitions and current rows, which is equal on replicas that
     /// have applied the same entries. Repeated calls only rehash the buckets that changed.
@@ -1073,9 +990,11 @@ impl Store {
 
     /// Returns references to the current storage of all tables, ordered by table id.
     pub(super) fn table_storages(&self) -> impl Iterator<Item = TableStorage> {
-        self.tables
-            .iter()
-            .map(|(id, table)| TableStorage { table: *id, storage_id: table.storage_id() })
+        self.tables.iter().map(|(id, table)| TableStorage {
+            table: *id,
+            storage_id: table.storage_id(),
+            flushed: table.cold.as_ref().map(|cold| cold.flushed()),
+        })
     }
 
     /// Returns the keys of the storage `rows` after a position, in bucket and key order, even if
@@ -1120,7 +1039,8 @@ impl Store {
 
     /// Recomputes `queued_bytes` from scratch, for verification.
     pub(super) fn recount_queued(&self) -> u64 {
-        let queues = [&self.undo, &self.superseded, &self.reingested].into_iter();
+        let queues =
+            [&self.undo, &self.superseded, &self.superseded_cold, &self.reingested].into_iter();
         let intents = self.intents.iter().flat_map(|intents| [&intents.keys, &intents.resolved]);
         let large = self.large_writes.iter().map(|write| &write.keys);
         queues
@@ -1134,25 +1054,5 @@ impl Store {
     /// Returns the bytes of the dropped objects that are not yet freed.
     pub(super) fn pending_free_bytes(&self) -> u64 {
         self.pending_free.iter().map(PendingFree::bytes).sum()
-    }
-}
-
-impl PendingFree {
-    fn is_needed(&self) -> bool {
-        match self {
-            PendingFree::Table(dropped) => dropped.is_needed(),
-            PendingFree::Bucket { rows, .. } => rows.is_needed(),
-            PendingFree::Replaced(_) | PendingFree::Index(_) => false,
-        }
-    }
-
-    fn bytes(&self) -> u64 {
-        match self {
-            PendingFree::Table(dropped) => dropped.table.bytes(),
-            PendingFree::Replaced(table) => table.bytes(),
-            PendingFree::Index(index) => index.bytes(),
-            // These rows are still counted in their table's size.
-            PendingFree::Bucket { .. } => 0,
-        }
     }
 }

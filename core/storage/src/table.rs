@@ -9,11 +9,13 @@ use basalt_base::codec::Writer;
 use basalt_base::{BucketId, IndexId, LogIndex, Timestamp, Wire};
 use basalt_types::RowLayout;
 use basalt_types::schema::{IndexDef, TableRef};
+use itertools::{Either, Itertools};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
+use crate::cold::ColdTable;
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::{MvccTree, VersionChain};
@@ -89,6 +91,8 @@ pub struct Table {
     newest_write: Timestamp,
     digests: RefCell<DigestCache>,
     storage_id: u64,
+    /// The files of a cold table, for which the fields above are only the write buffer.
+    pub(crate) cold: Option<Box<ColdTable>>,
 }
 
 /// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
@@ -101,8 +105,6 @@ struct DigestCache {
     by_bucket: BTreeMap<BucketId, u64>,
     /// The wrapping sum of the bucket digests, which is independent of their order.
     sum: u64,
-    /// A scratch buffer for the hash input.
-    buffer: Vec<u8>,
 }
 
 impl DigestCache {
@@ -112,9 +114,7 @@ impl DigestCache {
         }
     }
 
-    fn set(&mut self, bucket: BucketId, tree: Option<&MvccTree>) {
-        let digest =
-            tree.map_or(NO_ROWS, |tree| digest_of_rows(bucket, tree, None, &mut self.buffer));
+    fn set(&mut self, bucket: BucketId, digest: u64) {
         let before = match digest {
             NO_ROWS => self.by_bucket.remove(&bucket),
             _ => self.by_bucket.insert(bucket, digest),
@@ -139,7 +139,47 @@ impl Table {
             newest_write: Timestamp(0),
             digests: RefCell::default(),
             storage_id,
+            cold: None,
         }
+    }
+
+    /// Turns this empty table into the write buffer of a cold table without files.
+    pub(crate) fn into_cold(mut self) -> Table {
+        self.cold = Some(Box::default());
+        self.match_cold_indexes();
+        self
+    }
+
+    /// Gives a cold table the files for exactly its current indexes.
+    fn match_cold_indexes(&mut self) {
+        if let Some(mut cold) = self.cold.take() {
+            cold.match_indexes(&self.all_indexes().collect::<Vec<_>>());
+            self.cold = Some(cold);
+        }
+    }
+
+    /// Returns the buckets that have a tree or rows on disk, in ascending order from `first`.
+    pub fn used_buckets_from(&self, first: BucketId) -> impl Iterator<Item = BucketId> {
+        let buffered = self.buckets_from(first).map(|(bucket, _)| bucket);
+        match &self.cold {
+            None => Either::Left(buffered),
+            Some(cold) => {
+                let flushed = cold.counts().range(first..).map(|(bucket, _)| *bucket);
+                Either::Right(flushed.merge(buffered).dedup())
+            }
+        }
+    }
+
+    /// Returns the number of keys in `bucket`, including uncollected tombstones. A key of a cold
+    /// table counts twice while it is both on disk and in the write buffer.
+    pub fn keys_in(&self, bucket: BucketId) -> u64 {
+        let flushed = self.cold.as_ref().and_then(|cold| cold.counts().get(&bucket));
+        self.bucket(bucket).map_or(0, |tree| tree.len() as u64) + flushed.unwrap_or(&0)
+    }
+
+    /// Frees the tree of `bucket`, which must be empty.
+    pub(crate) fn free_empty_bucket(&mut self, bucket: BucketId) {
+        self.row_bytes -= self.buckets.take(bucket).map_or(0, |tree| tree.bytes());
     }
 
     /// Returns the id of the table's physical storage, like PostgreSQL's relfilenode. It stays with
@@ -168,7 +208,7 @@ impl Table {
     }
 
     /// Returns all indexes, including one that is being backfilled.
-    fn all_indexes(&self) -> impl Iterator<Item = &SecondaryIndex> {
+    pub(crate) fn all_indexes(&self) -> impl Iterator<Item = &SecondaryIndex> {
         self.indexes.iter().chain(self.backfill().map(IndexBackfill::index))
     }
 
@@ -196,6 +236,7 @@ impl Table {
         }
         self.def_digest.take();
         self.def = def;
+        self.match_cold_indexes();
         removed
     }
 
@@ -217,6 +258,7 @@ impl Table {
         assert!(self.backfill.is_none(), "an index backfill is already in progress");
         let index = SecondaryIndex::new(def, index);
         self.backfill = Some(IndexBackfill { index, progress: BackfillProgress::NotStarted });
+        self.match_cold_indexes();
     }
 
     /// Returns the index backfill in progress, if any.
@@ -226,7 +268,9 @@ impl Table {
 
     /// Abandons the backfill in progress and returns its index.
     pub fn abandon_index(&mut self) -> Option<SecondaryIndex> {
-        self.backfill.take().map(|backfill| backfill.index)
+        let abandoned = self.backfill.take().map(|backfill| backfill.index);
+        self.match_cold_indexes();
+        abandoned
     }
 
     /// Backfills up to `budget` more rows and returns how many. A result below `budget` means that
@@ -403,6 +447,7 @@ impl Table {
     /// [`Table::sweep_detached`] frees them.
     pub fn detach_bucket(&mut self, bucket: BucketId) -> Option<DetachedBucket> {
         self.digests.get_mut().mark_changed(bucket);
+        self.cold.iter_mut().for_each(|cold| cold.drop_bucket(bucket));
         let tree = Rc::from(self.buckets.take(bucket)?);
         let complete = self.indexes.iter().map(|index| index.def().id).collect();
         let mut indexes = ReferencingIndexes { complete, partial: None };
@@ -494,20 +539,31 @@ impl Table {
     /// uncommitted and thus excluded, and `Some(Some(position))` if they committed at `position`.
     pub fn digest(&self, intents: Option<Option<AsOf>>) -> u64 {
         if let Some(commit) = intents {
-            let mut buffer = Vec::new();
-            let of_bucket = |(bucket, tree)| digest_of_rows(bucket, tree, commit, &mut buffer);
-            return self.digest_with(self.buckets().map(of_bucket).fold(0, u64::wrapping_add));
+            return self.digest_with(self.uncached_digest(commit));
         }
-        let cache = &mut *self.digests.borrow_mut();
-        match cache.changed.replace(BTreeSet::new()) {
-            Some(changed) => {
-                for bucket in changed {
-                    cache.set(bucket, self.bucket(bucket));
-                }
-            }
-            None => self.buckets().for_each(|(bucket, tree)| cache.set(bucket, Some(tree))),
+        let (cache, buffer) = (&mut *self.digests.borrow_mut(), &mut Vec::new());
+        let changed = cache.changed.replace(BTreeSet::new());
+        for bucket in changed.unwrap_or_else(|| self.used_buckets_from(BucketId(0)).collect()) {
+            cache.set(bucket, self.bucket_digest(bucket, None, buffer));
         }
         self.digest_with(cache.sum)
+    }
+
+    /// Returns whether the cached digests match the rows, which a flush or compaction must not change.
+    pub(crate) fn has_valid_digests(&self) -> bool {
+        self.digest(None) == self.digest_with(self.uncached_digest(None))
+    }
+
+    fn uncached_digest(&self, commit: Option<AsOf>) -> u64 {
+        let buffer = &mut Vec::new();
+        let of_bucket = |bucket| self.bucket_digest(bucket, commit, buffer);
+        self.used_buckets_from(BucketId(0)).map(of_bucket).fold(0, u64::wrapping_add)
+    }
+
+    fn bucket_digest(&self, bucket: BucketId, commit: Option<AsOf>, buffer: &mut Vec<u8>) -> u64 {
+        self.cold_digest(bucket, commit).unwrap_or_else(|| {
+            self.bucket(bucket).map_or(NO_ROWS, |tree| digest_of_rows(bucket, tree, commit, buffer))
+        })
     }
 
     fn digest_with(&self, rows: u64) -> u64 {

@@ -50,7 +50,14 @@ impl Store {
             let deletes = tree.range(ALL_KEYS).filter(|(_, chain)| chain.newest.row.is_none());
             tree.bytes() - tree.older_bytes() - deletes.count() as u64
         };
-        let rows = |table: &Table| -> u64 { table.buckets().map(rows).sum() };
+        let rows = |table: &Table| -> u64 {
+            // A cold table needs its tombstones and replaced rows until they are flushed.
+            let all = |(_, tree): BucketRows<'_>| tree.bytes();
+            match table.cold {
+                Some(_) => table.buckets().map(all).sum(),
+                None => table.buckets().map(rows).sum(),
+            }
+        };
         let entries =
             |table: &Table| indexes(table).map(SecondaryIndex::recount_bytes).sum::<u64>();
         self.each_table().map(|table| rows(table) + entries(table)).sum()
@@ -85,6 +92,10 @@ impl Store {
         let newest = newest.filter(|version| !version.is_intent()).map(|version| version.ts).max();
         if newest.unwrap_or(Timestamp(0)) > table.newest_write() {
             return Err(format!("a version is newer than {}", table.newest_write()));
+        }
+        table.check_files()?;
+        if table.cold.is_some() && !table.has_valid_digests() {
+            return Err("rows have changed without a write".into());
         }
         for index in indexes(table) {
             self.check_index(table, index)

@@ -55,7 +55,7 @@ pub struct VirtualTableContext<'a> {
 }
 
 /// The OIDs of the tables that need activity reports from all instances.
-pub const ACTIVITY_TABLE_OIDS: [u32; 11] = [
+pub const ACTIVITY_TABLE_OIDS: [u32; 12] = [
     PG_STAT_ACTIVITY,
     PG_STAT_PROGRESS_REBALANCE,
     PG_STAT_PROGRESS_COPY,
@@ -67,6 +67,7 @@ pub const ACTIVITY_TABLE_OIDS: [u32; 11] = [
     PG_STAT_USER_TABLES,
     BASALT_STAT_ROUTING,
     BASALT_STAT_DISTRIBUTION,
+    BASALT_STAT_COLD_STORAGE,
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
@@ -79,6 +80,7 @@ pub const PG_STAT_ALL_TABLES: u32 = 12_142;
 pub const PG_STAT_USER_TABLES: u32 = 12_161;
 pub const BASALT_STAT_ROUTING: u32 = 15_500;
 pub const BASALT_STAT_DISTRIBUTION: u32 = 15_510;
+pub const BASALT_STAT_COLD_STORAGE: u32 = 15_570;
 
 /// The OIDs of the tables that list the current session's own objects.
 pub const SESSION_TABLE_OIDS: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];

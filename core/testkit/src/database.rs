@@ -522,7 +522,7 @@ impl TestDb {
             distribution,
             has_default_distribution_key: create.distribution.has_default_key(),
             global_indexes: Vec::new(),
-            engine: create.engine,
+            engine: create.engine.unwrap_or(basalt_types::schema::Engine::Memtx),
             unlogged: create.unlogged,
             indexes,
             constraints,

@@ -45,6 +45,7 @@ struct Source {
     name: String,
     version: CatalogVersion,
     tier: TierRef,
+    engine: Engine,
     /// The indexed table's column for each column of an entry: the key columns, followed by the
     /// primary key columns that are not among them.
     columns: Vec<ColumnIndex>,
@@ -60,6 +61,7 @@ wire_struct!(Source {
     name,
     version,
     tier,
+    engine,
     columns,
     types,
     key_length,
@@ -88,6 +90,7 @@ impl GlobalIndex {
             name: table.name.clone(),
             version: table.version,
             tier: tier.clone(),
+            engine: table.engine,
             types: columns.iter().map(|column| table.columns[usize::from(*column)].ty).collect(),
             columns,
             key_length: key.len() as u16,
@@ -110,7 +113,7 @@ impl GlobalIndex {
             primary_key_id: source.index,
             distribution: Distribution::Sharded { columns: key, tier: source.tier.clone() },
             has_default_distribution_key: false,
-            engine: Engine::Memtx,
+            engine: source.engine,
             unlogged: false,
             indexes: Vec::new(),
             global_indexes: Vec::new(),

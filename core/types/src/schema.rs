@@ -195,8 +195,22 @@ pub fn default_distribution_key(
 /// The storage engine of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
+    /// All rows are in memory.
     Memtx,
+    /// The rows are in LSM trees on disk. Such a table is called cold.
     Vinyl,
+}
+
+impl Engine {
+    /// Returns the engine that the table access method `name` selects. PostgreSQL's default method,
+    /// `heap`, is another name for `memtx`.
+    pub fn from_access_method(name: &str) -> Option<Engine> {
+        match name {
+            "heap" | "memtx" => Some(Engine::Memtx),
+            "vinyl" => Some(Engine::Vinyl),
+            _ => None,
+        }
+    }
 }
 
 /// A secondary index. Its key consists of `columns` followed by the primary key.
@@ -529,6 +543,12 @@ impl TableDef {
     /// Returns the distribution key if the user has declared it, and otherwise no columns.
     pub fn declared_distribution_key(&self) -> &[ColumnIndex] {
         if self.has_default_distribution_key { &[] } else { self.distribution_columns() }
+    }
+
+    /// Returns whether the table's rows are on disk, so that reading them may have to wait.
+    #[inline]
+    pub fn is_cold(&self) -> bool {
+        self.engine == Engine::Vinyl
     }
 
     /// Returns whether every replica set stores a copy of the table.

@@ -76,6 +76,14 @@ impl Files {
                 outcome.map_err(|error| failed("make directory", dir, &error))?;
                 Ok(DiskOk::Done)
             }
+            DiskOp::ReadSealed { path, offset, len } => {
+                let (file, full_path) = (self.open_sealed(path)?, self.path(path)?);
+                read_at(&file, *offset, *len).map_err(|e| failed("read", full_path.display(), &e))
+            }
+            DiskOp::FreeSpace => match rustix::fs::statvfs(&self.root) {
+                Ok(space) => Ok(DiskOk::FreeSpace(space.f_bavail.saturating_mul(space.f_frsize))),
+                Err(error) => Err(failed("measure", self.root.display(), &error.into())),
+            },
             DiskOp::SyncDir { dir } => {
                 let path = self.path(dir)?;
                 let outcome =
@@ -125,21 +133,15 @@ impl Files {
 
     fn read(&self, id: FileId, offset: u64, len: u32) -> DiskResult {
         let open = self.open_file(id)?;
-        let file = &open.file;
         let failed = |error: io::Error| open.failed("read", &error);
-        let present = file.metadata().map_err(failed)?.len().saturating_sub(offset);
-        let mut buffer = vec![0; present.min(u64::from(len)) as usize];
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match file.read_at(&mut buffer[filled..], offset + filled as u64) {
-                Ok(0) => break,
-                Ok(bytes) => filled += bytes,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(failed(error)),
-            }
-        }
-        buffer.truncate(filled);
-        Ok(DiskOk::Read(Bytes::from(buffer)))
+        let present = open.file.metadata().map_err(failed)?.len().saturating_sub(offset);
+        read_at(&open.file, offset, present.min(u64::from(len)) as u32).map_err(failed)
+    }
+
+    /// Opens the existing file `path` for reading, without giving it an ID.
+    pub fn open_sealed(&self, path: &str) -> Result<File, DiskError> {
+        let full_path = self.path(path)?;
+        retry_on_fd_exhaustion(|| File::open(&full_path)).map_err(|e| failed("open", path, &e))
     }
 
     /// Reserves disk space for the first `reserve` bytes of the open file `id`, extends the file to
@@ -209,6 +211,21 @@ impl Files {
     }
 }
 
+/// Reads `len` bytes at `offset` of `file`, or fewer at its end.
+pub fn read_at(file: &File, offset: u64, len: u32) -> io::Result<DiskOk> {
+    let (mut buffer, mut filled) = (vec![0; len as usize], 0);
+    while filled < buffer.len() {
+        match file.read_at(&mut buffer[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(bytes) => filled += bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    buffer.truncate(filled);
+    Ok(DiskOk::Read(Bytes::from(buffer)))
+}
+
 fn not_open(file: FileId) -> DiskError {
     invalid_request(format!("{file:?} is not open"))
 }
@@ -217,7 +234,8 @@ fn invalid_request(message: String) -> DiskError {
     DiskError { kind: DiskErrorKind::Io, message }
 }
 
-fn failed(action: &str, name: impl std::fmt::Display, error: &io::Error) -> DiskError {
+/// Converts the `error` of the `action` on the file `name`.
+pub fn failed(action: &str, name: impl std::fmt::Display, error: &io::Error) -> DiskError {
     let kind = match error.kind() {
         io::ErrorKind::NotFound => DiskErrorKind::NotFound,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskErrorKind::NoSpace,

@@ -4,6 +4,7 @@
 mod data_dir;
 mod files;
 mod pool;
+mod sealed;
 mod thread;
 
 pub use data_dir::{DataDir, DataDirError};

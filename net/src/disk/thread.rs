@@ -22,15 +22,33 @@ use crate::wakeup::Doorbell;
 
 type Request = (OpId, DiskOp);
 
+/// The results that threads have produced and the reactor has not taken yet.
 #[derive(Debug)]
-struct Completions {
+pub struct Completions {
     results: Mutex<Vec<(OpId, DiskResult)>>,
     any: AtomicBool,
     doorbell: Arc<Doorbell>,
 }
 
 impl Completions {
-    fn report(&self, results: impl IntoIterator<Item = (OpId, DiskResult)>) {
+    pub fn new(doorbell: Arc<Doorbell>) -> Arc<Completions> {
+        Arc::new(Completions { results: Mutex::default(), any: AtomicBool::new(false), doorbell })
+    }
+
+    /// Returns whether there are results to take.
+    pub fn is_ready(&self) -> bool {
+        self.any.load(Ordering::Acquire)
+    }
+
+    /// Moves the results to `done`.
+    pub fn take(&self, done: &mut Vec<(OpId, DiskResult)>) {
+        if self.any.swap(false, Ordering::Acquire) {
+            done.append(&mut self.results.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    /// Adds `results` and wakes the reactor.
+    pub fn report(&self, results: impl IntoIterator<Item = (OpId, DiskResult)>) {
         self.results.lock().unwrap_or_else(PoisonError::into_inner).extend(results);
         self.any.store(true, Ordering::Release);
         self.doorbell.ring();
@@ -56,11 +74,7 @@ impl DiskThread {
         cores: Option<CpuAffinity>,
     ) -> io::Result<DiskThread> {
         let (requests, receiver) = channel();
-        let done = Arc::new(Completions {
-            results: Mutex::default(),
-            any: AtomicBool::new(false),
-            doorbell,
-        });
+        let done = Completions::new(doorbell);
         let files = Files::new(root);
         let reports = done.clone();
         let thread =
@@ -81,14 +95,11 @@ impl Disk for DiskThread {
     }
 
     fn has_completions(&self) -> bool {
-        self.done.any.load(Ordering::Acquire)
+        self.done.is_ready()
     }
 
     fn take_completions(&mut self, done: &mut Vec<(OpId, DiskResult)>) {
-        if self.done.any.swap(false, Ordering::Acquire) {
-            let mut results = self.done.results.lock().unwrap_or_else(PoisonError::into_inner);
-            done.append(&mut results);
-        }
+        self.done.take(done);
     }
 }
 

@@ -119,6 +119,9 @@ impl Resolver<'_> {
                 return validate(builder, name);
             }
             TableAlteration::SetDistribution(to) => self.set_distribution(builder, to)?,
+            TableAlteration::SetEngine(to) => {
+                builder.has_new_engine |= std::mem::replace(&mut table.engine, *to) != *to;
+            }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 self.set_table_owner(table, *owner)?;

@@ -22,7 +22,7 @@ impl Resolver<'_> {
         let before = (table.primary_key.clone(), table.distribution.clone());
         table.distribution = match request {
             DistributionRequest::Global => {
-                check_global(table.engine, table.unlogged)?;
+                check_global(table.unlogged)?;
                 include_in_primary_key(table, &[])?;
                 Distribution::Global
             }

@@ -199,7 +199,8 @@ pub struct CreateTableRequest {
     /// The sequences to create for `SERIAL` and identity columns.
     pub sequences: Vec<ColumnSequence>,
     pub distribution: DistributionRequest,
-    pub engine: Engine,
+    /// The engine that the statement names. If it names none, the session's default is filled in.
+    pub engine: Option<Engine>,
     pub unlogged: bool,
 }
 
@@ -221,7 +222,7 @@ impl CreateTableRequest {
             foreign_keys: Vec::new(),
             sequences: Vec::new(),
             distribution: DistributionRequest::Sharded { columns: Vec::new(), tier: None },
-            engine: Engine::Memtx,
+            engine: None,
             unlogged: false,
         }
     }
@@ -422,6 +423,7 @@ pub enum TableAlteration {
     OwnerTo(UserId),
     SetSchema(String),
     SetDistribution(DistributionRequest),
+    SetEngine(Engine),
 }
 
 impl AlterTableRequest {
@@ -788,6 +790,7 @@ wire_enum!(TableAlteration {
     30 = SetPopulated(is_populated),
     19 = AlterIdentity { column, identity, options },
     20 = SetDistribution(distribution),
+    40 = SetEngine(engine),
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },

@@ -164,7 +164,7 @@ impl Resolver<'_> {
             distribution,
             has_default_distribution_key: request.distribution.has_default_key(),
             global_indexes: Vec::new(),
-            engine: request.engine,
+            engine: request.engine.unwrap_or(Engine::Memtx),
             unlogged: request.unlogged,
             indexes: Vec::new(),
             constraints: Constraints::default(),
@@ -206,7 +206,7 @@ impl Resolver<'_> {
         check_positions(&request.primary_key, columns)?;
         let wanted = match &request.distribution {
             DistributionRequest::Global => {
-                check_global(request.engine, request.unlogged)?;
+                check_global(request.unlogged)?;
                 None
             }
             DistributionRequest::Sharded { columns: distribution_key, tier } => {
@@ -620,10 +620,7 @@ pub(super) fn check_key(positions: &[ColumnIndex], columns: &[ColumnDef]) -> Sql
 }
 
 /// Rejects the storage options that a global table cannot have.
-pub(super) fn check_global(engine: Engine, is_unlogged: bool) -> SqlResult<()> {
-    if engine == Engine::Vinyl {
-        return Err(SqlError::unsupported("a global table with the vinyl engine"));
-    }
+pub(super) fn check_global(is_unlogged: bool) -> SqlResult<()> {
     if is_unlogged {
         return Err(SqlError::unsupported("an unlogged global table"));
     }

@@ -91,6 +91,8 @@ pub(super) struct TableBuilder {
     pub needs_validation: bool,
     /// Whether the primary key or the distribution changes.
     pub has_new_key: bool,
+    /// Whether the rows move to another engine.
+    pub has_new_engine: bool,
     /// Whether a generated column was added, whose values must be computed for existing rows.
     pub has_new_generated_columns: bool,
     /// The changes to other relations that accompany the new definition of the altered table.
@@ -108,6 +110,7 @@ impl TableBuilder {
             converted: BTreeSet::new(),
             needs_validation: false,
             has_new_key: false,
+            has_new_engine: false,
             has_new_generated_columns: false,
             related_ops: Vec::new(),
             views: Vec::new(),
@@ -183,6 +186,7 @@ impl TableBuilder {
             matches!(values, ColumnValueSource::Computed(_) | ColumnValueSource::Sequence(_))
         };
         self.has_new_key
+            || self.has_new_engine
             || self.has_new_generated_columns
             || !self.dropped.is_empty()
             || !self.converted.is_empty()

@@ -264,3 +264,16 @@ pub fn skew_alerts(activity: &Activity, catalog: &Catalog) -> Vec<Alert> {
     };
     sharded.filter_map(alert).collect()
 }
+
+/// Returns the alerts about the disks of the instances that store cold tables.
+pub fn cold_storage_alerts(activity: &Activity) -> Vec<Alert> {
+    let low = activity.cold.values().filter(|cold| cold.is_disk_low).count();
+    let damaged = activity.cold.values().filter(|cold| cold.damaged_files > 0).count();
+    let conditions = [(low, "no disk space left for"), (damaged, "damaged files of")];
+    let alert = |(count, problem): (usize, &str)| {
+        let text =
+            format!("{count} instance(s) have {problem} cold tables; see basalt_stat_cold_storage");
+        (count > 0).then(|| Alert::new(AlertSeverity::Risk, text))
+    };
+    conditions.into_iter().filter_map(alert).collect()
+}

@@ -13,7 +13,7 @@ use basalt_base::histogram::{BOUNDS_US, Histogram};
 use basalt_base::{GroupId, SqlState};
 use basalt_runtime::memory::MemoryUse;
 
-use crate::activity::RoutingCounters;
+use crate::activity::{ColdStatistics, RoutingCounters};
 
 /// The metrics of one instance. Counters increase monotonically until the process restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,6 +54,7 @@ pub struct Metrics {
     pub wal_sync_time: Histogram,
     pub snapshots_written: u64,
     pub snapshots_unreadable: u64,
+    pub cold: ColdStatistics,
 
     pub messages_sent: u64,
     pub messages_received: u64,
@@ -100,6 +101,7 @@ pub struct GroupMetrics {
 pub struct TableMetrics {
     pub rows: u64,
     pub bytes: u64,
+    pub disk_bytes: u64,
 }
 
 /// The definition of a counter or gauge without labels: its type, name, help text and value
@@ -207,13 +209,51 @@ static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
     gauge("tables", "Tables in this replica set.", |m| m.tables.len() as u64),
 ];
 
+static COLD_METRICS: [UnlabeledMetric; 14] = [
+    gauge("cold_files", "Files of cold tables.", |m| m.cold.files),
+    gauge("cold_disk_bytes", "Size of the files of cold tables.", |m| m.cold.disk_bytes),
+    gauge("cold_disk_free_bytes", "Free disk space, if there are cold tables.", |m| {
+        m.cold.disk_free_bytes
+    }),
+    gauge("cold_disk_low", "1 if writes to cold tables are refused for lack of space.", |m| {
+        u64::from(m.cold.is_disk_low)
+    }),
+    gauge("cold_buffer_bytes", "Memory used by unflushed writes to cold tables.", |m| {
+        m.cold.buffer_bytes
+    }),
+    gauge("cold_cache_bytes", "Memory used by the block cache.", |m| m.cold.cache_bytes),
+    counter("cold_cache_hits_total", "Blocks that statements found in the cache.", |m| {
+        m.cold.cache_hits
+    }),
+    counter("cold_cache_misses_total", "Blocks that statements waited for.", |m| {
+        m.cold.cache_misses
+    }),
+    counter("cold_reads_total", "Read operations on the files of cold tables.", |m| m.cold.reads),
+    counter("cold_flushed_bytes_total", "Bytes written by flushes and index builds.", |m| {
+        m.cold.flushed_bytes
+    }),
+    counter("cold_compacted_bytes_total", "Bytes written by compaction.", |m| {
+        m.cold.compacted_bytes
+    }),
+    gauge("cold_compaction_debt_bytes", "Bytes that are waiting for compaction.", |m| {
+        m.cold.compaction_debt_bytes
+    }),
+    gauge("cold_damaged_files", "Files of cold tables with an unreadable block.", |m| {
+        m.cold.damaged_files
+    }),
+    counter("cold_repairs_total", "Times that damaged files were replaced.", |m| m.cold.repairs),
+];
+
 /// Renders the metrics page. The output is deterministic.
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
-    for metric in &UNLABELED_METRICS {
+    for metric in UNLABELED_METRICS.iter().chain(&COLD_METRICS) {
         header(&mut out, metric.name, metric.help, metric.kind);
         sample(&mut out, metric.name, "", (metric.value)(metrics));
     }
+    let (name, throttled) = ("cold_throttled_seconds_total", metrics.cold.throttled_ms * 1_000);
+    header(&mut out, name, "Time for which writes to cold tables were throttled.", "counter");
+    append(&mut out, format_args!("basalt_{name} {}\n", seconds(throttled)));
     header(&mut out, "errors_total", "Errors sent to clients, by SQLSTATE.", "counter");
     for (state, count) in &metrics.errors {
         sample(&mut out, "errors_total", &label("sqlstate", state.code()), *count);
@@ -327,9 +367,10 @@ fn groups(out: &mut String, groups: &BTreeMap<GroupId, GroupMetrics>) {
 }
 
 fn tables(out: &mut String, tables: &BTreeMap<String, TableMetrics>) {
-    let columns: [LabeledMetric<TableMetrics>; 2] = [
+    let columns: [LabeledMetric<TableMetrics>; 3] = [
         ("gauge", "table_rows", "Rows of the table on this instance.", |t| t.rows),
         ("gauge", "table_bytes", "Memory used by the table on this instance.", |t| t.bytes),
+        ("gauge", "table_disk_bytes", "Size of a cold table's files.", |t| t.disk_bytes),
     ];
     for (kind, name, help, value) in columns {
         header(out, name, help, kind);

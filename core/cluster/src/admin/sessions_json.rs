@@ -6,8 +6,8 @@
 use basalt_catalog::catalog::Catalog;
 use serde_json::{Value, json};
 
-use super::alerts::{Alert, session_alerts, skew_alerts};
-use crate::activity::{Activity, Backend, BackendState, LOAD_PERIOD, LoadSample};
+use super::alerts::{Alert, cold_storage_alerts, session_alerts, skew_alerts};
+use crate::activity::{Activity, Backend, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
 
 /// Age in seconds at which a session's transaction or statement counts as long-running.
 const LONG_RUNNING_SECONDS: u64 = 5;
@@ -54,10 +54,12 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
     sessions
 }
 
-/// Renders session counts, alerts, long-running sessions and per-instance load as one JSON
+/// Renders session counts, alerts, long-running sessions, load and cold storage as one JSON
 /// object. `now` is in microseconds since 2000-01-01 UTC.
 pub fn activity_json(activity: &Activity, catalog: &Catalog, now: i64) -> String {
-    let alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
+    let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
+    alerts.extend(cold_storage_alerts(activity));
+    let cold = activity.cold.iter().map(|(id, cold)| (id.0.to_string(), cold_storage(cold)));
     let active = activity.backends.iter().filter(|b| b.state == BackendState::Active).count();
     let loads = activity.loads.iter().map(|(id, loads)| (id.0.to_string(), load(loads)));
     json!({
@@ -67,8 +69,20 @@ pub fn activity_json(activity: &Activity, catalog: &Catalog, now: i64) -> String
         "long_running": long_running(activity, now).iter().map(session).collect::<Vec<_>>(),
         "load_seconds": LOAD_PERIOD.as_secs(),
         "load": loads.collect::<serde_json::Map<_, _>>(),
+        "cold": cold.collect::<serde_json::Map<_, _>>(),
     })
     .to_string()
+}
+
+fn cold_storage(cold: &ColdStatistics) -> Value {
+    json!({
+        "disk_bytes": cold.disk_bytes,
+        "disk_free_bytes": cold.disk_free_bytes,
+        "cache_bytes": cold.cache_bytes,
+        "cache_hit_ratio": cold.cache_hit_ratio(),
+        "compaction_debt_bytes": cold.compaction_debt_bytes,
+        "write_amplification": cold.write_amplification(),
+    })
 }
 
 fn session(session: &LongRunningSession) -> Value {

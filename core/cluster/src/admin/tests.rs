@@ -171,7 +171,7 @@ fn blocking_session_is_reported_without_query_text() {
     };
     assert_eq!(
         activity_json(&activity, &basalt_catalog::catalog::Catalog::default(), 61_000_000),
-        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}}}"#
+        r#"{"sessions":1,"active":0,"attention":[{"urgency":"risk","text":"session 10 has run for 61 s and blocks 1 other session(s); SELECT pg_terminate_backend(10) terminates it"}],"long_running":[{"pid":10,"state":"idle in transaction","seconds":61,"blocks":1}],"load_seconds":5,"load":{"1":{"statements":[50],"mean_us":[80],"p99_us":[200]}},"cold":{}}"#
     );
 }
 
@@ -191,7 +191,7 @@ fn metrics_are_prometheus_text() {
     let group =
         GroupMetrics { term: 3, committed_index: 9, applied_index: 9, ..Default::default() };
     metrics.groups.insert(GroupId(1), group);
-    metrics.tables.insert("od\"d".into(), TableMetrics { rows: 1, bytes: 100 });
+    metrics.tables.insert("od\"d".into(), TableMetrics { rows: 1, bytes: 100, disk_bytes: 0 });
     let text = render(&metrics);
     assert_eq!(text, include_str!("golden/metrics.txt"), "\n--- got ---\n{text}");
 }

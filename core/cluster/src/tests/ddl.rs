@@ -11,7 +11,7 @@ use basalt_catalog::ddl::{
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::Expr;
 use basalt_types::object_kind::ObjectKind;
-use basalt_types::schema::{ColumnDef, Engine, IndexMethod, TableDef};
+use basalt_types::schema::{ColumnDef, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
 
 use super::*;
@@ -288,7 +288,7 @@ fn invalid_requests_fail_with_expected_sqlstate() {
             "0A000",
             with(|r| {
                 r.distribution = DistributionRequest::Global;
-                r.engine = Engine::Vinyl;
+                r.unlogged = true;
             }),
         ),
         (

@@ -538,7 +538,7 @@ pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
         columns: table.columns.clone(),
         primary_key: if has_key { table.primary_key.clone() } else { Vec::new() },
         distribution: DistributionRequest::Global,
-        engine: table.engine,
+        engine: Some(table.engine),
         unlogged: table.unlogged,
         ..CreateTableRequest::new(table.schema.clone(), table.name.clone(), table.owner)
     }

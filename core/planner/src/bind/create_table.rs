@@ -18,7 +18,7 @@ use basalt_parser::{DdlStmt, DistributedClause, fold, object_name};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Engine, Identity, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
 use sqlparser::ast::{
     self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, IndexType, OnCommit,
     Statement,
@@ -61,7 +61,7 @@ impl Binder<'_> {
         check_column_count(create.columns.len())?;
         let mut table = CreateTableRequest {
             if_not_exists: create.if_not_exists,
-            engine: stmt.engine.unwrap_or(Engine::Memtx),
+            engine: stmt.engine,
             unlogged: create.unlogged,
             ..CreateTableRequest::new(schema, name.name, self.context.user)
         };
@@ -486,13 +486,10 @@ fn check_orderable(table: &CreateTableRequest) -> SqlResult<()> {
 }
 
 /// Checks that the distribution columns of a sharded table are all in its primary key, if it has
-/// one, and that a global table is neither unlogged nor stored by the vinyl engine.
+/// one, and that a global table is not unlogged.
 fn check_distribution(table: &CreateTableRequest) -> SqlResult<()> {
     let name = |at: ColumnIndex| table.columns[usize::from(at)].name.clone();
     let DistributionRequest::Sharded { columns, .. } = &table.distribution else {
-        if table.engine == Engine::Vinyl {
-            return Err(SqlError::unsupported("a global table with the vinyl engine"));
-        }
         if table.unlogged {
             return Err(SqlError::unsupported("an unlogged global table"));
         }

@@ -17,6 +17,9 @@ impl Binder<'_> {
             Definition::SetSchema { name, if_exists, to } => {
                 self.single_alteration(name, *if_exists, TableAlteration::SetSchema(to.clone()))
             }
+            Definition::SetAccessMethod { name, if_exists, engine } => {
+                self.single_alteration(name, *if_exists, TableAlteration::SetEngine(*engine))
+            }
             Definition::SetDistribution { name, if_exists, change } => {
                 self.alter_distribution(name, *if_exists, change)
             }

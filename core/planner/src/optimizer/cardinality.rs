@@ -31,6 +31,15 @@ pub const ROWS_PER_LOOKUP: f64 = 8.0;
 /// set.
 const ROWS_PER_REMOTE_LOOKUP: f64 = 1_000.0;
 
+/// The additional cost of a lookup in a cold table, which reads and decompresses a block of rows.
+const ROWS_PER_BLOCK_READ: f64 = 72.0;
+
+/// Returns the cost that the storage of `table` adds to a lookup, in units of sequentially scanned
+/// rows.
+pub fn block_read_cost(table: &TableDef) -> f64 {
+    if table.is_cold() { ROWS_PER_BLOCK_READ } else { 0.0 }
+}
+
 /// The assumed value of a LIMIT or OFFSET that is not a constant.
 const DEFAULT_LIMIT: f64 = 100.0;
 
@@ -119,7 +128,8 @@ impl CardinalityEstimator<'_> {
         let path = access_path::choose(table, &conditions);
         let distinct = |column| self.distinct_in(&scan.relation, column);
         let enforced = path.enforced.iter().map(|at| self.selectivity(&conditions[*at], &distinct));
-        let search_cost = path.lookup_cost().unwrap_or(0.0) * ROWS_PER_LOOKUP;
+        let search_cost =
+            path.lookup_cost().unwrap_or(0.0) * (ROWS_PER_LOOKUP + block_read_cost(table));
         search_cost + self.table_rows(table) * enforced.product::<f64>()
     }
 

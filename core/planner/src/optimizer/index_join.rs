@@ -15,7 +15,7 @@ use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan};
 use basalt_plan::{Logical, access_path, is_hashable};
 use basalt_types::SqlType;
 
-use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP};
+use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP, block_read_cost};
 
 /// The cost, in scanned rows, up to which lookups are preferred to a scan that is estimated to be
 /// even cheaper. Such an estimate rests on default selectivities, and can be far too low.
@@ -111,6 +111,7 @@ pub fn prefers_index_join(join: &Join, estimator: CardinalityEstimator<'_>) -> b
     // Lookups within one bucket need no more messages than a scan of that bucket.
     let is_local = access_path::is_in_one_bucket(table, &scan.conditions);
     let rows_per_lookup = if is_local { ROWS_PER_LOOKUP } else { estimator.rows_per_lookup() };
+    let rows_per_lookup = rows_per_lookup + block_read_cost(table);
     let (probe_cost, rows) =
         (estimator.rows(&join.left) * rows_per_lookup, estimator.table_rows(table));
     probe_cost < rows

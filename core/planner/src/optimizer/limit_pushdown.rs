@@ -21,7 +21,7 @@ use basalt_plan::logical::{AggregateCall, Join, JoinKind, LogicalAggregate, Scan
 use basalt_plan::physical::{Access, TOP_ROWS_MAX};
 use basalt_types::{Datum, KeyOrder, SqlType};
 
-use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP, limit_rows};
+use super::cardinality::{CardinalityEstimator, ROWS_PER_LOOKUP, block_read_cost, limit_rows};
 use super::index_join::{join_lookup_cost, to_index_join};
 
 /// Applies limit pushdown to each top-N, `min` and `max` in a plan. `params` is the next unused
@@ -140,7 +140,8 @@ impl<'a> TopNPushdown<'a> {
             Access::Index { range, .. } | Access::KeyRange { range, .. } => range.equal.len(),
             Access::Get { .. } => return None,
         };
-        if equal == 0 && (path != Access::Full || rows_read * ROWS_PER_LOOKUP >= rows) {
+        let lookup_cost = rows_read * (ROWS_PER_LOOKUP + block_read_cost(table));
+        if equal == 0 && (path != Access::Full || lookup_cost >= rows) {
             return None;
         }
         // Look for an index that provides the order and has at least as long an equality prefix as

@@ -147,8 +147,8 @@ static COMMON_SETTINGS: &[Setting] = &[
     row(
         "default_table_access_method",
         "heap",
-        SettingKind::Text,
-        "Not used: tables name their engine.",
+        SettingKind::Enum(&["heap", "memtx", "vinyl"]),
+        "Engine of new tables that do not name one.",
     ),
     row("default_tablespace", "", SettingKind::Text, "Not used: there are no tablespaces."),
     row(

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use basalt_base::LogIndex;
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Mono, WorkKind};
+use basalt_storage::Store;
 
-use super::{ShardReplica, UncommittedEntries};
+use super::{ShardReplica, ShardSnapshotState, UncommittedEntries};
 use crate::txn::ShardEntry;
 use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
 
@@ -14,6 +15,32 @@ impl ShardReplica {
     /// Queues committed entries, in log order, for [`ShardReplica::advance`] to apply.
     pub fn enqueue_committed(&mut self, entries: Vec<Entry>) {
         self.backlog.extend(entries);
+    }
+
+    /// Returns the index of the last entry that is applied or queued.
+    pub fn last_queued(&self) -> LogIndex {
+        self.backlog.back().map_or(self.applied, |entry| entry.index)
+    }
+
+    /// Replaces the state of this follower with a snapshot from the leader at `index`, which must be
+    /// queued but not applied. The entries up to it are skipped, apart from membership changes. Raft
+    /// is not involved, so the replica keeps its log and its vote.
+    pub fn skip_to(&mut self, store: Store, index: LogIndex, position: ShardSnapshotState) {
+        assert!(self.is_following() && index <= self.last_queued(), "cannot skip to {index}");
+        let later = self.backlog.split_off((index.0 - self.applied.0) as usize);
+        let mut term = self.applied_term;
+        for entry in std::mem::take(&mut self.backlog) {
+            let is_normal = entry.kind == EntryKind::Normal;
+            if !is_normal && let Err(error) = self.group.apply_change(&entry) {
+                tracing::warn!(%error, index = %entry.index, "rejected membership change");
+            }
+            self.receipts
+                .record(entry.index, ShardEntry::receipt(&entry.data).filter(|_| is_normal));
+            self.commit_waiters.applied(entry.index, entry.term);
+            term = entry.term;
+        }
+        self.restore(store, index, term, position);
+        self.backlog = later;
     }
 
     /// Returns whether the turn's budget ran out with entries left to apply, roll back or resolve.
@@ -70,6 +97,10 @@ impl ShardReplica {
     /// Applies the next committed entry. Returns `false` if there is none or it has to wait.
     fn apply_next(&mut self) -> bool {
         let Some(next) = self.backlog.front() else { return false };
+        if self.is_apply_paused && self.leader_term.is_none() {
+            basalt_runtime::sometimes!("cold: a follower pauses applying its log");
+            return false;
+        }
         let is_change = next.kind == EntryKind::Normal && ShardEntry::is_schema(&next.data);
         let starts_large_transaction =
             ShardEntry::is_intents(&next.data) && !self.store.has_intents();

@@ -153,12 +153,18 @@ impl LockCheck<'_> {
     }
 
     fn has_committed_change(&self) -> bool {
+        let mut used = self.open.table_versions.keys();
+        if used.any(|table| self.store.is_flushed_after(*table, self.open.snapshot_ts)) {
+            return true;
+        }
         let written = self.store.written_after(self.open.snapshot_ts, |table| self.is_used(table));
         let mut seen = BTreeSet::new();
         let mut rows = written.filter(|row| self.is_used(row.0) && seen.insert(*row));
         rows.any(|(table, bucket, key)| {
-            let newest = self.store.get(table, bucket, key, Timestamp::MAX);
-            self.is_affected(&(table, bucket, Key::new(key)), newest.and_then(|seen| seen.row))
+            let Ok(newest) = self.store.cached_row(table, bucket, key, Timestamp::MAX) else {
+                return true;
+            };
+            self.is_affected(&(table, bucket, Key::new(key)), newest.as_deref())
         })
     }
 
@@ -180,9 +186,10 @@ impl LockCheck<'_> {
     /// locked row, takes a locked unique value or references a removed key.
     fn is_affected(&self, key: &LockKey, new: Option<&[u8]>) -> bool {
         let (table, mode) = (key.0, self.locks.mode_held(key, self.id));
-        let old = self.store.get(table, key.1, key.2.as_slice(), self.open.snapshot_ts);
-        let old = old.and_then(|seen| seen.row);
-        if old == new {
+        let cached = self.store.cached_row(table, key.1, key.2.as_slice(), self.open.snapshot_ts);
+        // An uncached row counts as one that shares no key with `new`.
+        let old = cached.as_ref().ok().and_then(|row| row.as_deref());
+        if cached.is_ok() && old == new {
             return false;
         }
         let Some(new) = new else { return mode.is_some() };
@@ -190,8 +197,9 @@ impl LockCheck<'_> {
         let is_locked = |value: &Vec<u8>| {
             self.locks.mode_held(&(table, UNIQUE_VALUES, Key::new(value)), self.id).is_some()
         };
-        mode.is_some_and(|mode| mode > RowLock::KeyShare || keys.removes_referenced)
-            || keys.added.iter().any(is_locked)
+        mode.is_some_and(|mode| {
+            mode > RowLock::KeyShare || keys.removes_referenced || cached.is_err()
+        }) || keys.added.iter().any(is_locked)
             || self.references_removed_key(table, old, new)
     }
 

@@ -88,7 +88,7 @@ impl ReadSet {
 
     /// Returns whether a write invalidates a recorded existence check of `key`, by inserting or
     /// deleting the row relative to the snapshot `at`. `exists` returns whether the row exists
-    /// after the write.
+    /// after the write, if that is known.
     fn presence_changed(
         &self,
         store: &Store,
@@ -96,12 +96,13 @@ impl ReadSet {
         bucket: BucketId,
         key: &[u8],
         at: Timestamp,
-        exists: impl FnOnce() -> bool,
+        exists: impl FnOnce() -> Option<bool>,
     ) -> bool {
         if self.presences.is_empty() || !self.presences.contains(&(table, bucket, Key::new(key))) {
             return false;
         }
-        store.get(table, bucket, key, at).is_some_and(|seen| seen.row.is_some()) != exists()
+        let existed = store.cached_row(table, bucket, key, at).map(|row| row.is_some());
+        existed.is_err() || existed.ok() != exists()
     }
 
     /// Records a scan of one bucket, or of all buckets if `bucket` is `None`.
@@ -183,7 +184,7 @@ impl ReadSet {
     /// garbage collection.
     pub fn conflicts_with(&self, store: &Store, write: &RowWrite, at: Timestamp) -> bool {
         self.presence_changed(store, write.table, write.bucket, &write.key, at, || {
-            write.row.is_some()
+            Some(write.row.is_some())
         }) || self.table_ranges(write.table).any(|(source, ranges)| {
             let (row, new) = ((write.bucket, &write.key[..]), write.row.as_deref());
             let enters_range = || {
@@ -210,12 +211,16 @@ impl ReadSet {
     /// reads. Conservatively returns `false` if there are too many writes to check. The caller must
     /// have kept that snapshot pinned against garbage collection.
     pub fn is_valid_since(&self, store: &Store, at: Timestamp) -> bool {
+        if store.has_cold_tables() && self.tables().any(|table| store.is_flushed_after(table, at)) {
+            basalt_runtime::sometimes!("cold: reads are invalid because a flush has passed them");
+            return false;
+        }
         let mut written = store.written_after(at, |table| self.has_read(table));
         // Each comparison covers all of a row's versions, so a frequently updated row needs only one.
         let mut unchanged = BTreeSet::new();
         let has_conflict = written.by_ref().take(WRITES_MAX).any(|(table, bucket, key)| {
             let exists = || {
-                store.get(table, bucket, key, Timestamp::MAX).is_some_and(|seen| seen.row.is_some())
+                store.cached_row(table, bucket, key, Timestamp::MAX).map(|row| row.is_some()).ok()
             };
             let row = (bucket, key);
             self.presence_changed(store, table, bucket, key, at, exists)
@@ -228,6 +233,17 @@ impl ReadSet {
                 })
         });
         !has_conflict && written.next().is_none()
+    }
+
+    /// Returns the tables that were read. A table can occur more than once.
+    fn tables(&self) -> impl Iterator<Item = TableId> {
+        let first_after = |table: u32| {
+            let found = self.presences.range((TableId(table), BucketId(0), Key::new(&[]))..).next();
+            found.map(|(table, ..)| *table)
+        };
+        let checked =
+            std::iter::successors(first_after(0), move |last| first_after(last.0.checked_add(1)?));
+        self.ranges.keys().map(|source| source.table).chain(checked)
     }
 
     /// Returns the ranges read from `table`, for the primary key and for each index.
@@ -245,7 +261,15 @@ impl ReadSource {
     fn covers(self, ranges: &RangeSet, store: &Store, row: RowLocation<'_>, at: Timestamp) -> bool {
         let (bucket, key) = row;
         let Some(index) = self.index else { return ranges.contains(key) };
+        // The version at the snapshot may be on disk.
+        let was_in_range = || {
+            store.cached_row(self.table, bucket, key, at).map_or(true, |row| {
+                let listed = row.and_then(|row| store.index_key(self.table, index, &row, key));
+                listed.is_some_and(|key| ranges.contains(&key))
+            })
+        };
         store.index_keys_since(self.table, index, bucket, key, at).any(|key| ranges.contains(&key))
+            || store.is_cold(self.table) && was_in_range()
     }
 
     /// Returns whether one of the `versions` of `row` differs from the version at the snapshot `at`
@@ -263,7 +287,8 @@ impl ReadSource {
         if self.columns == ColumnSet::ALL {
             return true;
         }
-        let read = store.get(self.table, row.0, row.1, at).and_then(|seen| seen.row);
+        let Ok(read) = store.cached_row(self.table, row.0, row.1, at) else { return true };
+        let read = read.as_deref();
         let is_used = |column| self.columns.contains(column);
         let is_changed = versions.any(|new| store.rows_differ(self.table, [read, new], is_used));
         if !is_changed {

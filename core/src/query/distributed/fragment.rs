@@ -6,7 +6,7 @@
 //! its own rows in streams. A DML fragment only computes its writes, which the leader then holds for
 //! the coordinator's next request.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::task::Poll;
 
 use basalt_base::{
@@ -14,7 +14,7 @@ use basalt_base::{
     TransactionProgress, UserId,
 };
 use basalt_exec::motion::{BlockSource, MotionSender, MotionSink};
-use basalt_exec::{ExecOutcome, Execution, Slice, is_deferrable_error};
+use basalt_exec::{ExecOutcome, Execution, Reader, Slice, is_deferrable_error};
 use basalt_expr::{EvalContext, SessionValues};
 use basalt_parser::SetScope;
 use basalt_plan::fragment::Fragment;
@@ -32,7 +32,9 @@ use basalt_types::lock_tag::TableLockMode;
 use bytes::Bytes;
 
 use super::held_writes::HeldWrites;
+use super::waiting_reader::{StoreAccess, WaitingReader};
 use crate::follower::read_index::wait_for_writer;
+use crate::query::fiber::FiberHost;
 use crate::rpc::message::{ResponseKind, WaitingSession};
 use crate::rpc::stream_reader::StreamReader;
 use crate::rpc::streams::{BATCH_BYTES_MAX, Lifetime};
@@ -91,6 +93,7 @@ struct FragmentSnapshot {
     table_versions: Vec<(TableId, Option<u64>)>,
     /// The bucket ownership change count when the fragment started.
     ownership_changes: u64,
+    has_cold_tables: bool,
 }
 
 /// The rows of one input, or the error of the stage that was to produce them.
@@ -98,16 +101,9 @@ type OpenInput = SqlResult<Box<dyn BlockSource>>;
 
 /// The state of a running fragment, apart from its operators.
 struct RunningFragment<'a> {
-    fragment: &'a Fragment,
-    snapshot: &'a FragmentSnapshot,
+    rows: FragmentRows<'a>,
     session: SessionValues,
-    /// The inputs that the operators have not taken yet.
-    inputs: RefCell<Vec<Option<OpenInput>>>,
     sender: MotionSender,
-    reads: RefCell<ReadSet>,
-    /// The highest log index of any row version that was read.
-    observed: LogIndex,
-    conflicting_row: Option<LockKey>,
 }
 
 /// A fragment that has run to its end, or to an error that the rows have caused.
@@ -184,22 +180,21 @@ impl FragmentRunner<'_> {
             (instance.borrow().statement_memory(), instance.borrow().spool_space());
         let mut execution = Execution::of_fragment(fragment, memory, request.is_instrumented)?;
         let inputs = request.inputs.iter().map(|input| Some(self.open(input))).collect();
+        let (inputs, (reads, observed, conflicting_row)) =
+            (RefCell::new(inputs), Default::default());
         let mut running = RunningFragment {
-            fragment,
-            snapshot,
+            rows: FragmentRows { fragment, snapshot, inputs, reads, observed, conflicting_row },
             session: session_with(&request.settings)?,
-            inputs: RefCell::new(inputs),
             sender: MotionSender::new(&fragment.output, request.receivers.clone().into(), &space),
-            reads: RefCell::default(),
-            observed: LogIndex(0),
-            conflicting_row: None,
         };
         let result = self.run_slices(&mut running, &mut execution).await;
         let mut response = FragmentResponse { nodes: execution.node_stats(), ..Default::default() };
         while execution.free(FREED_ROWS_PER_TURN) {
             next_turn(instance).await;
         }
-        let RunningFragment { mut sender, reads, observed, conflicting_row, .. } = running;
+        let RunningFragment { mut sender, rows, .. } = running;
+        let (reads, observed, conflicting_row) =
+            (rows.reads, rows.observed.get(), rows.conflicting_row.take());
         let outcome = match result {
             Ok(outcome) => sender.finish().map(|()| Some(outcome))?,
             // Such an error tells the client about the rows, so their reads must be validated.
@@ -232,7 +227,8 @@ impl FragmentRunner<'_> {
         let slice_rows = instance.borrow().config.limits.slice_rows;
         loop {
             self.interrupt.check()?;
-            let advanced = running.advance(&instance.borrow(), execution, &Slice::new(slice_rows));
+            let host = FiberHost { instance, interrupt: self.interrupt, hooks: None };
+            let advanced = running.advance(host, execution, &Slice::new(slice_rows)).await?;
             if let Poll::Ready(result) = advanced {
                 return result;
             }
@@ -261,15 +257,21 @@ fn session_with(settings: &[(String, String)]) -> SqlResult<SessionValues> {
     Ok(session_values(&"".into(), 0, known.text_style()))
 }
 
-impl RunningFragment<'_> {
-    /// Runs one time slice.
-    fn advance(
-        &mut self,
-        state: &State,
-        execution: &mut Execution<'_>,
-        slice: &Slice,
-    ) -> Poll<SqlResult<ExecOutcome>> {
-        let RunningFragment { fragment, snapshot, session, inputs, sender, reads, .. } = self;
+/// The rows that a running fragment reads, and the record of its reads.
+struct FragmentRows<'a> {
+    fragment: &'a Fragment,
+    snapshot: &'a FragmentSnapshot,
+    /// The inputs that the operators have not taken yet.
+    inputs: RefCell<Vec<Option<OpenInput>>>,
+    reads: RefCell<ReadSet>,
+    /// The highest log index of any row version that was read.
+    observed: Cell<LogIndex>,
+    conflicting_row: RefCell<Option<LockKey>>,
+}
+
+impl StoreAccess for FragmentRows<'_> {
+    fn with_reader(&self, state: &State, read: &mut dyn FnMut(&StoreReader<'_>)) -> SqlResult<()> {
+        let FragmentRows { fragment, snapshot, inputs, reads, .. } = self;
         let shard = state.checked_shard(snapshot)?;
         let ring = &state.ring.as_ref().ok_or_else(transaction_lost)?.state;
         let writes =
@@ -283,24 +285,53 @@ impl RunningFragment<'_> {
             .with_coverage(BucketCoverage::Owned)
             .with_columns(&fragment.statement.access.columns_read)
             .with_inputs(&take_input);
-        let eval = EvalContext {
-            params: &fragment.bindings.params,
-            param_failures: &fragment.bindings.failures,
-            transaction_time: fragment.bindings.transaction_time,
-            statement_time: fragment.bindings.statement_time,
-            session,
-            rng: &state.query.resources.rng,
-            catalog: None,
-            budget: slice.work(),
-            regex_cache: &Default::default(),
-            case_operand: None,
+        read(&reader);
+        self.observed.set(self.observed.get().max(reader.observed()));
+        if let Some(row) = reader.take_conflict() {
+            self.conflicting_row.replace(Some(row));
+        }
+        Ok(())
+    }
+}
+
+impl RunningFragment<'_> {
+    /// Runs one time slice, on a fiber if the fragment may have to wait for the disk.
+    async fn advance(
+        &mut self,
+        host: FiberHost<'_>,
+        execution: &mut Execution<'_>,
+        slice: &Slice,
+    ) -> SqlResult<Poll<SqlResult<ExecOutcome>>> {
+        let RunningFragment { rows, session, sender } = self;
+        let rng = host.instance.borrow().query.resources.rng.clone();
+        let fragment = rows.fragment;
+        let mut advanced = Poll::Pending;
+        let mut advance = |reader: &dyn Reader| {
+            let eval = EvalContext {
+                params: &fragment.bindings.params,
+                param_failures: &fragment.bindings.failures,
+                transaction_time: fragment.bindings.transaction_time,
+                statement_time: fragment.bindings.statement_time,
+                session,
+                rng: &rng,
+                catalog: None,
+                budget: slice.work(),
+                regex_cache: &Default::default(),
+                case_operand: None,
+            };
+            let mut sink = MotionSink { sender, kind: &fragment.output, eval };
+            advanced = execution.advance(reader, eval, slice, &mut sink);
         };
-        let mut sink = MotionSink { sender, kind: &fragment.output, eval };
-        let advanced = execution.advance(&reader, eval, slice, &mut sink);
-        state.charge_slice(slice);
-        self.observed = self.observed.max(reader.observed());
-        self.conflicting_row = reader.take_conflict();
-        advanced
+        rows.conflicting_row.take();
+        if rows.snapshot.has_cold_tables {
+            host.run(|fiber| advance(&WaitingReader { fiber, store: &*rows })).await?;
+            // The operators may have discarded the error of a read.
+            host.instance.borrow().checked_shard(rows.snapshot)?;
+        } else {
+            rows.with_reader(&host.instance.borrow(), &mut |reader| advance(reader))?;
+        }
+        host.instance.borrow().charge_slice(slice);
+        Ok(advanced)
     }
 }
 
@@ -334,6 +365,7 @@ impl State {
             _buckets: self.transactions.hold_buckets(progress.id, self.now.mono),
             term: shard.leader_term(),
             ownership_changes: shard.ledger.changes(),
+            has_cold_tables: tables.iter().any(|table| table.is_cold()),
         };
         Ok((fragment, snapshot))
     }

@@ -44,7 +44,7 @@ impl State {
         let copies = self.bucket_map.global_copies();
         // Buckets are spread evenly, so the local replica is a sample of each sharded table.
         let table_bytes = |table: &TableDef| {
-            let local = self.shard.as_ref().map_or(0, |shard| shard.store.table_bytes(table.id));
+            let local = self.shard.as_ref().map_or(0, |shard| shard.store.table_size(table.id));
             if table.is_global() { local } else { local.saturating_mul(groups.len() as u64) }
         };
         prepared.distributed(ClusterLayout {

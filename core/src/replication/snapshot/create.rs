@@ -10,7 +10,6 @@ use basalt_shard::ShardSnapshotState;
 use basalt_storage::snapshot::{
     self, ScanStep, SliceLimits, SnapshotError, SnapshotMeta, SnapshotScan, SnapshotWriter,
 };
-use basalt_types::schema::TableRef;
 
 use super::file::encode_position;
 use super::progress;
@@ -41,6 +40,15 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
         let Some(begun) = state.begin_snapshot(group) else { return Ok(()) };
         begun
     };
+    let (space, cold_files) = {
+        let state = instance.borrow();
+        let shard = state.shard.as_ref().filter(|_| group != GroupId::RING);
+        let files = shard.map(|shard| shard.store.cold_files().cloned().collect::<Vec<_>>());
+        (state.cold.space.clone(), files)
+    };
+    if cold_files.as_ref().is_some_and(|files| !files.is_empty()) {
+        space.sync_directory().await?;
+    }
     let written = match SnapshotWriter::create(disk.clone(), &meta).await {
         Ok(mut writer) => match write_chunks(instance, &mut writer, &mut scan).await {
             Ok(true) => Ok(Some(writer)),
@@ -58,6 +66,9 @@ async fn write_snapshot(instance: &InstanceHandle, group: GroupId) -> Result<(),
     }
     let Some(writer) = written? else { return Ok(()) };
     writer.finish().await?;
+    if let Some(files) = cold_files {
+        instance.borrow_mut().retain_snapshot_files(position.index, files);
+    }
     instance.borrow_mut().register_snapshot(group, position);
     if let Err(damage) = remove_obsolete_files(instance, group).await {
         tracing::warn!(%group, %damage, "could not remove obsolete snapshot files");
@@ -128,10 +139,12 @@ async fn remove_obsolete_files(
         let state = instance.borrow();
         (state.disk.clone(), state.snapshots_needed(group))
     };
-    match needed {
-        Some(needed) => snapshot::file::clean(&disk, group, &needed).await,
-        None => Ok(()),
+    let Some(needed) = needed else { return Ok(()) };
+    snapshot::file::clean(&disk, group, &needed).await?;
+    if group != GroupId::RING {
+        instance.borrow_mut().cold.snapshot_files.retain(|index, _| needed.contains(index));
     }
+    Ok(())
 }
 
 /// Removes a group's obsolete snapshot files without creating a snapshot, for example after a
@@ -169,8 +182,8 @@ impl State {
             ledger,
             drafts: shard.drafts().clone(),
         };
-        let tables: Vec<TableRef> = shard.store.tables().cloned().collect();
-        let state = encode_position(&position, &tables);
+        self.cold.round_before_snapshot = None;
+        let state = encode_position(&position, &shard.store);
         let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };
         let scan = shard.begin_snapshot(&meta);
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))
@@ -198,7 +211,7 @@ impl State {
 
     /// Registers a durable snapshot: marks it in the WAL, compacts the in-memory log, and makes the
     /// previous snapshot the fallback.
-    fn register_snapshot(&mut self, group: GroupId, position: raft::SnapshotMeta) {
+    pub fn register_snapshot(&mut self, group: GroupId, position: raft::SnapshotMeta) {
         self.replication.snapshots.failures.remove(&group);
         let Some(member) = self.group(group) else { return };
         if position.index <= member.node().snapshot().index {

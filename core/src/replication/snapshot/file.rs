@@ -3,19 +3,21 @@
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, LogIndex, Timestamp, Wire};
 use basalt_cluster::RingState;
-use basalt_runtime::WorkMeter;
 use basalt_shard::ShardSnapshotState;
 use basalt_storage::snapshot::{SnapshotError, SnapshotLoad, SnapshotMeta, SnapshotReader};
 use basalt_storage::{DiskHandle, Store};
 use basalt_types::schema::{TableDef, TableRef};
 use bytes::Bytes;
 
-use crate::state::InstanceHandle;
+use crate::cold::state::Files;
+use crate::state::{InstanceHandle, State};
 use crate::wait::next_turn;
 
 /// The size of one read from a snapshot file during recovery, in bytes. It is large because there
 /// is no competing disk I/O.
 const READ_BYTES: usize = 4 << 20;
+/// The size of one read if only the first chunk is needed.
+const META_READ_BYTES: usize = 64 << 10;
 
 /// Loads the ring's snapshot at `index`, which a mark in the WAL refers to.
 pub async fn load_ring(disk: &DiskHandle, index: LogIndex) -> Result<RingState, SnapshotError> {
@@ -49,7 +51,17 @@ async fn read_shard(
     reader: &mut SnapshotReader,
 ) -> Result<(Store, ShardSnapshotState), SnapshotError> {
     let first = first_chunk(reader).await?;
-    let (mut load, mut store, position) = begin_load(&first, &instance.borrow().work)?;
+    let (mut load, mut store, position) = begin_load(&first, &instance.borrow())?;
+    let files: Files = store.cold_files().cloned().collect();
+    if !files.is_empty() {
+        let space = instance.borrow().cold.space.clone();
+        space.find_present_files().await?;
+        if let Some(missing) = files.iter().find(|file| !file.is_present()) {
+            let path = missing.name().path();
+            return Err(SnapshotError::Corrupt(format!("the file {path} is missing")));
+        }
+    }
+    instance.borrow_mut().retain_snapshot_files(load.meta().index, files);
     while let Some(chunk) = reader.next_chunk().await? {
         load.chunk(&mut store, &chunk)?;
         next_turn(instance).await;
@@ -59,6 +71,20 @@ async fn read_shard(
     }
     load.finish(&mut store);
     Ok((store, position))
+}
+
+/// Returns the cold files that the snapshot of the replica set `group` at `index` refers to.
+pub async fn read_cold_files(
+    instance: &InstanceHandle,
+    group: GroupId,
+    index: LogIndex,
+) -> Result<Files, SnapshotError> {
+    let disk = instance.borrow().disk.clone();
+    let mut reader = SnapshotReader::open(disk, group, index, META_READ_BYTES).await?;
+    let first = first_chunk(&mut reader).await;
+    reader.close().await?;
+    let (_, store, _) = begin_load(&first?, &instance.borrow())?;
+    Ok(store.cold_files().cloned().collect())
 }
 
 /// Builds one time slice's worth of index entries for the rows that `load` has read from a snapshot
@@ -79,38 +105,41 @@ async fn first_chunk(reader: &mut SnapshotReader) -> Result<Bytes, SnapshotError
     }
 }
 
+/// Decodes a shard snapshot's `first` chunk. Returns the load that accepts the other chunks, a store
+/// with the snapshot's tables and cold files but no rows in memory, and the rest of the shard's state.
 pub fn begin_load(
     first: &Bytes,
-    work: &WorkMeter,
+    state: &State,
 ) -> Result<(SnapshotLoad, Store, ShardSnapshotState), SnapshotError> {
     let load = SnapshotLoad::start(first)?;
-    let (position, tables) = decode_position(load.meta().state.clone())?;
-    let mut store = Store::with_work(work);
-    for table in tables {
-        store.create_table(table);
-    }
+    let (position, store) = decode_position(load.meta().state.clone(), state)?;
     Ok((load, store, position))
 }
 
-/// Encodes a shard's state other than its rows: the timestamp, schema version, table definitions,
-/// ledger and drafts.
-pub fn encode_position(position: &ShardSnapshotState, tables: &[TableRef]) -> Bytes {
+/// Encodes a shard's state other than its rows in memory: the timestamp, schema version, table
+/// definitions, ledger, drafts and the manifests of cold tables.
+pub fn encode_position(position: &ShardSnapshotState, store: &Store) -> Bytes {
     let mut w = Writer::new();
     w.u64(position.applied_at.0);
     w.varint(position.schema.0);
-    w.list(tables, |w, table| table.write(w));
+    w.list(&store.tables().collect::<Vec<_>>(), |w, table| table.write(w));
     position.ledger.write(&mut w);
     position.drafts.write(&mut w);
+    store.write_cold_manifests(&mut w);
     w.into_bytes()
 }
 
-fn decode_position(bytes: Bytes) -> CodecResult<(ShardSnapshotState, Vec<TableRef>)> {
+fn decode_position(bytes: Bytes, state: &State) -> CodecResult<(ShardSnapshotState, Store)> {
     let mut r = Reader::new(bytes, "shard snapshot");
     let applied_at = Timestamp(r.u64()?);
     let schema = CatalogVersion(r.varint()?);
-    let tables = r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))?;
+    let mut store = Store::with_cold_tables(&state.work);
+    for table in r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))? {
+        store.create_table(table);
+    }
     let ledger = Wire::read(&mut r)?;
     let drafts = Wire::read(&mut r)?;
+    store.read_cold_manifests(&mut r, &state.cold.space)?;
     r.finish()?;
-    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts }, tables))
+    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts }, store))
 }

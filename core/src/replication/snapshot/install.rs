@@ -4,6 +4,7 @@
 //! Raft ignores messages from earlier terms, so a fetch is abandoned as soon as a later term is
 //! known.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
@@ -16,6 +17,7 @@ use bytes::Bytes;
 
 use super::file::{begin_load, build_indexes_slice};
 use super::state::{SnapshotFetch, StagedSnapshot};
+use crate::cold::transfer::FileSource;
 use crate::rpc::message::{Body, SnapshotChunk, SnapshotPull};
 use crate::state::{InstanceHandle, State};
 use crate::wait;
@@ -76,7 +78,9 @@ pub fn on_snapshot_offer(
     });
 }
 
-async fn fetch(
+/// Fetches the snapshot of `group` at `index` from the leader at `from`, and makes it durable. The
+/// fetch must be registered in `SnapshotState::fetching`.
+pub async fn fetch(
     instance: &InstanceHandle,
     group: GroupId,
     index: LogIndex,
@@ -101,7 +105,13 @@ async fn fetch(
         Err(damage) => return writer.abandon().await.and(Err(damage)),
     };
     match writer.finish().await {
-        Ok(()) => Ok(staged),
+        Ok(()) => {
+            if let StagedSnapshot::Shard(fetched) = &staged {
+                let files = fetched.0.cold_files().cloned().collect();
+                instance.borrow_mut().retain_snapshot_files(index, files);
+            }
+            Ok(staged)
+        }
         Err(damage) => {
             instance.borrow_mut().free_staged(staged);
             Err(damage)
@@ -123,9 +133,9 @@ async fn fetch_rest(
         }
         return Ok(StagedSnapshot::Ring(Box::new(RingState::decode_snapshot(meta.state.clone())?)));
     }
-    let (mut load, mut store, position) = begin_load(first, &instance.borrow().work)?;
+    let (mut load, mut store, position) = begin_load(first, &instance.borrow())?;
     let fetched = match fetch_rows(instance, writer, meta, &mut load, &mut store, from).await {
-        Ok(end) => fill_indexes(instance, &mut load, &mut store, end, from).await,
+        Ok(end) => complete(instance, &mut load, &mut store, end, from).await,
         Err(damage) => Err(damage),
     };
     if fetched.is_ok() {
@@ -162,29 +172,39 @@ async fn fetch_rows(
     Ok(SnapshotPull { group, index, chunk, count: 0 })
 }
 
-/// Builds the indexes of the rows that `load` has read into `store`. This can take long, so it
-/// periodically sends `end`, a request for zero chunks, to the leader at `from` as a keepalive.
-/// Each has a higher chunk number, because the leader would otherwise consider the transfer
-/// stalled.
-async fn fill_indexes(
+/// Fetches the files of the cold tables in `store`, and builds the indexes of the rows that `load` has
+/// read into it. This can take long, so it periodically sends `end`, a request for zero chunks, to the
+/// leader at `from` as a keepalive. Each has a higher chunk number, because the leader would otherwise
+/// consider the transfer stalled.
+async fn complete(
     instance: &InstanceHandle,
     load: &mut SnapshotLoad,
     store: &mut Store,
-    mut end: SnapshotPull,
+    end: SnapshotPull,
     from: &PeerAddr,
 ) -> Result<(), SnapshotError> {
-    let mut last_pull_at = instance.borrow().now.mono;
-    while !build_indexes_slice(instance, load, store) {
-        {
-            let state = &mut *instance.borrow_mut();
-            state.check_fetch_current(end.group)?;
-            let now = state.now.mono;
-            if now.since(last_pull_at) >= CHUNK_TIMEOUT {
-                last_pull_at = now;
-                end.chunk = end.chunk.saturating_add(1);
-                state.send(from.clone(), Lane::Bulk, Body::SnapshotPull(end));
-            }
+    let (chunk, last_pull_at) = (Cell::new(end.chunk), Cell::new(instance.borrow().now.mono));
+    let keep_alive = || {
+        let state = &mut *instance.borrow_mut();
+        state.check_fetch_current(end.group)?;
+        if state.now.mono.since(last_pull_at.get()) >= CHUNK_TIMEOUT {
+            last_pull_at.set(state.now.mono);
+            chunk.set(chunk.get().saturating_add(1));
+            let pull = SnapshotPull { chunk: chunk.get(), ..end };
+            state.send(from.clone(), Lane::Bulk, Body::SnapshotPull(pull));
         }
+        Ok(())
+    };
+    let files: Vec<_> = store.cold_files().cloned().collect();
+    if !files.is_empty() {
+        let leader = instance.borrow().instance_at(from);
+        let leader =
+            leader.ok_or_else(|| SnapshotError::Corrupt("its sender is unknown".into()))?;
+        let source = FileSource { instance, leader, group: end.group, keep_alive: &keep_alive };
+        source.fetch(end.index, files).await?;
+    }
+    while !build_indexes_slice(instance, load, store) {
+        keep_alive()?;
         wait::next_turn(instance).await;
     }
     Ok(())

@@ -13,7 +13,8 @@
 //! Integers in a payload are varints, and byte strings have a varint length prefix:
 //!
 //! - Meta: the group, index, term and timestamp, then the group's non-row state as a byte string.
-//! - Rows: for each row, the table, bucket, key, timestamp, log index and row.
+//! - Rows: for each row, the table, bucket, key, timestamp, log index and row. In a cold table, an
+//!   empty row is a deletion.
 //! - Intents: for each intent, the log index and the encoded write.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};

@@ -64,9 +64,11 @@ impl SnapshotLoad {
         }
         let (mut r, mut rows) = (Reader::new(payload, "snapshot chunk"), Vec::new());
         while r.remaining() > 0 {
-            rows.push(read_row(&mut r)?);
+            let (as_of, mut write) = read_row(&mut r)?;
+            write.row.take_if(|row| row.is_empty() && store.is_cold(write.table));
+            rows.push((as_of, write));
         }
-        self.check_order(&rows)?;
+        self.check_order(store, &rows)?;
         for rows in rows.chunk_by(|(_, a), (_, b)| (a.table, a.bucket) == (b.table, b.bucket)) {
             let (table, bucket) = (rows[0].1.table, rows[0].1.bucket);
             let versions: Vec<(&[u8], VersionRef<'_>)> = rows.iter().map(version).collect();
@@ -96,13 +98,18 @@ impl SnapshotLoad {
     }
 
     /// Verifies that rows are in strictly ascending table, bucket and key order, as a scan emits
-    /// them.
-    fn check_order(&mut self, rows: &[(AsOf, RowWrite)]) -> Result<(), SnapshotError> {
+    /// them, with the cold tables of `store` first.
+    fn check_order(
+        &mut self,
+        store: &Store,
+        rows: &[(AsOf, RowWrite)],
+    ) -> Result<(), SnapshotError> {
         let mut last =
             self.last.as_ref().map(|(table, bucket, key)| (*table, *bucket, key.as_slice()));
         for (_, RowWrite { table, bucket, key, .. }) in rows {
             let position = Some((*table, *bucket, &key[..]));
-            if position <= last {
+            let rank = |at: (TableId, _, _)| (!store.is_cold(at.0), at);
+            if position.map(rank) <= last.map(rank) {
                 let reason = format!("rows of table {table} are out of order");
                 return Err(SnapshotError::Corrupt(reason));
             }

@@ -4,6 +4,9 @@
 //! continues to be applied. The store retains the rows of tables that are dropped or truncated and
 //! of buckets that are migrated in the meantime. The scan also follows rows that are moved to
 //! another table by a rewrite.
+//!
+//! A cold table contributes only the writes that are not in its files as of the start of the scan.
+//! Cold tables come first, because their flushed rows cannot be evicted until they have been read.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -63,6 +66,8 @@ pub struct SnapshotScan {
     dropped: Rc<RefCell<DroppedBuckets>>,
     /// The tables that are not completely scanned yet.
     tables: VecDeque<TableStorage>,
+    /// The guard that keeps rows in the write buffers, while a cold table is left.
+    eviction_block: Option<Rc<()>>,
     /// The last key examined in the first of `tables`.
     after: Option<(BucketId, Key)>,
     /// The log index of the first intent in the snapshot, and the number of intents emitted so far.
@@ -84,9 +89,19 @@ impl SnapshotScan {
         let at = meta.as_of();
         let gc_pin = store.pin_tables(at);
         let dropped = store.retain_dropped_buckets();
-        let tables = store.table_storages().collect();
+        let tables = store.table_storages().sorted_by_key(|rows| rows.flushed.is_none()).collect();
+        let eviction_block = store.has_cold_tables().then(|| store.block_eviction());
         let intents = store.first_undecided_intent().map(|first| (first, 0));
-        SnapshotScan { at, gc_pin, dropped, tables, after: None, intents, number: 1 }
+        SnapshotScan {
+            at,
+            gc_pin,
+            dropped,
+            tables,
+            eviction_block,
+            after: None,
+            intents,
+            number: 1,
+        }
     }
 
     /// Returns whether the scan was started on `store`, which is false after a snapshot from the
@@ -124,7 +139,7 @@ impl SnapshotScan {
             let retained = dropped.keys_of(rows.storage_id, from);
             let keys =
                 retained.merge_by(store.keys_of(*rows, from), |a, b| (a.0, a.1) <= (b.0, b.1));
-            keys.map(|(bucket, key, chain)| (rows.table, bucket, key, chain))
+            keys.map(|(bucket, key, chain)| (*rows, bucket, key, chain))
         });
         let keys = keys.inspect(|_| store.work().add(WorkKind::Snapshot, 1));
         slice(self.at, keys, limits, self.number)
@@ -137,6 +152,7 @@ impl SnapshotScan {
         while let Some(rows) = self.tables.front() {
             if rows.table == table {
                 dropped.release_below(rows.storage_id, bucket);
+                self.eviction_block.take_if(|_| rows.flushed.is_none());
                 break;
             }
             dropped.release(rows.storage_id);
@@ -171,18 +187,24 @@ impl SnapshotScan {
 /// last key examined (`None` if `keys` was empty).
 fn slice<'a>(
     at: AsOf,
-    keys: impl Iterator<Item = (TableId, BucketId, KeyRef<'a>, VersionChain<'a>)>,
+    keys: impl Iterator<Item = (TableStorage, BucketId, KeyRef<'a>, VersionChain<'a>)>,
     limits: SliceLimits,
     number: u64,
 ) -> (Option<Bytes>, Option<ScannedKey>) {
     let mut w = begin();
     let mut last = None;
     let mut drop_one = basalt_runtime::canary!(SnapshotDropsRow);
-    for (table, bucket, key, chain) in keys.take(limits.keys.max(1)) {
+    for (TableStorage { table, flushed, .. }, bucket, key, chain) in keys.take(limits.keys.max(1)) {
         last = Some((table, bucket, key));
         // Intents are invisible, because a snapshot always precedes their commit.
         let Some((version, as_of)) = chain.as_of(at, None) else { continue };
-        let Some(row) = version.row else { continue };
+        let row = match (flushed, version.row) {
+            (Some(flushed), _) if flushed.includes(as_of) => continue,
+            (Some(_), _) if basalt_runtime::canary!(SnapshotOmitsUnflushed) => continue,
+            (Some(_), row) => row.unwrap_or_default(),
+            (None, Some(row)) => row,
+            (None, None) => continue,
+        };
         if std::mem::take(&mut drop_one) {
             continue;
         }

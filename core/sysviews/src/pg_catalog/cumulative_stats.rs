@@ -179,8 +179,8 @@ fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![row]
 }
 
-/// Returns the rows of `pg_statio_*_tables`. All block counters are NULL because rows are stored in
-/// memory.
+/// Returns the rows of `pg_statio_*_tables`. Blocks are not counted per table, so all counters are
+/// NULL.
 fn blocks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];

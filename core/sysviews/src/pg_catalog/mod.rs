@@ -23,6 +23,7 @@
 //! - [`functions`]: system information functions such as `pg_table_is_visible()`
 
 mod acl;
+mod cold_storage;
 mod constraints;
 mod cumulative_stats;
 pub mod deparse;
@@ -54,6 +55,8 @@ pub const INFORMATION_SCHEMA_OID: u32 = 13_000;
 /// The OID of the only database.
 pub const DATABASE_OID: u32 = 5;
 const HEAP: u32 = 2;
+/// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
+const VINYL: u32 = 9_000;
 const BTREE: u32 = 403;
 const GIN: u32 = 2742;
 /// The OID of the database's default collation. `C_COLLATION` is the byte-order collation.
@@ -69,7 +72,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&operator_classes::TABLE])
         .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
-        .chain([&rebalance_progress::TABLE])
+        .chain([&rebalance_progress::TABLE, &cold_storage::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain(stubs::tables())
@@ -130,6 +133,11 @@ pub struct IndexInfo<'a> {
     pub predicate: Option<ColumnIndex>,
     pub include: &'a [ColumnIndex],
     pub method: IndexMethod,
+}
+
+/// Returns the OID of a table's access method.
+fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
+    if table.is_cold() { VINYL } else { HEAP }
 }
 
 /// Returns the OID of an index access method.

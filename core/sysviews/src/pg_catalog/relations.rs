@@ -262,7 +262,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             name: &table.name,
             schema,
             owner,
-            access_method: if table.has_rows() { HEAP } else { 0 },
+            access_method: if table.has_rows() { super::table_access_method(table) } else { 0 },
             kind: match table.kind {
                 RelationKind::Table => 'r',
                 RelationKind::IndexTable { .. } => 'i',

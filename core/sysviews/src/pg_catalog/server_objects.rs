@@ -272,7 +272,12 @@ fn extensions(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn access_methods(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
         |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
-    vec![row(HEAP, "heap", 't'), row(BTREE, "btree", 'i'), row(GIN, "gin", 'i')]
+    vec![
+        row(HEAP, "heap", 't'),
+        row(BTREE, "btree", 'i'),
+        row(GIN, "gin", 'i'),
+        row(super::VINYL, "vinyl", 't'),
+    ]
 }
 
 fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {

@@ -1,0 +1,170 @@
+//! The limits on the memory and disk space of cold tables, and how writes are held to them.
+//!
+//! ```text
+//!   write buffers   0 ──── 1/3: a flush starts ── 1/2: writes slow down ──────── 1: writes wait
+//!   young runs      0 ──── 4: compaction starts ── 8: writes slow down ───── 24: slowest rate
+//! ```
+//! The allowed rate falls continuously as the backlog grows, so it settles where it equals the speed
+//! of the background work. Stopping writes at a threshold would make latency oscillate instead. Writes
+//! to tables in memory are never delayed.
+//!
+//! A follower cannot slow down its leader's writes directly. It pauses applying them while its buffers
+//! are full, and then stops accepting them. If a quorum depends on it, the leader's writes wait for
+//! replication.
+
+use std::time::Duration;
+
+use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_runtime::memory::MemoryUse;
+use basalt_types::RowWrite;
+
+use super::state::RUNS_BEFORE_COMPACTION;
+use crate::state::State;
+
+/// The backlog at which writes stop, in the unit of [`share`].
+pub const FULL: u64 = 1_000;
+/// The highest backlog that a lagging compaction can cause, which never stops writes.
+const COMPACTION_BACKLOG_MAX: u64 = 980;
+/// At half the full backlog, writes may fill this many write buffers per second.
+const BUFFERS_PER_SECOND: u64 = 2;
+/// The smallest buffer size from which that rate is computed.
+const RATE_BUFFER_BYTES_MIN: u64 = 4 << 20;
+/// How far writes may run ahead of the allowed rate.
+const BURST: Duration = Duration::from_millis(5);
+/// The percentage of the memory limit up to which the cache fills unused memory.
+const CACHE_CEILING_PERCENT: u64 = 70;
+/// The percentage of the memory limit beyond which the resident size makes the cache shrink.
+const RESIDENT_CEILING_PERCENT: u64 = 85;
+/// The cache keeps at least its largest size divided by this number.
+const CACHE_FLOOR_DIVISOR: u64 = 16;
+/// The number of files that a compaction is expected to write before it frees its inputs.
+const COMPACTION_FILES: u64 = 16;
+/// The smallest log, in bytes, at which a paused follower stops accepting entries.
+const PAUSED_LOG_BYTES_MIN: u64 = 4 << 20;
+
+/// Returns how far `value` has advanced from `start` to `end`, from 0 to [`FULL`].
+pub fn share(value: u64, start: u64, end: u64) -> u64 {
+    (value.saturating_sub(start).saturating_mul(FULL) / end.saturating_sub(start).max(1)).min(FULL)
+}
+
+impl State {
+    /// Returns the bytes in the write buffers that a flush can free.
+    pub fn cold_buffer_bytes(&self) -> u64 {
+        self.shard.as_ref().map_or(0, |shard| shard.store.cold_buffer_bytes())
+    }
+
+    /// Returns how far the background work has fallen behind, from 0 to [`FULL`].
+    fn cold_backlog(&self) -> u64 {
+        let limit = self.config.limits.cold.write_buffer;
+        let runs =
+            share(self.cold.young_runs, 2 * RUNS_BEFORE_COMPACTION, 6 * RUNS_BEFORE_COMPACTION);
+        share(self.cold_buffer_bytes(), limit / 2, limit).max(runs.min(COMPACTION_BACKLOG_MAX))
+    }
+
+    /// Charges the writes since the last call to the throttle, and pauses or resumes a follower.
+    pub fn update_cold_throttle(&mut self) {
+        let (backlog, now) = (self.cold_backlog(), self.now.mono);
+        let Some(shard) = &mut self.shard else { return };
+        // A replica that cannot flush must still finish its recovery, or it could not drop a table.
+        let is_stuck = self.cold.has_flush_failed && !shard.has_replayed();
+        shard.is_apply_paused = self.cold.is_repairing || backlog == FULL && !is_stuck;
+        let (throttle, growth) = (&mut self.cold.throttle, shard.store.cold_growth());
+        let written = growth.saturating_sub(std::mem::replace(&mut throttle.growth, growth));
+        let elapsed = now.since(std::mem::replace(&mut throttle.updated_at, now));
+        if throttle.is_delaying && shard.group.is_leader() {
+            throttle.delayed_ns += elapsed.as_nanos() as u64;
+        }
+        let buffer = self.config.limits.cold.write_buffer.max(RATE_BUFFER_BYTES_MIN);
+        let rate = (buffer * BUFFERS_PER_SECOND).saturating_mul(FULL - backlog) / backlog.max(1);
+        let allowed = |time: Duration| (u128::from(rate) * time.as_nanos() / 1_000_000_000) as u64;
+        // Cap the excess, or one large commit would delay the writes after it for long.
+        let excess = (throttle.excess + written).min(buffer / 8).saturating_sub(allowed(elapsed));
+        throttle.excess = if backlog == 0 { 0 } else { excess };
+        throttle.is_delaying = backlog == FULL || throttle.excess > allowed(BURST);
+    }
+
+    /// Returns whether writes to any of `tables` must wait because it is cold.
+    pub fn is_cold_write_delayed(&self, mut tables: impl Iterator<Item = TableId>) -> bool {
+        let store =
+            self.shard.as_ref().filter(|_| self.cold.throttle.is_delaying).map(|s| &s.store);
+        let is_delayed = store.is_some_and(|store| tables.any(|table| store.is_cold(table)));
+        if is_delayed {
+            basalt_runtime::sometimes!("cold: a write is throttled");
+        }
+        is_delayed
+    }
+
+    /// Returns whether the write buffers are full, so that writes wait for a flush to end.
+    pub fn are_cold_buffers_full(&self) -> bool {
+        self.cold_buffer_bytes() >= self.config.limits.cold.write_buffer
+    }
+
+    /// Returns whether this replica of `group` must ignore new log entries, because it is not applying
+    /// them and they would exhaust its memory. The leader sends them again.
+    pub fn refuses_entries(&self, group: GroupId) -> bool {
+        let limit = (2 * self.config.limits.log_before_snapshot).max(PAUSED_LOG_BYTES_MIN);
+        self.shard.as_ref().is_some_and(|shard| {
+            shard.is_apply_paused
+                && shard.group.id() == group
+                && shard.last_queued() > shard.applied
+                && shard.group.node().log_bytes() as u64 > limit
+        })
+    }
+
+    /// Returns the free disk space, in bytes, that the WAL and snapshots need.
+    pub fn log_reserve(&self) -> u64 {
+        let rows = self.shard.as_ref().map_or(0, |shard| shard.store.bytes());
+        2 * self.config.limits.wal_segment + self.snapshot_interval() + rows
+    }
+
+    /// Returns the free disk space, in bytes, that the WAL, snapshots, a flush and a compaction need in
+    /// order to free space again.
+    pub fn disk_reserve(&self) -> u64 {
+        let limits = self.config.limits.cold;
+        self.log_reserve() + 2 * limits.write_buffer + COMPACTION_FILES * limits.file
+    }
+
+    /// Returns whether the free disk space is down to the reserve.
+    pub fn is_disk_low(&self) -> bool {
+        self.cold.free_space.is_some_and(|free| free < self.disk_reserve())
+    }
+
+    /// Checks that there is disk space for those of `writes` that store rows in cold tables.
+    ///
+    /// # Errors
+    /// `53100`.
+    pub fn check_disk_space(&self, writes: &[RowWrite]) -> SqlResult<()> {
+        let store = self.shard.as_ref().map(|shard| &shard.store);
+        let Some(store) = store.filter(|store| store.has_cold_tables() && self.is_disk_low())
+        else {
+            return Ok(());
+        };
+        match writes.iter().any(|write| write.row.is_some() && store.is_cold(write.table)) {
+            true => Err(self.disk_full_error()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the error (`53100`) for growing a cold table while the disk [is low](State::is_disk_low).
+    pub fn disk_full_error(&self) -> SqlError {
+        basalt_runtime::sometimes!("cold: a write is refused for lack of disk space");
+        let free = self.cold.free_space.unwrap_or(0);
+        SqlError::new(SqlState::DiskFull, "could not store rows: no space left on device")
+            .with_detail(format!(
+                "The remaining {free} bytes are reserved for the WAL and compaction."
+            ))
+            .with_hint("Delete rows, drop tables, or add disk space or replica sets.")
+    }
+
+    /// Gives the block cache the memory that nothing else uses.
+    pub fn resize_block_cache(&self) {
+        let (largest, space) = (self.config.limits.cold.cache, &self.cold.space);
+        let MemoryUse { limit, held, resident, .. } = self.memory_use();
+        let unused = (limit / 100 * CACHE_CEILING_PERCENT).saturating_sub(held);
+        // The allocator keeps more than is in use, by an amount that only the resident size shows.
+        let resident_room =
+            (limit / 100 * RESIDENT_CEILING_PERCENT + space.cache_bytes()).saturating_sub(resident);
+        let capacity = unused.min(resident_room).clamp(largest / CACHE_FLOOR_DIVISOR, largest);
+        space.set_cache_capacity(if space.has_files() { capacity } else { 0 });
+    }
+}

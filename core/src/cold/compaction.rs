@@ -1,0 +1,121 @@
+//! The task that compacts the files of cold tables, one compaction at a time.
+//!
+//! It runs on the instance's thread, because no core is spare and because the simulator can then
+//! observe it. Its time slices are short while it keeps up, and grow as it falls behind.
+
+use std::time::Duration;
+
+use basalt_runtime::DiskErrorKind;
+use basalt_storage::cold::TreeCompaction;
+use basalt_storage::lsm::{LsmError, Merge, Tree};
+
+use super::admission::{FULL, share};
+use super::state::RUNS_BEFORE_COMPACTION;
+use crate::membership::phase::Phase;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The delay before a failed flush or compaction is tried again.
+pub const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The factor by which a time slice grows at most.
+const SLICE_GROWTH_MAX: u64 = 16;
+/// The bytes of a compaction's time slice for each key of a flush's.
+const BYTES_PER_KEY: usize = 256;
+
+/// Starts the task if a compaction is due and none is running.
+pub fn start(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    state.count_young_runs();
+    if state.cold.is_compacting || state.now.mono < state.cold.compaction_not_before {
+        return;
+    }
+    if let Some(first) = state.plan_compaction() {
+        state.cold.is_compacting = true;
+        state.spawner.spawn(compact_all(instance.clone(), first));
+    }
+}
+
+async fn compact_all(instance: InstanceHandle, first: TreeCompaction) {
+    let mut next = Some(first);
+    while let Some(compaction) = next {
+        let result = compact(&instance, compaction).await;
+        let state = &mut *instance.borrow_mut();
+        state.count_young_runs();
+        next = match result {
+            Ok(()) => state.plan_compaction(),
+            Err(error) => {
+                tracing::warn!(%error, "could not compact a cold table");
+                state.cold.compaction_not_before = state.now.mono + RETRY_DELAY;
+                state.note_write_error(&error);
+                None
+            }
+        };
+    }
+    instance.borrow_mut().cold.is_compacting = false;
+}
+
+async fn compact(instance: &InstanceHandle, compaction: TreeCompaction) -> Result<(), LsmError> {
+    let mut merge = Merge::new(&instance.borrow().cold.space, &compaction.plan);
+    loop {
+        next_slice(instance).await;
+        let budget = {
+            let state = instance.borrow();
+            if !state.shard.as_ref().is_some_and(|shard| compaction.is_wanted(&shard.store)) {
+                basalt_runtime::sometimes!("cold: a table is dropped during a compaction");
+                return Ok(());
+            }
+            let runs = state.cold.young_runs;
+            state.slice_keys(share(runs, RUNS_BEFORE_COMPACTION, 2 * RUNS_BEFORE_COMPACTION))
+        };
+        if merge.advance(budget * BYTES_PER_KEY).await? {
+            break;
+        }
+    }
+    let outputs = merge.finish().await?;
+    let state = &mut *instance.borrow_mut();
+    // A snapshot may keep the inputs on the disk, so the next compaction has that much less room.
+    let written: u64 = outputs.iter().map(|file| file.bytes()).sum();
+    state.cold.free_space = state.cold.free_space.map(|free| free.saturating_sub(written));
+    if let Some(shard) = &mut state.shard {
+        basalt_runtime::sometimes!("cold: a compaction completes");
+        compaction.install(&mut shard.store, outputs);
+    }
+    state.cold.changed_at = state.now.mono;
+    Ok(())
+}
+
+/// Yields until the next turn. Background work does not queue with statements, because long ones
+/// would starve it.
+pub async fn next_slice(instance: &InstanceHandle) {
+    wait::pause_for(instance, Duration::ZERO).await;
+}
+
+impl State {
+    /// Returns the number of keys in a time slice of work that is behind by `backlog`, which is at most
+    /// [`FULL`].
+    pub fn slice_keys(&self, backlog: u64) -> usize {
+        let growth = 1 + (SLICE_GROWTH_MAX - 1) * backlog / FULL;
+        self.config.limits.cold.slice_keys.max(1) * growth as usize
+    }
+
+    /// Refuses further growth until the next measurement if `error` shows that the disk is full.
+    pub fn note_write_error(&mut self, error: &LsmError) {
+        if matches!(error, LsmError::Disk(error) if error.kind == DiskErrorKind::NoSpace) {
+            self.cold.free_space = Some(0);
+        }
+    }
+
+    fn count_young_runs(&mut self) {
+        self.cold.young_runs = self.shard.as_ref().map_or(0, |shard| shard.store.young_runs());
+    }
+
+    fn plan_compaction(&self) -> Option<TreeCompaction> {
+        let shard = self.shard.as_ref().filter(|_| self.phase == Phase::Running)?;
+        let room = self.cold.free_space.unwrap_or(u64::MAX).saturating_sub(self.log_reserve());
+        let (options, is_disk_low) = (self.cold.space.options(), self.is_disk_low());
+        // No further writes will push the tombstones down, so even a few are worth a compaction.
+        let reclaim = |tree: &Tree| is_disk_low.then(|| tree.plan_for_tombstones()).flatten();
+        let plan = |tree: &Tree| tree.plan_compaction(&options).or_else(|| reclaim(tree));
+        shard.store.plan_cold_compaction(&plan, room)
+    }
+}

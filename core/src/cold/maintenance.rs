@@ -1,0 +1,87 @@
+//! Starts the background work on cold tables that is due. An instance without any does nothing here.
+
+use std::time::Duration;
+
+use basalt_runtime::{DiskOk, DiskOp};
+
+use super::{compaction, flush, repair};
+use crate::membership::phase::Phase;
+use crate::state::{InstanceHandle, State};
+
+/// The interval between the checks that examine all files, and between measurements of the disk.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of files whose removal is started per turn.
+const REMOVALS_PER_TURN: usize = 64;
+
+/// Runs at the start of every turn that is not idle.
+pub fn advance(instance: &InstanceHandle) {
+    let (is_flush_due, checks_tables, checks_files) = {
+        let state = &mut *instance.borrow_mut();
+        if !state.has_cold_work() {
+            return;
+        }
+        state.update_cold_throttle();
+        state.resize_block_cache();
+        state.cold.space.remove_obsolete_files(REMOVALS_PER_TURN);
+        state.cold.unflushable_bytes = state.cold.unflushable_bytes.min(state.cold_buffer_bytes());
+        let now = state.now.mono;
+        (
+            state.is_flush_due(),
+            now >= state.cold.next_table_check,
+            now >= state.cold.next_file_check,
+        )
+    };
+    let has_work = checks_tables && instance.borrow_mut().check_cold_tables();
+    if is_flush_due || has_work {
+        flush::start(instance);
+    }
+    if checks_files {
+        check_files(instance);
+        compaction::start(instance);
+    }
+    repair::advance(instance);
+}
+
+fn check_files(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    state.cold.next_file_check = state.now.mono + FILE_CHECK_INTERVAL;
+    // The readers that held back the last flush may have ended.
+    state.cold.unflushable_bytes = 0;
+    // Deletions free disk space only after they are flushed.
+    state.cold.is_flush_requested |= state.is_disk_low() && state.cold_buffer_bytes() > 0;
+    state.release_snapshot_files();
+    if !std::mem::replace(&mut state.cold.is_checking_disk, true) {
+        state.spawner.spawn(check_disk(instance.clone()));
+    }
+}
+
+async fn check_disk(instance: InstanceHandle) {
+    let (disk, space) = (instance.borrow().disk.clone(), instance.borrow().cold.space.clone());
+    let is_damaged = space.recheck_damaged_files().await;
+    let measured = disk.run(DiskOp::FreeSpace).await;
+    let cold = &mut instance.borrow_mut().cold;
+    (cold.is_checking_disk, cold.is_damage_confirmed) = (false, is_damaged);
+    cold.free_space = if let Ok(DiskOk::FreeSpace(bytes)) = measured { Some(bytes) } else { None };
+}
+
+impl State {
+    fn has_cold_work(&self) -> bool {
+        let (space, shard) = (&self.cold.space, self.shard.as_ref());
+        let is_in_use = shard
+            .is_some_and(|shard| shard.store.has_cold_tables() || shard.is_apply_paused)
+            || self.cold.throttle.is_delaying
+            || space.has_files()
+            || space.obsolete_files() > 0
+            || space.cache_bytes() > 0;
+        is_in_use && self.phase == Phase::Running
+    }
+
+    /// Runs the checks that examine all tables, and returns whether the flush task has work.
+    fn check_cold_tables(&mut self) -> bool {
+        self.cold.next_table_check = self.now.mono + self.config.times.group.tick;
+        self.cold.is_flush_requested |=
+            self.is_under_memory_pressure() && self.cold_buffer_bytes() > 0;
+        self.shard.iter_mut().for_each(|shard| shard.store.release_retained_files());
+        self.cold.is_flush_requested || self.begin_index_build_step().is_some()
+    }
+}

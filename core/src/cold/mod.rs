@@ -1,0 +1,24 @@
+//! The instance's part in [cold tables](basalt_storage::cold): the tasks that do their disk I/O, and
+//! the policies that bound their memory and disk space.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`read`] | waiting for the blocks that a read needs |
+//! | [`maintenance`] | starting the background work that is due |
+//! | [`flush`], [`compaction`] | the two background tasks, which run in short time slices |
+//! | [`admission`] | write throttling, the disk space reserve and the size of the cache |
+//! | [`snapshot_files`], [`transfer`] | the files that snapshots refer to, and sending them |
+//! | [`repair`] | replacing damaged files with the leader's |
+//! | [`state`], [`statistics`], [`message`] | the state of all this, its reports and its requests |
+
+pub mod admission;
+pub mod compaction;
+pub mod flush;
+pub mod maintenance;
+pub mod message;
+pub mod read;
+pub mod repair;
+pub mod snapshot_files;
+pub mod state;
+pub mod statistics;
+pub mod transfer;

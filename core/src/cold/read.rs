@@ -1,0 +1,94 @@
+//! Waits for the blocks that a read of a cold table needs.
+
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_runtime::DiskErrorKind;
+use basalt_storage::cold::ColdWait;
+use basalt_storage::lsm::{Access, LsmError, Pins};
+use basalt_types::RowWrite;
+
+use crate::errors::starting;
+use crate::query::fiber::StatementFiber;
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The number of disk reads that one request has in flight at most.
+pub const CONCURRENT_READS: usize = 64;
+
+/// Starts the disk reads of `wait`, and returns a future for their blocks. The reads fill the cache
+/// even if the future is dropped, so that a statement that restarts does not miss again.
+///
+/// # Errors
+/// `XX001` for a corrupt or missing file, or `58030` for an I/O error.
+pub fn load(
+    instance: &InstanceHandle,
+    wait: ColdWait,
+) -> impl Future<Output = SqlResult<Pins>> + use<> {
+    basalt_runtime::sometimes!("cold: a read waits for the disk");
+    let state = &mut *instance.borrow_mut();
+    let (loaded, resolver) = state.spawner.completion();
+    let (space, retry_at) = (state.cold.space.clone(), state.now.mono + wait::RETRY_DELAY);
+    let pause = wait.needs_index.then(|| state.sleep_until(retry_at));
+    state.spawner.spawn(async move {
+        if let Some(pause) = pause {
+            pause.await;
+        }
+        resolver.resolve(wait.load(&space).await);
+    });
+    async { loaded.await.ok_or_else(starting)?.map_err(read_error) }
+}
+
+/// Converts a failed read to the error that its statement reports.
+pub fn read_error(error: LsmError) -> SqlError {
+    tracing::error!(%error, "could not read a file of a cold table");
+    let state = match &error {
+        LsmError::Disk(error) if error.kind != DiskErrorKind::NotFound => SqlState::IoError,
+        _ => SqlState::DataCorrupted,
+    };
+    SqlError::new(state, format!("could not read rows from disk: {error}"))
+        .with_hint("If the replica set has another replica, the statement may succeed if retried.")
+}
+
+impl StatementFiber<'_> {
+    /// Calls `read` until it has a result, and waits for the blocks that it asks for in between.
+    pub fn read_rows<T>(
+        &self,
+        mut read: impl FnMut() -> SqlResult<Result<T, ColdWait>>,
+    ) -> SqlResult<T> {
+        let mut pins = Pins::default();
+        loop {
+            match read()? {
+                Ok(found) => return Ok(found),
+                Err(wait) => pins.absorb(self.wait(load(self.host.instance, wait))?),
+            }
+        }
+    }
+}
+
+/// Returns the position of a write to a cold table whose key already has a row, if there is any.
+/// Nothing else may write to the tables meanwhile.
+pub async fn find_existing(
+    instance: &InstanceHandle,
+    writes: &[RowWrite],
+) -> SqlResult<Option<usize>> {
+    let (mut checked, mut pins) = (0, Pins::default());
+    while checked < writes.len() {
+        let (batch, mut wait) = (writes.iter().enumerate().skip(checked), ColdWait::default());
+        {
+            let state = instance.borrow();
+            let store = &state.shard.as_ref().ok_or_else(starting)?.store;
+            for (at, write) in batch.take(CONCURRENT_READS) {
+                let reader = store.cold_reader(write.table, Timestamp::MAX, Access::Background);
+                match reader.and_then(Result::ok).map(|cold| cold.get(write.bucket, &write.key)) {
+                    Some(Ok(seen)) if seen.row.is_some() => return Ok(Some(at)),
+                    Some(Err(more)) => wait.absorb(more),
+                    _ => {}
+                }
+            }
+        }
+        match wait.reads() {
+            0 => (checked, pins) = (checked + CONCURRENT_READS, Pins::default()),
+            _ => pins.absorb(load(instance, wait).await?),
+        }
+    }
+    Ok(None)
+}

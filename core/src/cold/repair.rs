@@ -1,0 +1,170 @@
+//! Repairs a replica whose cold tables have a damaged file.
+//!
+//! Replicas flush and compact independently, so no other replica has the same file. The damaged one
+//! therefore replaces its whole state with a snapshot of the leader's:
+//!
+//! ```text
+//!   hand over leadership ─► pause applying ─► fetch a later snapshot ─► skip the entries up to it
+//! ```
+//! Its log is intact, so it keeps voting and acknowledging entries, and the replica set keeps its
+//! quorum. If no replica can help, it keeps serving the rows that are readable.
+
+use std::time::Duration;
+
+use basalt_base::{GroupId, InstanceId, LogIndex};
+use basalt_consensus::raft;
+use basalt_storage::snapshot::SnapshotError;
+
+use super::message::ColdRequest;
+use crate::replication::snapshot::install::fetch;
+use crate::replication::snapshot::state::{SnapshotFetch, StagedSnapshot};
+use crate::rpc::client::call_instance;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The interval between checks for damaged files, once there has been any.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The delay after a failed repair.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The interval at which a damaged leader tries to hand over leadership. It limits how often
+/// leadership moves if all replicas are damaged.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request, or the wait for the entries up to the snapshot, may take.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Hands over leadership or starts a repair if this replica has a damaged file.
+pub fn advance(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    let now = state.now.mono;
+    if state.cold.is_repairing || now < state.cold.repair_not_before {
+        return;
+    }
+    state.cold.repair_not_before = now + CHECK_INTERVAL;
+    if !state.cold.is_damage_confirmed || !state.has_damaged_files() {
+        return;
+    }
+    let Some(shard) = &mut state.shard else { return };
+    if shard.group.is_leader() && now >= state.cold.handover_not_before {
+        // Choose at random, because the best candidate may be damaged too.
+        let candidates: Vec<InstanceId> = shard.group.transfer_candidates().map(|p| p.id).collect();
+        if let Some(successor) = state.rng.choose(&candidates) {
+            tracing::warn!("a cold table has a damaged file: transferring leadership");
+            state.cold.handover_not_before = now + HANDOVER_INTERVAL;
+            shard.group.transfer_leader(*successor);
+        }
+    } else if let Some(leader) = shard.group.leader().filter(|_| shard.is_following()) {
+        (state.cold.is_repairing, shard.is_apply_paused) = (true, true);
+        state.spawner.spawn(run(instance.clone(), shard.group.id(), leader));
+    }
+}
+
+async fn run(instance: InstanceHandle, group: GroupId, leader: InstanceId) {
+    tracing::warn!("a cold table has a damaged file: fetching the leader's snapshot");
+    let result = repair(&instance, group, leader).await;
+    let state = &mut *instance.borrow_mut();
+    match result {
+        Ok(()) => {
+            basalt_runtime::sometimes!("cold: a replica is repaired");
+            tracing::info!("replaced the damaged files");
+            state.cold.repairs += 1;
+        }
+        Err(error) => {
+            tracing::warn!(%error, "could not replace the damaged files");
+            state.cold.repair_not_before = state.now.mono + RETRY_DELAY;
+        }
+    }
+    state.cold.is_repairing = false;
+    state.update_cold_throttle();
+}
+
+async fn repair(
+    instance: &InstanceHandle,
+    group: GroupId,
+    leader: InstanceId,
+) -> Result<(), SnapshotError> {
+    let index = find_snapshot(instance, group, leader).await?;
+    let address = {
+        let state = &mut *instance.borrow_mut();
+        let is_free = !state.replication.snapshots.fetching.contains_key(&group);
+        let found = state.address_of(leader).zip(state.group(group).map(|member| member.term()));
+        let (address, term) =
+            found.filter(|_| is_free && state.may_skip_to(index)).ok_or_else(superseded)?;
+        let begun = SnapshotFetch::new(term, index, address.clone(), state.now.mono);
+        state.replication.snapshots.fetching.insert(group, begun);
+        address
+    };
+    let result = match fetch(instance, group, index, &address).await {
+        Ok(staged) => {
+            let deadline = instance.borrow().now.mono + STEP_TIMEOUT;
+            let is_behind =
+                |state: &State| state.shard.as_ref().is_some_and(|s| s.last_queued() < index);
+            while is_behind(&instance.borrow()) && instance.borrow().now.mono < deadline {
+                wait::pause(instance).await;
+            }
+            instance.borrow_mut().install_repair(index, staged)
+        }
+        Err(error) => Err(error),
+    };
+    // A leader that has offered a snapshot in the meantime offers it again.
+    let snapshots = &mut instance.borrow_mut().replication.snapshots;
+    snapshots.fetching.remove(&group);
+    snapshots.needs_cleanup.insert(group);
+    result
+}
+
+/// Waits until `leader` has a snapshot that is later than this replica's state, and returns its index.
+async fn find_snapshot(
+    instance: &InstanceHandle,
+    group: GroupId,
+    leader: InstanceId,
+) -> Result<LogIndex, SnapshotError> {
+    // Give up eventually, because the leader's snapshots may be failing.
+    let give_up_at = instance.borrow().leader_wait_deadline();
+    while instance.borrow().now.mono < give_up_at {
+        let after = instance.borrow().shard.as_ref().map_or(LogIndex(0), |shard| shard.applied);
+        let request = RequestKind::Cold(ColdRequest::FindSnapshot { after });
+        let deadline = instance.borrow().now.mono + STEP_TIMEOUT;
+        match call_instance(instance, leader, group, request, deadline).await {
+            RpcOutcome::Response(ResponseKind::Applied { index }) => return Ok(index),
+            RpcOutcome::Response(ResponseKind::Done) => {
+                wait::pause_for(instance, CHECK_INTERVAL).await
+            }
+            _ => break,
+        }
+    }
+    Err(SnapshotError::Corrupt("the leader has no snapshot to offer".into()))
+}
+
+fn superseded() -> SnapshotError {
+    SnapshotError::Corrupt("it no longer follows this replica's state".into())
+}
+
+impl State {
+    fn may_skip_to(&self, index: LogIndex) -> bool {
+        self.shard.as_ref().is_some_and(|shard| shard.is_following() && shard.applied < index)
+    }
+
+    fn install_repair(
+        &mut self,
+        index: LogIndex,
+        staged: StagedSnapshot,
+    ) -> Result<(), SnapshotError> {
+        let may_skip = self.may_skip_to(index);
+        let (Some(shard), StagedSnapshot::Shard(fetched)) = (&mut self.shard, staged) else {
+            return Err(superseded());
+        };
+        let (store, position) = *fetched;
+        if !may_skip || shard.last_queued() < index {
+            shard.store.free_incrementally(store);
+            return Err(superseded());
+        }
+        shard.skip_to(store, index, position);
+        let (group, term) = (shard.group.id(), shard.applied_term);
+        let membership = shard.group.membership().clone();
+        self.transactions.close_all();
+        self.register_snapshot(group, raft::SnapshotMeta { index, term, membership });
+        Ok(())
+    }
+}

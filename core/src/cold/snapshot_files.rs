@@ -1,0 +1,113 @@
+//! The cold files that snapshots refer to.
+//!
+//! A file stays on the disk for as long as a snapshot does that names it, even after compaction has
+//! replaced it or its table was dropped. Ordinary snapshots free such files as the log grows. If they
+//! add up, or the writes stop, new snapshots are taken for that purpose.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use basalt_base::{GroupId, LogIndex};
+use basalt_runtime::DiskError;
+use basalt_storage::lsm::{COLD_DIR, FileName};
+use basalt_storage::snapshot::{self, SnapshotError};
+
+use crate::replication::snapshot::file::read_cold_files;
+use crate::state::{InstanceHandle, State};
+
+/// The time without a flush or compaction after which the instance counts as idle.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// The share of the live bytes, as a divisor, that obsolete files may take under load and when idle.
+const BUSY_GARBAGE_DIVISOR: u64 = 4;
+const IDLE_GARBAGE_DIVISOR: u64 = 32;
+/// Under load, obsolete files may also take this many snapshot intervals.
+const BUSY_GARBAGE_INTERVALS: u64 = 8;
+
+/// Registers the files of the snapshots of `group` that recovery has not loaded, and queues all other
+/// files for removal.
+pub async fn finish_recovery(instance: &InstanceHandle, group: GroupId) -> Result<(), DiskError> {
+    let (disk, space) = (instance.borrow().disk.clone(), instance.borrow().cold.space.clone());
+    if disk.list(COLD_DIR).await?.is_empty() {
+        return Ok(());
+    }
+    let indexes = snapshot::file::list(&disk, group).await;
+    let mut is_complete = indexes.is_ok();
+    for index in indexes.unwrap_or_default() {
+        if !instance.borrow().cold.snapshot_files.contains_key(&index) {
+            match read_cold_files(instance, group, index).await {
+                Ok(files) => instance.borrow_mut().retain_snapshot_files(index, files),
+                // The next startup may be able to read this snapshot, and to need it.
+                Err(SnapshotError::Disk(_)) => is_complete = false,
+                Err(_) => {}
+            }
+        }
+    }
+    space.forget_obsolete_files();
+    space.find_present_files().await?;
+    if is_complete { space.find_orphans().await } else { Ok(()) }
+}
+
+impl State {
+    /// Keeps `files` on the disk until the snapshot at `index` is removed.
+    pub fn retain_snapshot_files(&mut self, index: LogIndex, files: super::state::Files) {
+        if !basalt_runtime::canary!(RemoveRetainedFile) {
+            self.cold.snapshot_files.insert(index, files);
+        }
+    }
+
+    /// Returns the replica set if it needs a new snapshot because of its cold files.
+    pub fn group_wanting_cold_snapshot(&self) -> Option<GroupId> {
+        let group = &self.shard.as_ref()?.group;
+        (group.node().snapshot().index <= self.cold.snapshot_wanted_after?).then(|| group.id())
+    }
+
+    /// Frees the files that only an abandoned transfer needs, and requests a snapshot if that would
+    /// free enough space or replace a damaged file.
+    pub fn release_snapshot_files(&mut self) {
+        let Some(shard) = &self.shard else { return };
+        let (group, newest) = (shard.group.id(), shard.group.node().snapshot().index);
+        self.cold.fetched.take_if(|(index, _)| *index <= shard.applied);
+        let live: BTreeMap<FileName, u64> =
+            shard.store.cold_files().map(|f| (f.name(), f.bytes())).collect();
+        let obsolete_in = |index| {
+            let files = self.cold.snapshot_files.get(&index).into_iter().flatten();
+            files.filter(|file| !live.contains_key(&file.name()))
+        };
+        let fallback = self.replication.snapshots.fallback.get(&group).copied();
+        let obsolete = obsolete_in(newest).chain(fallback.into_iter().flat_map(obsolete_in));
+        let obsolete: BTreeSet<_> = obsolete.map(|file| (file.name(), file.bytes())).collect();
+        let garbage: u64 = obsolete.iter().map(|(_, bytes)| bytes).sum();
+        let is_due = garbage > self.garbage_limit(live.values().sum(), shard.store.bytes());
+        if !is_due && !obsolete_in(newest).any(|file| file.is_damaged()) {
+            return;
+        }
+        basalt_runtime::sometimes!("cold: a snapshot is taken to free files");
+        self.cold.snapshot_wanted_after = self.cold.snapshot_wanted_after.max(Some(newest));
+        // Only a leader can append the entry that a further snapshot needs.
+        let is_stuck = !shard.group.is_leader() && shard.applied == newest;
+        let snapshots = &self.replication.snapshots;
+        if is_due && (is_stuck || self.is_disk_low()) && !snapshots.unreadable.contains_key(&group)
+        {
+            self.drop_fallback(group, newest);
+        }
+    }
+
+    /// Returns the bytes of obsolete files that justify a snapshot of `cost` bytes, beside `live` bytes
+    /// of current files.
+    fn garbage_limit(&self, live: u64, cost: u64) -> u64 {
+        if self.is_disk_low() {
+            cost / 4
+        } else if self.now.mono.since(self.cold.changed_at) >= IDLE_AFTER {
+            cost.max(live / IDLE_GARBAGE_DIVISOR)
+        } else {
+            (live / BUSY_GARBAGE_DIVISOR).max(BUSY_GARBAGE_INTERVALS * self.snapshot_interval())
+        }
+    }
+
+    fn drop_fallback(&mut self, group: GroupId, newest: LogIndex) {
+        if self.replication.snapshots.fallback.remove(&group).is_some() {
+            self.replication.persistence.release(group, newest);
+            self.replication.snapshots.needs_cleanup.insert(group);
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Tests of cold tables on replicas that fall behind, and on full and damaged disks.
+
+use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits, statistics};
+use super::golden::Session;
+use super::*;
+
+/// Returns a session on the leader of three replicas that take snapshots often and hold the table `t`.
+fn loaded_replica_set() -> Session {
+    let mut world = three_instances();
+    change_limits(&mut world, |limits| limits.log_before_snapshot = 8 << 10);
+    if world.leaders(GroupId(1)) != [0] {
+        world.transfer_leadership(GroupId(1), 0);
+    }
+    let mut session = Session::in_world(world);
+    session.load();
+    session
+}
+
+pub(super) fn cold_paths(world: &World, at: usize) -> Vec<String> {
+    world.nodes[at].disk.paths().into_iter().filter(|path| path.starts_with("cold/")).collect()
+}
+
+/// Flips the first byte of a data block in every cold file of node `at`.
+fn damage_files(world: &mut World, at: usize) {
+    for path in cold_paths(world, at) {
+        world.nodes[at].disk.file(&path)[6] ^= 1;
+    }
+}
+
+#[test]
+fn wiped_follower_fetches_the_files() {
+    let mut session = loaded_replica_set();
+    session.world.kill(2);
+    session.world.nodes[2].disk = ModelDisk::default();
+    session.world.nodes[2].config.peers.retain(|peer| peer != "i3:3301");
+    session.world.start(2);
+    session.world.run(Duration::from_secs(8));
+    let (leader, fetched) = (cold_paths(&session.world, 0), cold_paths(&session.world, 2));
+    assert!(fetched.iter().any(|path| leader.contains(path)), "{fetched:?}");
+    session.world.transfer_leadership(GroupId(1), 2);
+    session.expect(TOTALS, LOADED);
+    session.world.check_stores();
+}
+
+#[test]
+fn damaged_leader_steps_down_and_is_repaired() {
+    let mut session = loaded_replica_set();
+    damage_files(&mut session.world, 0);
+    session.expect(TOTALS, "ERROR XX001");
+    session.world.run(Duration::from_secs(5));
+    session.expect(TOTALS, LOADED);
+    let repaired = statistics(&session.world, 0);
+    assert_eq!((repaired.repairs, repaired.damaged_files), (1, 0));
+    assert_eq!(session.world.state(0, |s| s.instance_id()), InstanceId(1));
+    session.world.kill(0);
+    session.world.start(0);
+    session.world.run(Duration::from_secs(2));
+    if session.world.leaders(GroupId(1)) != [0] {
+        session.world.transfer_leadership(GroupId(1), 0);
+    }
+    let mut session = Session::in_world(session.world);
+    session.expect(TOTALS, LOADED);
+    session.world.check_stores();
+}
+
+#[test]
+fn sole_damaged_replica_reports_errors_and_serves_other_tables() {
+    let mut session = Session::new();
+    session.load();
+    session.expect("create table m (id int primary key); insert into m values (1)", "INSERT 0 1");
+    damage_files(&mut session.world, 0);
+    session.expect(TOTALS, "ERROR XX001");
+    session.expect("select damaged_files > 0 from basalt_stat_cold_storage", "\nt\n");
+    session.world.run(Duration::from_secs(3));
+    session.expect("insert into m values (2)", "INSERT 0 1");
+    session.expect("drop table t", "DROP TABLE");
+    session.world.run(Duration::from_secs(5));
+    assert_eq!(cold_paths(&session.world, 0), [""; 0]);
+}
+
+#[test]
+fn compaction_resumes_after_a_transient_read_error() {
+    let mut session = Session::new();
+    session.load();
+    damage_files(&mut session.world, 0);
+    session.expect(TOTALS, "ERROR XX001");
+    // Flipping the same bits again restores the files.
+    damage_files(&mut session.world, 0);
+    session.expect("delete from t", "DELETE 600");
+    session.world.run(Duration::from_secs(5));
+    assert_eq!(cold_paths(&session.world, 0), [""; 0]);
+}
+
+/// A write that a deposed leader has applied must leave no trace in the files or in an index.
+#[test]
+fn uncommitted_writes_are_rolled_back_across_flushes() {
+    let mut session = loaded_replica_set();
+    let world = &mut session.world;
+    change_limits(world, |limits| limits.cold.flush_at = 1);
+    world.connect(0, OTHER);
+    world.nodes[0].unreachable = vec![1, 2];
+    let swap = "delete from t where id = 2; update t set v = 2, note = md5('2') where id = 1";
+    world.query(0, OTHER, swap);
+    world.run(Duration::from_secs(3));
+    world.nodes[0].unreachable.clear();
+    world.run(Duration::from_secs(2));
+    if world.leaders(GroupId(1)) != [0] {
+        world.transfer_leadership(GroupId(1), 0);
+    }
+    session.expect("select 'id' || id from t where v = 2", "id2\nSELECT 1");
+    session.expect("select 'id' || id from t where note = md5('1')", "id1\nSELECT 1");
+    session.expect(TOTALS, LOADED);
+    session.world.check_stores();
+}
+
+#[test]
+fn full_disk_refuses_rows_until_some_are_deleted() {
+    let mut session = Session::new();
+    change_limits(&mut session.world, |limits| limits.log_before_snapshot = 8 << 10);
+    session.load();
+    session.world.run(Duration::from_secs(5));
+    let disk = &mut session.world.nodes[0].disk;
+    let used: usize = disk.paths().iter().map(|path| disk.file(path).len()).sum();
+    let reserve = session.world.state(0, State::disk_reserve);
+    session.world.nodes[0].disk.capacity = Some(used as u64 + reserve - (8 << 10));
+    session.world.run(Duration::from_secs(1));
+    session.expect("insert into t values (0, 0, '')", "ERROR 53100");
+    session.expect("select is_disk_low from basalt_stat_cold_storage", "\nt\n");
+    session.expect(TOTALS, LOADED);
+    session.expect("create table m (id int primary key); insert into m values (1)", "INSERT 0 1");
+    session.expect("delete from t where id > 10", "DELETE 590");
+    session.world.run(Duration::from_secs(10));
+    session.expect("insert into t values (0, 0, '')", "INSERT 0 1");
+    session.world.check_stores();
+}
+
+#[test]
+fn full_disk_reclaims_the_space_of_a_few_rows() {
+    let mut session = Session::new();
+    session.load();
+    session.world.run(Duration::from_secs(3));
+    let file_bytes = |world: &World| -> u64 {
+        world.state(0, |s| s.shard.as_ref().unwrap().store.cold_files().map(|f| f.bytes()).sum())
+    };
+    let loaded = file_bytes(&session.world);
+    let disk = &mut session.world.nodes[0].disk;
+    let used: usize = disk.paths().iter().map(|path| disk.file(path).len()).sum();
+    let reserve = session.world.state(0, State::disk_reserve);
+    session.world.nodes[0].disk.capacity = Some(used as u64 + reserve - (200 << 10));
+    session.expect("delete from t where id % 12 = 0", "DELETE 50");
+    session.world.run(Duration::from_secs(5));
+    assert!(file_bytes(&session.world) < loaded, "{} of {loaded}", file_bytes(&session.world));
+    session.world.check_stores();
+}

@@ -1,0 +1,216 @@
+//! The files of a cold table, and the encoding of their entries.
+
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::{BucketId, IndexId, LogIndex, TableId, Timestamp, Wire};
+use basalt_lsm::{FileSpace, Tree, TreeKind};
+use basalt_types::schema::IndexDef;
+
+use crate::secondary::SecondaryIndex;
+use crate::version::AsOf;
+
+/// The bytes of a bucket ID at the start of a row's key.
+pub(super) const BUCKET_BYTES: usize = 2;
+
+/// Returns the key of a row in the tree of rows.
+pub(super) fn row_key(bucket: BucketId, key: &[u8]) -> Vec<u8> {
+    [&bucket.0.to_be_bytes(), key].concat()
+}
+
+/// Splits a key of the tree of rows into the bucket and the primary key.
+pub(super) fn split_row_key(key: &[u8]) -> (BucketId, &[u8]) {
+    (TreeKind::Rows.bucket_of(key, &[]), key.get(BUCKET_BYTES..).unwrap_or_default())
+}
+
+/// The value of an index entry: the row's bucket and the length of its primary key, both big-endian.
+pub(super) type IndexValue = [u8; 4];
+
+pub(super) fn index_value(bucket: BucketId, primary_key: &[u8]) -> IndexValue {
+    let len = u16::try_from(primary_key.len()).expect("the length of keys is limited");
+    (u32::from(bucket.0) << 16 | u32::from(len)).to_be_bytes()
+}
+
+/// Returns the bucket and the primary key of the row that an index entry points to.
+pub(super) fn indexed_row<'k>(index_key: &'k [u8], value: &[u8]) -> (BucketId, &'k [u8]) {
+    let len = value.last_chunk().map_or(0, |len| usize::from(u16::from_be_bytes(*len)));
+    (TreeKind::Index.bucket_of(&[], value), &index_key[index_key.len().saturating_sub(len)..])
+}
+
+/// The identity of a table or index, by which background work finds it again. IDs do not suffice,
+/// because they are reused after a truncation, a rewrite or the installation of a snapshot.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Identity(Rc<()>);
+
+impl PartialEq for Identity {
+    fn eq(&self, other: &Identity) -> bool {
+        Rc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+/// A reference to a cold table that outlives borrows of the store.
+#[derive(Clone, Debug)]
+pub(super) struct TableHandle {
+    /// The table's ID when the handle was created. A rewrite can change it.
+    pub id: TableId,
+    pub identity: Identity,
+}
+
+/// The files of one secondary index.
+#[derive(Clone, Debug)]
+pub(super) struct IndexFiles {
+    pub def: Rc<IndexDef>,
+    pub identity: Identity,
+    pub tree: Tree,
+    /// The key in the tree of rows from which on rows have no entries yet, or `None` if the index is
+    /// complete.
+    pub unbuilt_from: Option<Vec<u8>>,
+}
+
+impl IndexFiles {
+    /// Returns whether the tree is maintained for the row with this key in the tree of rows.
+    pub fn covers(&self, row_key: &[u8]) -> bool {
+        self.unbuilt_from.as_ref().is_none_or(|from| row_key < from.as_slice())
+    }
+}
+
+/// The state of a table as of one flush. A clone is a snapshot, and is cheap.
+#[derive(Clone, Debug)]
+pub(super) struct TableFiles {
+    pub rows: Tree,
+    pub indexes: Vec<IndexFiles>,
+    /// The number of rows in each bucket that has any.
+    pub counts: Rc<BTreeMap<BucketId, u64>>,
+    /// The position as of which the files hold the table.
+    pub flushed: AsOf,
+    /// The timestamp of the newest version that was flushed. The files are valid for readers from
+    /// this timestamp on.
+    pub newest_flushed: Timestamp,
+}
+
+impl TableFiles {
+    pub fn trees(&self) -> impl Iterator<Item = &Tree> {
+        std::iter::once(&self.rows).chain(self.indexes.iter().map(|index| &index.tree))
+    }
+
+    pub fn index(&self, id: IndexId) -> Option<&IndexFiles> {
+        self.indexes.iter().find(|index| index.def.id == id)
+    }
+
+    pub fn index_mut(&mut self, identity: &Identity) -> Option<&mut IndexFiles> {
+        self.indexes.iter_mut().find(|index| index.identity == *identity)
+    }
+
+    /// Returns whether the files alone are the table as of `at`.
+    pub fn is_snapshot_at(&self, at: Timestamp) -> bool {
+        (self.newest_flushed..=self.flushed.ts).contains(&at)
+    }
+}
+
+/// The part of a cold table that is not in its write buffer.
+#[derive(Debug)]
+pub struct ColdTable {
+    pub(super) identity: Identity,
+    pub(super) files: TableFiles,
+    /// Earlier states, which serve the readers that a flush has passed.
+    pub(super) retained: Vec<TableFiles>,
+    /// The horizon of the flush in progress, if any.
+    pub(super) flushing: Weak<AsOf>,
+    /// The log index of the last rows that arrived without a timestamp, in a bucket migration.
+    pub(crate) last_ingest: LogIndex,
+}
+
+impl Default for ColdTable {
+    fn default() -> ColdTable {
+        let files = TableFiles {
+            rows: Tree::new(TreeKind::Rows),
+            indexes: Vec::new(),
+            counts: Rc::default(),
+            flushed: AsOf { ts: Timestamp(0), log_index: LogIndex(0) },
+            newest_flushed: Timestamp(0),
+        };
+        let (identity, retained, flushing) = Default::default();
+        ColdTable { identity, files, retained, flushing, last_ingest: LogIndex(0) }
+    }
+}
+
+impl ColdTable {
+    /// Returns the position as of which the files hold the table.
+    pub(crate) fn flushed(&self) -> AsOf {
+        self.files.flushed
+    }
+
+    /// Returns the number of rows in the files for each bucket that has any.
+    pub(crate) fn counts(&self) -> &BTreeMap<BucketId, u64> {
+        &self.files.counts
+    }
+
+    /// Returns the total length of the table's current files.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.files.trees().map(Tree::bytes).sum()
+    }
+
+    /// Gives each of the write buffer's `indexes` a tree, and drops all other trees.
+    pub(crate) fn match_indexes(&mut self, indexes: &[&SecondaryIndex]) {
+        let has_rows = !self.files.counts.is_empty() || self.flushing.strong_count() > 0;
+        let trees = &mut self.files.indexes;
+        trees.retain(|tree| indexes.iter().any(|index| index.implements(&tree.def)));
+        for def in indexes.iter().map(|index| index.def()) {
+            if trees.iter().all(|tree| tree.def.id != def.id) {
+                trees.push(IndexFiles {
+                    def: Rc::new(def.clone()),
+                    identity: Identity::default(),
+                    tree: Tree::new(TreeKind::Index),
+                    unbuilt_from: (has_rows && def.is_tree()).then(Vec::new),
+                });
+            }
+        }
+    }
+
+    /// Drops the rows of `bucket` from the files and from the flush in progress.
+    pub(crate) fn drop_bucket(&mut self, bucket: BucketId) {
+        let files = &mut self.files;
+        if files.counts.contains_key(&bucket) || self.flushing.strong_count() > 0 {
+            basalt_runtime::sometimes!("cold: a bucket is dropped from the files");
+            Rc::make_mut(&mut files.counts).remove(&bucket);
+            files.rows.drop_bucket(bucket);
+            files.indexes.iter_mut().for_each(|index| index.tree.drop_bucket(bucket));
+        }
+    }
+
+    /// Encodes the current files.
+    pub(super) fn write_manifest(&self, w: &mut Writer) {
+        let TableFiles { rows, indexes, counts, flushed, .. } = &self.files;
+        w.u64(flushed.ts.0);
+        flushed.log_index.write(w);
+        self.last_ingest.write(w);
+        counts.as_ref().write(w);
+        rows.write_manifest(w);
+        w.list(indexes, |w, index| {
+            index.def.id.write(w);
+            w.option(index.unbuilt_from.as_deref(), Writer::bytes);
+            index.tree.write_manifest(w);
+        });
+    }
+
+    /// Decodes the files of this empty table, which must have the same indexes as the encoded one.
+    pub(super) fn read_manifest(&mut self, r: &mut Reader, space: &FileSpace) -> CodecResult<()> {
+        let files = &mut self.files;
+        files.flushed = AsOf { ts: Timestamp(r.u64()?), log_index: Wire::read(r)? };
+        self.last_ingest = Wire::read(r)?;
+        files.counts = Rc::new(Wire::read(r)?);
+        files.rows = Tree::read_manifest(r, TreeKind::Rows, space)?;
+        let mut missing = std::mem::take(&mut files.indexes);
+        files.indexes = r.list(|r| {
+            let id = IndexId::read(r)?;
+            let unbuilt_from = r.option(Reader::bytes)?.map(|key| key.to_vec());
+            let tree = Tree::read_manifest(r, TreeKind::Index, space)?;
+            match missing.iter().position(|index| index.def.id == id) {
+                Some(at) => Ok(IndexFiles { tree, unbuilt_from, ..missing.remove(at) }),
+                None => r.invalid("files belong to an unknown index"),
+            }
+        })?;
+        if missing.is_empty() { Ok(()) } else { r.invalid("an index has no files") }
+    }
+}

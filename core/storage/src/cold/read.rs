@@ -1,0 +1,483 @@
+//! Reads of a cold table, which merge its write buffer with its files.
+
+use std::cmp::Ordering;
+use std::iter::Peekable;
+use std::ops::Bound;
+
+use basalt_base::{BucketId, IndexId, LogIndex, TableId, Timestamp};
+use basalt_lsm::{Access, Cursor, FileSpace, LsmError, Miss, Pins, ScanOptions, Tree};
+use bytes::Bytes;
+use itertools::{Either, Itertools};
+
+use super::files::{ColdTable, TableFiles, indexed_row, row_key, split_row_key};
+use crate::inline_key::Key;
+use crate::ordered_map::{ALL_KEYS, KeyRange};
+use crate::secondary::SecondaryIndex;
+use crate::store::Store;
+use crate::table::Table;
+use crate::version::AsOf;
+
+/// The number of further index entries whose rows are requested together with a missing one.
+const INDEX_LOOKAHEAD: usize = 24;
+
+/// The blocks that must be read from disk before a read can continue.
+#[derive(Debug, Default)]
+pub struct ColdWait {
+    blocks: Vec<Miss>,
+    /// The lookups that are to find all their blocks in memory.
+    lookups: Vec<PendingLookup>,
+    /// Whether the read needs an index that this replica is still building. No block helps then.
+    pub needs_index: bool,
+}
+
+#[derive(Debug)]
+struct PendingLookup {
+    tree: Tree,
+    key: Vec<u8>,
+    access: Access,
+}
+
+impl From<Vec<Miss>> for ColdWait {
+    fn from(blocks: Vec<Miss>) -> ColdWait {
+        ColdWait { blocks, ..ColdWait::default() }
+    }
+}
+
+impl ColdWait {
+    /// Returns the number of disk reads that can be started at once.
+    pub fn reads(&self) -> usize {
+        self.blocks.len() + self.lookups.len()
+    }
+
+    /// Adds the reads of `other`, so that all of them run concurrently.
+    pub fn absorb(&mut self, other: ColdWait) {
+        self.blocks.extend(other.blocks);
+        self.lookups.extend(other.lookups);
+        self.needs_index |= other.needs_index;
+    }
+
+    /// Reads the blocks. The caller must keep the returned pins until its read has succeeded, even
+    /// if that takes further waits. Otherwise a small cache could keep it from making progress.
+    pub async fn load(mut self, space: &FileSpace) -> Result<Pins, LsmError> {
+        let mut pins = Pins::default();
+        loop {
+            self.lookups.retain(|lookup| {
+                let miss = lookup.tree.get(&lookup.key, lookup.access).err();
+                miss.map(|miss| self.blocks.push(miss)).is_some()
+            });
+            if self.blocks.is_empty() {
+                return Ok(pins);
+            }
+            pins.absorb(space.load(std::mem::take(&mut self.blocks)).await?);
+        }
+    }
+}
+
+/// The reason that a read of a cold table has no result.
+#[derive(Debug)]
+pub enum ColdError {
+    /// The read can be repeated after the wait.
+    Wait(ColdWait),
+    /// The state as of the reader's timestamp is gone.
+    SnapshotTooOld,
+}
+
+impl From<ColdWait> for ColdError {
+    fn from(wait: ColdWait) -> ColdError {
+        ColdError::Wait(wait)
+    }
+}
+
+/// The error of a read that may not wait, if the row is on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NotCached;
+
+/// The version of a cold row that is visible to a read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ColdRow {
+    /// The row, or `None` if it does not exist or does not match the scanned index entry.
+    pub row: Option<Bytes>,
+    /// The index of the entry that wrote the version, or 0 if it is certain to be committed.
+    pub log_index: LogIndex,
+}
+
+impl ColdRow {
+    pub const ABSENT: ColdRow = ColdRow { row: None, log_index: LogIndex(0) };
+
+    fn flushed(row: Option<Bytes>) -> ColdRow {
+        ColdRow { row, log_index: LogIndex(0) }
+    }
+}
+
+/// One key that a scan has examined.
+#[derive(Clone, Debug)]
+pub struct ColdEntry {
+    pub bucket: BucketId,
+    /// The primary key, or the index key in an index scan.
+    pub key: Key,
+    pub seen: ColdRow,
+}
+
+/// The direction and expected length of a scan.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ScanPlan {
+    pub is_backward: bool,
+    /// The number of blocks to read at once. With more than one, they are not expected to be reused.
+    pub read_ahead: usize,
+    /// Whether the caller continues with all rows of the following buckets, which is then where
+    /// reading ahead continues too.
+    pub spans_buckets: bool,
+}
+
+/// A cold table as of one timestamp.
+#[derive(Clone, Copy, Debug)]
+pub struct ColdReader<'a> {
+    table: &'a Table,
+    files: &'a TableFiles,
+    /// Whether the write buffer applies. It does not if `files` are an earlier state.
+    has_buffer: bool,
+    at: AsOf,
+    /// The commit position of the table's intents, if their transaction has committed.
+    commit: Option<AsOf>,
+    access: Access,
+}
+
+impl Store {
+    /// Returns whether `table` exists and keeps its rows on disk.
+    #[inline]
+    pub fn is_cold(&self, table: TableId) -> bool {
+        self.has_cold_tables() && self.tables.get(&table).is_some_and(|table| table.cold.is_some())
+    }
+
+    /// Returns a reader of `table` as of `at`, or `None` unless it is a cold table. `access` is the
+    /// purpose of its reads.
+    pub fn cold_reader(
+        &self,
+        table: TableId,
+        at: Timestamp,
+        access: Access,
+    ) -> Option<Result<ColdReader<'_>, ColdError>> {
+        let table = self.tables.get(&table)?;
+        let cold = table.cold.as_deref()?;
+        let reader = ColdReader::current(table, cold, self.commit_of_intents(), access);
+        let reader = ColdReader { at: AsOf::ts(at), ..reader };
+        if at >= cold.files.newest_flushed || basalt_runtime::canary!(FlushPastPin) {
+            return Some(Ok(reader));
+        }
+        basalt_runtime::sometimes!("cold: a reader uses the files of an earlier flush");
+        let files = cold.retained.iter().find(|files| files.is_snapshot_at(at));
+        let earlier = files.map(|files| ColdReader { files, has_buffer: false, ..reader });
+        Some(earlier.ok_or(ColdError::SnapshotTooOld))
+    }
+
+    /// Returns the row of a table of either engine that is visible at `at`, without reading from
+    /// disk. The caller must treat [`NotCached`] as any possible row.
+    pub fn cached_row(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        key: &[u8],
+        at: Timestamp,
+    ) -> Result<Option<Either<&[u8], Bytes>>, NotCached> {
+        if !self.is_cold(table) {
+            return Ok(self
+                .get(table, bucket, key, at)
+                .and_then(|seen| seen.row)
+                .map(Either::Left));
+        }
+        let reader = self.cold_reader(table, at, Access::Background).and_then(Result::ok);
+        let found = reader.and_then(|reader| reader.get(bucket, key).ok());
+        if found.is_none() {
+            basalt_runtime::sometimes!("cold: a check assumes the worst about an uncached row");
+        }
+        found.map(|seen| seen.row.map(Either::Right)).ok_or(NotCached)
+    }
+
+    /// Returns whether a flush has evicted writes to `table` that are later than `at`. They are then
+    /// missing from [`Store::written_after`], so reads at `at` cannot be validated.
+    pub fn is_flushed_after(&self, table: TableId, at: Timestamp) -> bool {
+        let cold = self.tables.get(&table).and_then(|table| table.cold.as_deref());
+        cold.is_some_and(|cold| cold.files.newest_flushed > at)
+            && !basalt_runtime::canary!(ValidatePastFlush)
+    }
+}
+
+impl<'a> ColdReader<'a> {
+    /// Returns a reader of the newest rows of `table`, whose files are those of `cold`.
+    pub(super) fn current(
+        table: &'a Table,
+        cold: &'a ColdTable,
+        commit: Option<AsOf>,
+        access: Access,
+    ) -> ColdReader<'a> {
+        let at = AsOf::ts(Timestamp::MAX);
+        ColdReader { table, files: &cold.files, has_buffer: true, at, commit, access }
+    }
+
+    /// Returns the visible version of `key` in the write buffer, or `None` if the files decide.
+    fn buffered(self, bucket: BucketId, key: &[u8]) -> Option<ColdRow> {
+        let chain = self.table.chain(bucket, key).filter(|_| self.has_buffer)?;
+        self.visible_in(chain)
+    }
+
+    fn visible_in(self, chain: crate::mvcc_tree::VersionChain<'_>) -> Option<ColdRow> {
+        let (version, written) = chain.as_of(self.at, self.commit)?;
+        Some(ColdRow { row: version.row.map(Bytes::copy_from_slice), log_index: written.log_index })
+    }
+
+    /// Returns the row with the primary key `key` in the files, ignoring the write buffer.
+    pub(super) fn flushed_row(
+        self,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> Result<Option<Bytes>, ColdWait> {
+        if !self.files.counts.contains_key(&bucket) {
+            return Ok(None);
+        }
+        let key = row_key(bucket, key);
+        match self.files.rows.get(&key, self.access) {
+            // Copy the row, because it would otherwise keep its block in memory.
+            Ok(row) => Ok(row.map(|row| Bytes::copy_from_slice(&row))),
+            Err(_) if self.access == Access::Lookup && basalt_runtime::canary!(MissIsAbsent) => {
+                Ok(None)
+            }
+            Err(_) => {
+                let access =
+                    if self.access == Access::Lookup { Access::Prefetch } else { self.access };
+                let lookups = vec![PendingLookup { tree: self.files.rows.clone(), key, access }];
+                Err(ColdWait { lookups, ..ColdWait::default() })
+            }
+        }
+    }
+
+    /// Looks up the row with the primary key `key`.
+    pub fn get(self, bucket: BucketId, key: &[u8]) -> Result<ColdRow, ColdWait> {
+        match self.buffered(bucket, key) {
+            Some(seen) => Ok(seen),
+            None => self.flushed_row(bucket, key).map(ColdRow::flushed),
+        }
+    }
+
+    /// Returns the buckets that may have rows, in ascending order from `first`.
+    pub fn buckets_from(self, first: BucketId) -> impl Iterator<Item = BucketId> + 'a {
+        let buffered = self.table.buckets_from(first).map(|(bucket, _)| bucket);
+        self.files.counts.range(first..).map(|(bucket, _)| *bucket).merge(buffered).dedup()
+    }
+
+    /// Returns the options for scanning `range` of the keys that begin with `prefix`.
+    fn scan_options(self, prefix: &[u8], range: KeyRange<'_>, plan: ScanPlan) -> ScanOptions {
+        let start = match range.0 {
+            Bound::Included(key) => [prefix, key].concat(),
+            Bound::Excluded(key) => [prefix, key, &[0]].concat(),
+            Bound::Unbounded => prefix.to_vec(),
+        };
+        let end = match range.1 {
+            Bound::Included(key) => Some([prefix, key, &[0]].concat()),
+            Bound::Excluded(key) => Some([prefix, key].concat()),
+            Bound::Unbounded => None,
+        };
+        let is_long = self.access == Access::Lookup && plan.read_ahead > 1;
+        let access = if is_long { Access::Scan } else { self.access };
+        ScanOptions {
+            start,
+            end,
+            is_backward: plan.is_backward,
+            access,
+            read_ahead: plan.read_ahead,
+        }
+    }
+
+    /// Scans a range of primary keys in one bucket. Deleted keys are included.
+    pub fn scan(self, bucket: BucketId, range: KeyRange<'_>, plan: ScanPlan) -> RowScan<'a> {
+        let tree = self.table.bucket(bucket).filter(|_| self.has_buffer);
+        let chains = tree.map(|tree| tree.range(range)).unwrap_or_default();
+        let chains = chains.map(move |(key, chain)| (key.to_key(), self.visible_in(chain)));
+        let buffered: BufferedRows<'a> =
+            if plan.is_backward { Box::new(chains.rev()) } else { Box::new(chains) };
+        let cursor = self.files.counts.contains_key(&bucket).then(|| {
+            let mut options = self.scan_options(&bucket.0.to_be_bytes(), range, plan);
+            if options.end.is_none() && (plan.is_backward || !plan.spans_buckets) {
+                options.end = bucket.0.checked_add(1).map(|next| next.to_be_bytes().to_vec());
+            }
+            Cursor::new(&self.files.rows, options)
+        });
+        RowScan { bucket, buffered: buffered.peekable(), cursor, is_backward: plan.is_backward }
+    }
+
+    /// Scans a range of a secondary index. Entries that do not match a visible row are included, and
+    /// so are those that `is_wanted` rejects by their bucket and primary key, without their rows.
+    pub fn index_scan<F: Fn(BucketId, &[u8]) -> bool + 'a>(
+        self,
+        id: IndexId,
+        range: KeyRange<'_>,
+        plan: ScanPlan,
+        is_wanted: F,
+    ) -> Result<impl Iterator<Item = Result<ColdEntry, ColdWait>> + use<'a, F>, ColdError> {
+        let current = self.table.cold.as_deref().and_then(|cold| cold.files.index(id));
+        let files =
+            self.files.index(id).filter(|f| current.is_some_and(|c| c.identity == f.identity));
+        let (index, files) = self.table.index(id).zip(files).ok_or(ColdError::SnapshotTooOld)?;
+        match files.unbuilt_from {
+            Some(_) if self.has_buffer => {
+                basalt_runtime::sometimes!("cold: a read waits for an index build");
+                return Err(ColdWait { needs_index: true, ..ColdWait::default() }.into());
+            }
+            Some(_) => return Err(ColdError::SnapshotTooOld),
+            None => {}
+        }
+        let entries = self.has_buffer.then(|| index.entries().range(range)).unwrap_or_default();
+        let entries = entries.map(|(key, entry)| IndexPointer {
+            primary_key: Key::new(entry.primary_key(key.as_slice())),
+            key: key.clone(),
+            bucket: entry.bucket,
+            is_flushed: false,
+        });
+        let buffered: BufferedPointers<'a> =
+            if plan.is_backward { Box::new(entries.rev()) } else { Box::new(entries) };
+        Ok(IndexScan {
+            reader: self,
+            index,
+            buffered: buffered.peekable(),
+            cursor: Cursor::new(&files.tree, self.scan_options(&[], range, plan)),
+            is_backward: plan.is_backward,
+            is_wanted,
+        })
+    }
+
+    /// Calls `visit` with the primary key and the row of each row in `bucket`. The reader must have
+    /// [`Access::Audit`].
+    pub(super) fn audit_bucket(self, bucket: BucketId, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        for entry in self.scan(bucket, ALL_KEYS, ScanPlan::default()) {
+            let entry = entry.expect("the archive has every block");
+            if let Some(row) = &entry.seen.row {
+                visit(entry.key.as_slice(), row);
+            }
+        }
+    }
+}
+
+/// Returns the order in which a scan visits the next key of the buffer and that of the files, of
+/// which a missing one comes last. Returns `None` if both are missing.
+fn scan_order(
+    buffered: Option<&[u8]>,
+    flushed: Option<&[u8]>,
+    is_backward: bool,
+) -> Option<Ordering> {
+    match (buffered, flushed) {
+        (None, None) => None,
+        (Some(_), None) => Some(Ordering::Less),
+        (None, Some(_)) => Some(Ordering::Greater),
+        (Some(a), Some(b)) => Some(if is_backward { b.cmp(a) } else { a.cmp(b) }),
+    }
+}
+
+/// The buffered keys of a range, each with its visible version if it has one.
+type BufferedRows<'a> = Box<dyn Iterator<Item = (Key, Option<ColdRow>)> + 'a>;
+
+/// A scan of one bucket. It must not be continued after a wait.
+pub struct RowScan<'a> {
+    bucket: BucketId,
+    buffered: Peekable<BufferedRows<'a>>,
+    cursor: Option<Cursor>,
+    is_backward: bool,
+}
+
+impl Iterator for RowScan<'_> {
+    type Item = Result<ColdEntry, ColdWait>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let bucket = self.bucket;
+        let flushed = match self.cursor.as_mut().map(Cursor::peek).transpose() {
+            Ok(entry) => entry.flatten().filter(|entry| split_row_key(entry.key).0 == bucket),
+            Err(misses) => return Some(Err(misses.into())),
+        };
+        let buffered_key = self.buffered.peek().map(|(key, _)| key.as_slice());
+        let flushed_key = flushed.map(|entry| split_row_key(entry.key).1);
+        let order = scan_order(buffered_key, flushed_key, self.is_backward)?;
+        let flushed_row = || flushed.filter(|_| order.is_ge()).and_then(|e| e.shared_value());
+        let (key, visible) = match order {
+            Ordering::Greater => (Key::new(flushed_key?), None),
+            _ => self.buffered.next()?,
+        };
+        let seen = visible.unwrap_or_else(|| ColdRow::flushed(flushed_row()));
+        if order.is_ge() {
+            self.cursor.as_mut()?.step();
+        }
+        Some(Ok(ColdEntry { bucket, key, seen }))
+    }
+}
+
+/// An index entry whose row has not been looked up.
+struct IndexPointer {
+    key: Key,
+    bucket: BucketId,
+    primary_key: Key,
+    /// Whether the files have the entry, so that it matches the row in the files.
+    is_flushed: bool,
+}
+
+type BufferedPointers<'a> = Box<dyn Iterator<Item = IndexPointer> + 'a>;
+
+struct IndexScan<'a, F> {
+    reader: ColdReader<'a>,
+    index: &'a SecondaryIndex,
+    buffered: Peekable<BufferedPointers<'a>>,
+    cursor: Cursor,
+    is_backward: bool,
+    is_wanted: F,
+}
+
+impl<F: Fn(BucketId, &[u8]) -> bool> IndexScan<'_, F> {
+    fn next_pointer(&mut self) -> Result<Option<IndexPointer>, ColdWait> {
+        let flushed = self.cursor.peek()?;
+        let buffered_key = self.buffered.peek().map(|pointer| pointer.key.as_slice());
+        let Some(order) = scan_order(buffered_key, flushed.map(|e| e.key), self.is_backward) else {
+            return Ok(None);
+        };
+        let buffered = if order.is_le() { self.buffered.next() } else { None };
+        let Some(entry) = flushed.filter(|_| order.is_ge()) else { return Ok(buffered) };
+        // A tombstone yields a pointer to no row, so that the caller can count it.
+        let (bucket, primary_key) = indexed_row(entry.key, entry.value.unwrap_or_default());
+        let (key, primary_key) = (Key::new(entry.key), Key::new(primary_key));
+        let pointer = IndexPointer { key, bucket, primary_key, is_flushed: entry.value.is_some() };
+        self.cursor.step();
+        Ok(Some(buffered.filter(|_| !pointer.is_flushed).unwrap_or(pointer)))
+    }
+
+    fn resolve(&self, pointer: IndexPointer) -> Result<ColdEntry, ColdWait> {
+        let IndexPointer { key, bucket, primary_key, is_flushed } = pointer;
+        let (reader, primary_key) = (self.reader, primary_key.as_slice());
+        if !(self.is_wanted)(bucket, primary_key) {
+            return Ok(ColdEntry { bucket, key, seen: ColdRow::ABSENT });
+        }
+        let seen = match reader.buffered(bucket, primary_key) {
+            Some(ColdRow { row, log_index }) => {
+                let key_of =
+                    |row: &Bytes| self.index.key_of(reader.table.layout(), row, primary_key);
+                let row = row.filter(|row| key_of(row).as_deref() == Some(key.as_slice()));
+                ColdRow { row, log_index }
+            }
+            None if is_flushed => ColdRow::flushed(reader.flushed_row(bucket, primary_key)?),
+            None => ColdRow::ABSENT,
+        };
+        Ok(ColdEntry { bucket, key, seen })
+    }
+}
+
+impl<F: Fn(BucketId, &[u8]) -> bool> Iterator for IndexScan<'_, F> {
+    type Item = Result<ColdEntry, ColdWait>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let pointer = match self.next_pointer().transpose()? {
+            Ok(pointer) => pointer,
+            Err(wait) => return Some(Err(wait)),
+        };
+        Some(self.resolve(pointer).map_err(|mut wait| {
+            for _ in 0..INDEX_LOOKAHEAD {
+                let Ok(Some(pointer)) = self.next_pointer() else { break };
+                self.resolve(pointer).err().into_iter().for_each(|more| wait.absorb(more));
+            }
+            wait
+        }))
+    }
+}

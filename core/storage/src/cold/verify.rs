@@ -1,0 +1,89 @@
+//! Complete reads and consistency checks of cold tables, for tests and the simulator. They read the
+//! [`Archive`](basalt_lsm::Archive) instead of the disk, and panic if there is none.
+
+use std::collections::BTreeMap;
+
+use basalt_base::{BucketId, TableId, Timestamp};
+use basalt_lsm::{Access, Cursor, ScanOptions, Tree};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::files::{index_value, split_row_key};
+use super::read::ColdReader;
+use crate::ordered_map::ALL_KEYS;
+use crate::store::Store;
+use crate::table::Table;
+use crate::version::AsOf;
+
+/// The most runs that compaction leaves in a tree, apart from the young ones. It suffices for any
+/// table that fits on a disk.
+const LEVELS_MAX: usize = 10;
+
+impl Store {
+    /// Calls `visit` with the primary key and the newest version of each row that a table of either
+    /// engine has in `bucket`, in key order.
+    pub fn audit_rows(
+        &self,
+        table: TableId,
+        bucket: BucketId,
+        visit: &mut dyn FnMut(&[u8], &[u8]),
+    ) {
+        if let Some(Ok(reader)) = self.cold_reader(table, Timestamp::MAX, Access::Audit) {
+            return reader.audit_bucket(bucket, visit);
+        }
+        for (key, seen) in self.scan(table, bucket, ALL_KEYS, Timestamp::MAX) {
+            if let Some(row) = seen.row {
+                visit(key.to_key().as_slice(), row);
+            }
+        }
+    }
+}
+
+impl Table {
+    /// Returns the sum of the hashes of a cold table's rows in `bucket`, or `None` for a table in
+    /// memory. Intents count if `commit` gives their position.
+    pub(crate) fn cold_digest(&self, bucket: BucketId, commit: Option<AsOf>) -> Option<u64> {
+        let reader = ColdReader::current(self, self.cold.as_deref()?, commit, Access::Audit);
+        let mut sum = 0_u64;
+        reader.audit_bucket(bucket, &mut |key, row| {
+            sum = sum.wrapping_add(xxh3_64_with_seed(row, xxh3_64_with_seed(key, bucket.0.into())));
+        });
+        Some(sum)
+    }
+
+    /// Verifies that the row counts and the index trees of a cold table match its tree of rows.
+    pub(crate) fn check_files(&self) -> Result<(), String> {
+        let Some(files) = self.cold.as_deref().map(|cold| &cold.files) else { return Ok(()) };
+        if files.trees().any(|tree| tree.run_count() - tree.young_runs() > LEVELS_MAX) {
+            return Err("a tree has too many levels".into());
+        }
+        let rows = contents(&files.rows);
+        let mut counts = BTreeMap::new();
+        rows.keys().for_each(|key| *counts.entry(split_row_key(key).0).or_default() += 1);
+        if counts != *files.counts {
+            return Err(format!("the files have {counts:?} rows instead of {:?}", files.counts));
+        }
+        for index in self.all_indexes() {
+            let name = &index.def().name;
+            let stored = files.index(index.def().id).ok_or(format!("index {name} has no tree"))?;
+            let covered = rows.iter().filter(|(key, _)| stored.covers(key));
+            let expected = covered.filter_map(|(key, row)| {
+                let (bucket, key) = split_row_key(key);
+                Some((index.key_of(self.layout(), row, key)?, index_value(bucket, key).to_vec()))
+            });
+            if contents(&stored.tree) != expected.collect() {
+                return Err(format!("the files of index {name} do not match those of the rows"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn contents(tree: &Tree) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let (mut cursor, mut all) =
+        (Cursor::new(tree, ScanOptions::all(Access::Audit, 1)), BTreeMap::new());
+    while let Some(entry) = cursor.peek().expect("the archive has every block") {
+        all.extend(entry.value.map(|value| (entry.key.to_vec(), value.to_vec())));
+        cursor.step();
+    }
+    all
+}

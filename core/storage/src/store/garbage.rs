@@ -1,0 +1,192 @@
+//! Garbage collection: the pins that protect row versions, and the incremental freeing of obsolete
+//! versions and dropped objects.
+
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
+
+use basalt_base::{TableId, Timestamp};
+use basalt_runtime::WorkKind;
+
+use super::{GcPin, PendingFree, Store, WrittenKey};
+use crate::dropped_buckets::DroppedBuckets;
+use crate::table::Table;
+use crate::version::AsOf;
+
+impl Store {
+    /// Protects the versions visible at `at` from garbage collection while the returned pin lives.
+    pub fn pin(&mut self, at: AsOf) -> GcPin {
+        let at = Rc::new(at);
+        self.pins.push(Rc::downgrade(&at));
+        GcPin(at)
+    }
+
+    /// Protects the versions visible at `at` from garbage collection while the returned pin lives,
+    /// and also keeps all current tables from being freed if they are dropped in that time.
+    pub fn pin_tables(&mut self, at: AsOf) -> GcPin {
+        let pin = self.pin(at);
+        self.scans.retain(|(_, scan)| scan.strong_count() > 0);
+        self.scans.push((self.table_changes, Rc::downgrade(&pin.0)));
+        pin
+    }
+
+    /// Registers and returns a container that retains each bucket dropped from the current tables,
+    /// so that a snapshot scan can still read those rows.
+    pub(crate) fn retain_dropped_buckets(&mut self) -> Rc<RefCell<DroppedBuckets>> {
+        let numbers = self.tables.values().map(Table::storage_id);
+        let retained = Rc::new(RefCell::new(DroppedBuckets::for_tables(numbers)));
+        self.dropped_buckets.retain(|retained| retained.strong_count() > 0);
+        self.dropped_buckets.push(Rc::downgrade(&retained));
+        retained
+    }
+
+    /// Returns whether `pin` was created by this store.
+    pub fn owns_pin(&self, pin: &GcPin) -> bool {
+        self.pins.iter().any(|known| pin.is(known))
+    }
+
+    /// Returns the snapshot timestamps of the readers that hold a pin, other than snapshot scans.
+    pub(crate) fn reader_timestamps(&self) -> impl Iterator<Item = Timestamp> {
+        let is_reader = |pin: &&Weak<AsOf>| !self.scans.iter().any(|(_, scan)| scan.ptr_eq(pin));
+        self.pins.iter().filter(is_reader).filter_map(Weak::upgrade).map(|at| at.ts)
+    }
+
+    /// Returns the number of live pins.
+    pub fn pins(&self) -> usize {
+        self.pins.iter().filter(|pin| pin.strong_count() > 0).count()
+    }
+
+    /// Returns whether the history of written keys must be kept for read validation
+    /// ([`Store::written_after`]). This is the case while any pin other than a snapshot scan's
+    /// exists.
+    pub(crate) fn tracks_write_history(&self) -> bool {
+        self.pins.len() > self.scans.len()
+    }
+
+    /// Returns the number of keys queued for garbage collection.
+    pub fn superseded(&self) -> usize {
+        let large = self.large_writes.iter().map(|write| write.keys.len());
+        self.superseded.len()
+            + self.superseded_cold.len()
+            + self.reingested.len()
+            + large.sum::<usize>()
+    }
+
+    /// Frees up to `budget` rows' versions that neither a pin nor a reader at or after `watermark`
+    /// needs, then dropped objects. Returns `true` if the budget ran out, so more garbage may
+    /// remain.
+    pub fn gc(&mut self, watermark: Timestamp, budget: usize) -> bool {
+        let is_clean = self.superseded() == 0 && self.large_writes.is_empty();
+        if self.pins.is_empty() && is_clean && self.pending_free.is_empty() {
+            return false;
+        }
+        let limit = AsOf { ts: watermark, log_index: self.committed };
+        self.pins.retain(|pin| pin.strong_count() > 0);
+        self.scans.retain(|(_, scan)| scan.strong_count() > 0);
+        let held = self.pins.iter().filter_map(Weak::upgrade);
+        let horizon = held.fold(limit, |at, pin| at.min(*pin));
+        let mut left = budget;
+        while left > 0 && self.collect_one(horizon) {
+            left -= 1;
+        }
+        if self.superseded() == 0 {
+            self.replaced.clear();
+        }
+        while left > 0
+            && let Some(at) =
+                self.pending_free.iter().position(|pending_object| !pending_object.is_needed())
+        {
+            left -= self.sweep_pending(at, left).max(1);
+        }
+        self.work.add(WorkKind::Free, budget - left);
+        left == 0
+    }
+
+    /// Takes one key from the garbage collection queues and frees the versions that no reader at or
+    /// after `horizon` can see. Returns `false` if no queued key was written at or before
+    /// `horizon`.
+    fn collect_one(&mut self, horizon: AsOf) -> bool {
+        let is_collectable =
+            |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
+        let is_released = |t: &WrittenKey| is_collectable(t) || self.is_flushed(t);
+        let written_key = if self.superseded.front().is_some_and(is_collectable) {
+            self.superseded.pop_front()
+        } else if self.reingested.front().is_some_and(is_collectable) {
+            self.reingested.pop_front()
+        } else if self.superseded_cold.front().is_some_and(is_released) {
+            self.superseded_cold.pop_front()
+        } else {
+            self.next_of_large_write(horizon)
+        };
+        let Some(written_key) = written_key else { return false };
+        self.queued_bytes -= written_key.bytes();
+        self.readable_from = self.readable_from.max(horizon.ts);
+        let table = self.replaced.get(&written_key.table).copied().unwrap_or(written_key.table);
+        self.change(table, |table| {
+            table.prune(written_key.bucket, written_key.key.as_slice(), horizon)
+        });
+        true
+    }
+
+    /// Returns whether the write of a cold row has left the write buffer, or is about to.
+    fn is_flushed(&self, written: &WrittenKey) -> bool {
+        self.has_flushed(written.table, written.ts)
+            || self.chain(written.table, written.bucket, written.key.as_slice()).is_none()
+    }
+
+    /// Returns whether `table` is cold and its files have the writes up to the timestamp `at`.
+    fn has_flushed(&self, table: TableId, at: Timestamp) -> bool {
+        let cold = self.tables.get(&table).and_then(|table| table.cold.as_ref());
+        cold.is_some_and(|cold| cold.flushed().ts >= at)
+    }
+
+    /// Pops the next key of a large transaction that committed at or before `horizon`, or whose rows
+    /// have all been flushed.
+    fn next_of_large_write(&mut self, horizon: AsOf) -> Option<WrittenKey> {
+        loop {
+            let candidates = if self.has_cold_tables() { usize::MAX } else { 1 };
+            let at = self.large_writes.iter().take(candidates).position(|write| {
+                horizon.includes(write.commit)
+                    || write.tables.iter().all(|table| self.has_flushed(*table, write.commit.ts))
+            })?;
+            if let Some(written_key) = self.large_writes[at].keys.pop_front() {
+                return Some(written_key);
+            }
+            self.large_writes.remove(at);
+        }
+    }
+
+    /// Frees up to `budget` rows of the dropped object at queue position `at`, and returns how
+    /// many.
+    fn sweep_pending(&mut self, at: usize, budget: usize) -> usize {
+        let Some(mut pending_object) = self.pending_free.remove(at) else { return 0 };
+        let before = pending_object.bytes();
+        let swept = match &mut pending_object {
+            PendingFree::Table(dropped) => dropped.table.sweep(budget),
+            PendingFree::Replaced(table) => table.sweep(budget),
+            PendingFree::Index(index) => index.sweep(budget),
+            PendingFree::Bucket { table, rows } => {
+                let sweep = |table: &mut Table| table.sweep_detached(rows, budget);
+                let swept = table.and_then(|id| self.change(id, sweep));
+                swept.unwrap_or_else(|| rows.sweep(budget))
+            }
+        };
+        self.held_bytes -= before;
+        if swept == budget {
+            self.held_bytes += pending_object.bytes();
+            self.pending_free.insert(at, pending_object);
+        }
+        swept
+    }
+
+    /// Returns whether indexes may still have entries for dropped buckets.
+    pub(super) fn has_dropped_buckets(&self) -> bool {
+        self.pending_free.iter().any(|pending_object| {
+            matches!(pending_object, PendingFree::Bucket { table: Some(_), .. })
+        })
+    }
+
+    /// Returns the number of dropped objects that are not completely freed.
+    pub fn pending_free(&self) -> usize {
+        self.pending_free.len()
+    }
+}
