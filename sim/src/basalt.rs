@@ -1,7 +1,9 @@
 //! The adapter that runs a Basalt instance as the system under test.
 
+use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_core::base::TierBuckets;
@@ -17,18 +19,19 @@ use basalt_core::rpc::message::{
     Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
 };
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
+use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::storage::wal::WAL_DIR;
 use basalt_core::types::{Datum, SqlType, bucket};
-use basalt_core::{Config, Instance, Limits, Msg, Times};
+use basalt_core::{ColdLimits, Config, Instance, Limits, Msg, Times};
 use bytes::Bytes;
 
 use crate::faults::steps::{ProtocolStep, RpcMessage};
 use crate::node::{
-    GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED, RING_WAITERS,
-    SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
+    CORRUPT_BLOCKS, GroupView, Inspectable, MIGRATIONS, Node, NodeConfig, Ownership, PREPARED,
+    RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{
-    BUCKETS, ENTRY_ROWS, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, SLICE_ROWS,
+    BUCKETS, ENTRY_ROWS, FLUSH_BYTES, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, SLICE_ROWS,
 };
 use crate::plugin::SimLoader;
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
@@ -86,12 +89,14 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     /// one.
     const OPEN_FILES: u64 = 2;
     const LOG_DIR: &str = WAL_DIR;
+    const SEALED_DIR: Option<&str> = Some(COLD_DIR);
     const PEER_RESOURCES: &[&str] = &["inbound requests in progress", SNAPSHOTS_READ];
 
     fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
         let wal_segment = config.limits.wal_segment;
         let mut instance = Instance::new(config, seed);
+        instance.archive_cold_files(&identity.archive);
         if let Some(spec) = &identity.plugin {
             instance = instance.with_plugins(Rc::new(SimLoader::new(spec, seed)));
         }
@@ -351,11 +356,19 @@ impl<W> Inspectable for Basalt<W> {
             ("snapshots in progress", usage.snapshots_under_way, 0),
             ("fetched snapshots not installed", usage.snapshots_staged, 0),
             (SNAPSHOTS_READ, usage.snapshot_readers, 0),
+            ("flushes, compactions and repairs in progress", usage.cold_jobs, 0),
+            ("states of cold tables retained for readers", usage.cold_snapshots, 0),
+            ("obsolete files", usage.obsolete_files, 0),
+            (CORRUPT_BLOCKS, usage.corrupt_blocks, 0),
             // A new snapshot is due once the WAL exceeds two snapshot intervals plus two segments,
             // and the older snapshot is dropped at one more of each. The bound allows further
             // segments because only whole segments are deleted.
             ("WAL bytes", usage.log_bytes, 3 * usage.snapshot_interval + 5 * self.wal_segment),
         ]);
+    }
+
+    fn sealed_files(&self) -> BTreeSet<Arc<str>> {
+        self.instance.cold_files()
     }
 
     fn describe_activity(&self) -> String {
@@ -482,6 +495,23 @@ fn limits(identity: &NodeConfig) -> Limits {
         entry_rows: size(ENTRY_ROWS, default.entry_rows),
         page_rows: size(PAGE_ROWS, default.page_rows),
         buckets: u16::try_from(limit(BUCKETS, default.buckets.into())).expect("the count fits"),
+        cold: identity.limits.get(FLUSH_BYTES).map_or(default.cold, |bytes| cold_limits(*bytes)),
+    }
+}
+
+/// Returns the limits of cold tables that are flushed at `flush_at` bytes. They keep the proportions of
+/// the tiny limits from there on.
+fn cold_limits(flush_at: u64) -> ColdLimits {
+    let tiny = ColdLimits::tiny();
+    let factor = (flush_at / tiny.flush_at).max(1);
+    ColdLimits {
+        flush_at,
+        write_buffer: tiny.write_buffer.max(3 * flush_at),
+        cache: 2 * flush_at,
+        block: (tiny.block * factor as usize).min(4 << 10),
+        file: (flush_at / 2).max(512),
+        slice_keys: (flush_at as usize / 128).clamp(1, 128),
+        ..tiny
     }
 }
 

@@ -1,7 +1,8 @@
 //! The interfaces between the simulator and a system under test: [`Node`] drives the state machine,
 //! and [`Inspectable`] exposes its state to the checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use basalt_core::base::codec::CodecResult;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
@@ -10,6 +11,7 @@ use basalt_core::monitor::index_audit::IndexAudit;
 use basalt_core::monitor::outcome_view::TwoPhaseStep;
 use basalt_core::plugin::abi::simulation::SimulationSpec;
 use basalt_core::runtime::{Effects, Event, Mono, Now, PeerAddr, Traced, TurnWork};
+use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
 use crate::faults::steps::RpcMessage;
@@ -40,6 +42,8 @@ pub struct NodeConfig {
     pub may_bootstrap: bool,
     pub limits: BTreeMap<String, u64>,
     pub canaries: Vec<String>,
+    /// The blocks of all cold files of the run, from which the checks read cold tables.
+    pub archive: Archive,
     /// The plugin whose files the instance has.
     pub plugin: Option<SimulationSpec>,
 }
@@ -65,6 +69,11 @@ pub const UNOWNED_ROWS: &str = "rows in buckets that are not served";
 /// intents. A partitioned member never learns the outcome of its intents.
 pub const SURPLUS_BYTES: &str = "bytes beyond the newest rows";
 
+/// The name of the resource that counts the files in [`Node::SEALED_DIR`] that the node does not use.
+pub const ORPHANS: &str = "orphaned files";
+/// The name of the resource that counts failed reads of cold files.
+pub const CORRUPT_BLOCKS: &str = "unreadable blocks";
+
 /// A state machine under test.
 pub trait Node: Inspectable + Sized {
     type Msg: Traced + std::fmt::Debug;
@@ -77,6 +86,8 @@ pub trait Node: Inspectable + Sized {
     const OPEN_FILES: u64;
     /// The directory that holds the node's WAL.
     const LOG_DIR: &str = "";
+    /// The directory that holds the node's [immutable files](Inspectable::sealed_files), if any.
+    const SEALED_DIR: Option<&str> = None;
     /// The names of the [`Inspectable::resources`] that this node keeps on behalf of a peer, such
     /// as a snapshot that the peer is reading. Each peer holds at most one per Raft group shared
     /// with this node.
@@ -292,6 +303,11 @@ pub trait Inspectable {
     /// Appends (name, current value, maximum when idle) to `out` for each queue length or size, so
     /// that the simulator can detect leaks once the cluster is idle.
     fn resources(&self, _out: &mut Vec<(&'static str, u64, u64)>) {}
+
+    /// Returns the paths of the immutable files that the node uses.
+    fn sealed_files(&self) -> BTreeSet<Arc<str>> {
+        BTreeSet::new()
+    }
 
     /// Describes the node's work in progress, to help diagnose a resource that exceeds its bound.
     fn describe_activity(&self) -> String {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::faults::FaultKind;
 use crate::workload::program::SqlPlan;
-use crate::workload::{Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
+use crate::workload::{ENGINE_CHOICES, Op, ReadOptions, SessionOptions, SetupOption, TightLimit};
 
 /// The version of the plan's JSON format.
 pub const FORMAT: u32 = 1;
@@ -47,6 +47,13 @@ pub const IMPATIENT_MOVES: &str = "impatient_moves";
 /// The [`Plan::limits`] key that makes the tables of the transactional workloads global, except for
 /// the child table of the foreign key.
 pub const GLOBAL_TABLES: &str = "global_tables";
+
+/// The [`Plan::limits`] key for the cold tables, as a bit set of positions in [`ENGINE_CHOICES`].
+pub const COLD_TABLES: &str = "cold_tables";
+
+/// The [`Plan::limits`] key for the size of the write buffers at which cold tables are flushed. It
+/// also makes their blocks, files and cache small.
+pub const FLUSH_BYTES: &str = "flush_bytes";
 
 /// The [`Plan::limits`] key that makes two clients in three read from followers.
 pub const FOLLOWER_READS: &str = "follower_reads";
@@ -339,7 +346,14 @@ impl Plan {
             (SetupOption::ImpatientMoves, self.limits.contains_key(IMPATIENT_MOVES)),
             (SetupOption::FixedLeaders, self.faults.is_empty() && self.topology.has_several_sets()),
         ];
-        all.into_iter().filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()
+        let cold = ENGINE_CHOICES.map(|table| (SetupOption::Vinyl(table), self.is_cold(table)));
+        all.into_iter().chain(cold).filter(|(_, needed)| *needed).map(|(extra, _)| extra).collect()
+    }
+
+    /// Returns whether `table`, one of [`ENGINE_CHOICES`], starts as a cold table.
+    pub fn is_cold(&self, table: &str) -> bool {
+        let position = ENGINE_CHOICES.iter().position(|choice| *choice == table);
+        self.limits.get(COLD_TABLES).zip(position).is_some_and(|(set, at)| set >> at & 1 == 1)
     }
 
     /// Returns the session options for this plan's clients.

@@ -33,6 +33,7 @@
 //!   instances is healed, and the others stay faulty.
 
 mod arbiter;
+mod cold_tables;
 mod follower_reads;
 mod hot;
 mod plugin;
@@ -59,6 +60,7 @@ use crate::workload::{
     generate_fill, generate_hot, generate_race_clients, generate_sequence_fk_clients,
     generate_transactions,
 };
+pub use cold_tables::without_cold_tables;
 pub use plugin::plugin_plan;
 
 /// A named family of plans, defined by its allowed faults and the shape of its cluster and
@@ -382,6 +384,7 @@ pub fn plan_without(
     }
     if capabilities.mix == WorkloadMix::Sql {
         follower_reads::add_to(&mut plan);
+        cold_tables::add_to(&mut plan);
     }
     plan
 }

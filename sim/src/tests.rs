@@ -9,7 +9,7 @@ use crate::faults::FaultKind;
 use crate::mutants::{MutantResult, Search, mutants, test_mutants};
 use crate::plan::{Fault, Plan};
 use crate::run::{run, subject};
-use crate::scenario::{SCENARIOS, Scenario, plan};
+use crate::scenario::{SCENARIOS, Scenario, plan, without_cold_tables};
 use crate::shrink::{ShrinkLimits, shrink};
 use crate::toy::BUGS;
 use crate::workload::{Entry, Op, Outcome};
@@ -157,7 +157,7 @@ fn regression_seeds_pass() {
     let capabilities = subject("basalt").expect("the database");
     for (name, seed) in REGRESSION_SEEDS {
         let plan = plan(Scenario::by_name(name).expect("a scenario"), seed, capabilities);
-        let verdict = run(&plan);
+        let verdict = run(&without_cold_tables(plan));
         assert_eq!(verdict.failure, None, "{name} {seed}\n{}", verdict.event_log.join("\n"));
     }
 }
@@ -172,7 +172,7 @@ fn database_rejects_writes_at_the_memory_limit_and_recovers() {
         let ops = plan.clients.iter().flat_map(|client| &client.ops);
         ops.filter(|op| matches!(op, Op::ItemDelete { .. })).count()
     };
-    let plans = (0..1_000).map(|seed| plan(scenario, seed, capabilities));
+    let plans = (0..1_000).map(|seed| without_cold_tables(plan(scenario, seed, capabilities)));
     let mut recovered = 0;
     for mut plan in plans.filter(|plan| plan.tight_limit().is_none() && deletes(plan) > 10).take(8)
     {
@@ -204,7 +204,8 @@ fn plans_of_three() -> impl Iterator<Item = Plan> {
     let scenario = Scenario::by_name("disk").expect("the scenario exists");
     let all =
         (0..).map(move |seed| Plan { core: Vec::new(), ..plan(scenario, seed, capabilities) });
-    all.filter(|plan| plan.topology.replica_set_size() == 3 && plan.topology.nodes.len() == 3)
+    all.map(without_cold_tables)
+        .filter(|plan| plan.topology.replica_set_size() == 3 && plan.topology.nodes.len() == 3)
 }
 
 #[test]

@@ -27,6 +27,8 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 /// The distribution clauses, repeated according to their frequency. All sharded tables are
 /// co-located by `id`.
 const DISTRIBUTIONS: [&str; 4] = ["", "", " distributed by (id)", " distributed globally"];
+/// The clause that creates a cold table.
+pub const COLD_ENGINE: &str = " using vinyl";
 const ROWS_MAX: usize = 14;
 /// The largest key that a program inserts. It bounds the size of the tables.
 pub const STATEFUL_ID_MAX: usize = 48;
@@ -67,9 +69,11 @@ impl Table {
     }
 }
 
-/// Returns the SQL `text` without Basalt's distribution clauses, which PostgreSQL does not have.
+/// Returns the SQL `text` without Basalt's distribution clauses and engines, which PostgreSQL does
+/// not have.
 pub fn without_distribution(text: &str) -> String {
-    let mut text = text.replace(" distributed globally", "");
+    let mut text = text.replace(" distributed globally", "").replace(COLD_ENGINE, "");
+    text = text.replace(" access method vinyl", " access method heap");
     while let Some(start) = text.find(" distributed by (") {
         let length = text[start..].find(')').map_or(text.len() - start, |end| end + 1);
         text.replace_range(start..start + length, "");
@@ -138,7 +142,10 @@ fn table(name: &str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
         parts.push(check(&table, generator));
     }
     let distribution = *generator.rng.pick(&DISTRIBUTIONS);
-    table.definition.push(format!("create table {name} ({}){distribution}", parts.join(", ")));
+    let parts = parts.join(", ");
+    // The length is random enough, and leaves the other choices of a seed as they are.
+    let engine = if parts.len().is_multiple_of(3) { COLD_ENGINE } else { "" };
+    table.definition.push(format!("create table {name} ({parts}){engine}{distribution}"));
     for _ in 0..generator.rng.below(3) {
         table.definition.push(index(&table, generator));
     }

@@ -82,9 +82,11 @@ fn next(schema: &Schema, change: SchemaChange) -> Option<Schema> {
         SchemaChange::DropUnique if now.unique => Some(Schema { unique: false, ..now }),
         SchemaChange::CreateOnce if !now.unique_g => Some(Schema { unique_g: true, ..now }),
         SchemaChange::DropOnce if now.unique_g => Some(Schema { unique_g: false, ..now }),
-        SchemaChange::AlterLists | SchemaChange::AlterListsBack | SchemaChange::KeyInserted => {
-            Some(now)
-        }
+        SchemaChange::AlterLists
+        | SchemaChange::AlterListsBack
+        | SchemaChange::ListsToDisk
+        | SchemaChange::ListsToMemory
+        | SchemaChange::KeyInserted => Some(now),
         _ => None,
     }
 }

@@ -54,6 +54,8 @@ pub struct Disturbances {
     pub faults: Vec<Period>,
     /// The periods in which buckets were migrating, in order.
     pub migrations: Vec<Period>,
+    /// The first time at which a fault may have corrupted a file of a cold table, if any.
+    pub cold_damage_ns: Option<u64>,
     /// The faults that may still have an effect, each with the leader that it targeted.
     recent_faults: Vec<(Fault, Option<u16>)>,
     /// The instances that have stopped, paused or lost a lease, and may still show the effects.

@@ -7,6 +7,7 @@
 //! | cause | explains |
 //! |---|---|
 //! | a fault or a change of leader | any error and any unknown outcome |
+//! | earlier damage to the files of a cold table | XX001, which nothing else explains |
 //! | an earlier fault | the disconnection of a listener |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
@@ -32,6 +33,8 @@ const CONFLICTS: &[&str] = &["40001", "40P01"];
 const INTERRUPTIONS: &[&str] = &["57014", "57P01", "55P03", "25P03", "08007", "40003"];
 /// The SQLSTATEs of a statement that has waited too long for a leader, a lock or a commit.
 const LEADER_WAIT_ERRORS: &[&str] = &["57P03", "55P03", "08007", "40003"];
+/// The start of the message for a block of a cold table that cannot be read.
+const COLD_READ_ERROR: &str = "could not read rows from disk";
 /// The shortest wait that derives from the leader wait timeout is that timeout divided by this.
 const LEADER_WAIT_DIVISOR: u64 = 5;
 
@@ -150,7 +153,11 @@ impl ErrorCauses {
         // Read validation aborts a transaction, and retries of a distributed statement are bounded.
         let can_abort =
             op.is_multi_statement() || matches!(op, Op::Message { .. }) || self.has_several_sets;
-        if self.tight_limit.is_some_and(|tight| tight.explains(op, code)) {
+        if code == "XX001" {
+            let is_damaged =
+                self.disturbances.cold_damage_ns.is_some_and(|at| at <= during.until_ns);
+            (is_damaged && error.contains(COLD_READ_ERROR)).then_some(Waiver::Fault)
+        } else if self.tight_limit.is_some_and(|tight| tight.explains(op, code)) {
             Some(Waiver::ResourceLimit)
         } else if is_conflict && !is_misrouted && self.can_conflict(op) && failed.overlaps_write() {
             Some(Waiver::Conflict)
@@ -378,6 +385,16 @@ mod tests {
         assert!(!accepts(&causes, &[unknown(20, "08007 unknown")]));
         assert!(accepts(&causes, &[done(5, WRITE), unknown(20, "connection closed")]));
         assert!(!accepts(&causes, &[done(19, WRITE), unknown(20, "connection closed")]));
+    }
+
+    #[test]
+    fn only_corruption_explains_corrupt_data() {
+        let (mut causes, error) = (after_fault_at(10), format!("XX001 {COLD_READ_ERROR}"));
+        assert!(!accepts(&causes, &[failed(10, WRITE, &error)]));
+        causes.disturbances.cold_damage_ns = Some(15 * SECOND_NS);
+        assert!(accepts(&causes, &[failed(20, WRITE, &error)]));
+        assert!(!accepts(&causes, &[failed(10, WRITE, &error)]));
+        assert!(!accepts(&causes, &[failed(20, WRITE, "XX001")]));
     }
 
     #[test]

@@ -435,7 +435,16 @@ impl Disk {
                 (Ok(DiskOk::Done), SyncTarget::Nothing)
             }
             DiskOp::ReadAt { file, offset, len } => {
-                (self.read(file, offset, len), SyncTarget::Nothing)
+                let read = self.inode(file).and_then(|inode| self.read(inode, offset, len));
+                (read, SyncTarget::Nothing)
+            }
+            DiskOp::ReadSealed { path, offset, len } => {
+                let inode = self.cached.files.get(&path).copied().ok_or_else(|| not_found(&path));
+                (inode.and_then(|inode| self.read(inode, offset, len)), SyncTarget::Nothing)
+            }
+            DiskOp::FreeSpace => {
+                let bytes = if self.faults.full { 0 } else { u64::MAX };
+                (Ok(DiskOk::FreeSpace(bytes)), SyncTarget::Nothing)
             }
             DiskOp::WriteAt { file, offset, data, then } => self.write(file, offset, data, then),
             DiskOp::Sync { file } => self.sync(file),
@@ -469,6 +478,18 @@ impl Disk {
             self.pending_names.remove(at);
         }
         self.inodes.remove(&id);
+    }
+
+    /// Returns the paths of the files in `dir`.
+    pub fn files_in(&self, dir: &str) -> impl Iterator<Item = &Arc<str>> {
+        let is_inside = move |path: &&Arc<str>| path.rsplit_once('/').is_some_and(|p| p.0 == dir);
+        self.cached.files.keys().filter(is_inside)
+    }
+
+    /// Returns the contents of the file at `path` without injecting faults, or `None` if it is missing.
+    pub fn contents(&self, path: &str) -> Option<Vec<u8>> {
+        let content = &self.inodes.get(self.cached.files.get(path)?)?.cached;
+        Some(content.read(0, content.len() as usize))
     }
 
     /// Returns the number of open files.
@@ -505,8 +526,7 @@ impl Disk {
         inode
     }
 
-    fn read(&mut self, file: FileId, offset: u64, len: u32) -> DiskResult {
-        let inode = self.inode(file)?;
+    fn read(&mut self, inode: InodeId, offset: u64, len: u32) -> DiskResult {
         if self.rng.chance(self.faults.read_error_ppm) {
             self.coverage.record(FaultKind::DiskReadError);
             return Err(io_error("read failed"));
@@ -745,7 +765,10 @@ impl Disk {
         let latency = self.latency;
         let moved = |bytes: u64| bytes / 1_024 * latency.kib_ns;
         let base = match op {
-            DiskOp::ReadAt { len, .. } => latency.read_ns + moved(u64::from(*len)),
+            DiskOp::ReadAt { len, .. } | DiskOp::ReadSealed { len, .. } => {
+                latency.read_ns + moved(u64::from(*len))
+            }
+            DiskOp::FreeSpace => latency.write_ns,
             DiskOp::WriteAt { data, then: Sync::No, .. } => {
                 latency.write_ns + moved(data.len() as u64)
             }
@@ -787,7 +810,9 @@ fn file_of(op: &DiskOp) -> Option<FileId> {
         | DiskOp::Remove { .. }
         | DiskOp::List { .. }
         | DiskOp::MakeDir { .. }
-        | DiskOp::SyncDir { .. } => None,
+        | DiskOp::SyncDir { .. }
+        | DiskOp::ReadSealed { .. }
+        | DiskOp::FreeSpace => None,
     }
 }
 

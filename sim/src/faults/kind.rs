@@ -140,6 +140,11 @@ kinds! {
 }
 
 impl FaultKind {
+    /// Returns whether a file that was written and synced can later return other bytes.
+    pub fn corrupts_data(self) -> bool {
+        self.area() == FaultArea::Disk && self.damage() != Damage::None
+    }
+
     pub fn by_name(name: &str) -> Option<FaultKind> {
         FaultKind::ALL.iter().copied().find(|kind| kind.name() == name)
     }

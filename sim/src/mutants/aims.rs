@@ -7,9 +7,10 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    ENTRY_ROWS, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan,
-    SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    ENTRY_ROWS, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS,
+    Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
+use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
 use crate::workload::{Op, SchemaChange, Step, TableChange};
 
@@ -39,13 +40,17 @@ impl Aim {
             move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));
         let plans =
             (0..SEEDS_SEARCHED).filter(has_workload).map(move |seed| make(seed, self.scenario));
-        // Global tables have one bucket that never moves, and follower reads bypass the leaders.
-        // Either hides many other bugs, so only the aims that ask for them get them.
+        // Global tables have one bucket that never moves, follower reads bypass the leaders, and
+        // cold tables bypass much of the in-memory store. Each hides many other bugs, so only the
+        // aims that ask for them get them.
         let is_needed = move |plan: &Plan, option: &str| {
             let mut without = plan.clone();
             without.limits.remove(option).is_none() || !(self.accepts)(&without)
         };
         let plans = plans.filter(move |plan| (self.accepts)(plan));
+        let plans = plans.map(move |plan| {
+            Some(without_cold_tables(plan.clone())).filter(self.accepts).unwrap_or(plan)
+        });
         plans.filter(move |plan| is_needed(plan, GLOBAL_TABLES) && is_needed(plan, FOLLOWER_READS))
     }
 }
@@ -127,6 +132,63 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
                 && changes_in_block(plan, TableChange::TruncateChildren)
         }),
         &["RewriteIgnoresForeignKeys"],
+    ),
+    // Cold tables.
+    (
+        hot("hot-calm", Bank, |plan| is_alone(plan) && flushes_often(plan, "accounts")),
+        &["FlushPastPin", "MissIsAbsent"],
+    ),
+    (
+        hot("hot-calm", Lists, |plan| {
+            is_alone(plan) && plan.buggify && flushes_often(plan, "lists")
+        }),
+        &["ValidatePastFlush"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| is_one_set(plan) && flushes_often(plan, "items")),
+        &["SkipIndexTombstone"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| plan.buggify && flushes_often(plan, "items")),
+        &["DropTombstoneEarly"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| {
+            is_alone(plan) && plan.is_cold("items") && !flushes_often(plan, "items")
+        }),
+        &["PruneUnflushedDelete"],
+    ),
+    (
+        hot("hot-calm", Schema, |plan| {
+            is_alone(plan)
+                && flushes_often(plan, "items")
+                && repeats(plan, SchemaChange::CreateIndex)
+        }),
+        &["FlushSkipsIndexBuild"],
+    ),
+    (
+        hot("hot-failover", Inserts, |plan| {
+            is_one_set(plan) && has(plan, NetIsolateLeader) && flushes_often(plan, "inserted")
+        }),
+        &["FlushUncommitted"],
+    ),
+    (
+        hot("hot-moves", Items, |plan| {
+            only_migrates(plan)
+                && plan.limits.contains_key(SPREADS_ITEMS)
+                && flushes_often(plan, "items")
+        }),
+        &["ReviveDroppedBucket"],
+    ),
+    (
+        hot("hot-calm", Inserts, |plan| {
+            is_one_set(plan) && !is_alone(plan) && has_small_files(plan) && plan.is_cold("inserted")
+        }),
+        &["SnapshotOmitsUnflushed", "SkipColdFileSync", "SkipColdDirSync"],
+    ),
+    (
+        hot("hot-calm", Inserts, |plan| has_small_files(plan) && flushes_often(plan, "inserted")),
+        &["RemoveRetainedFile"],
     ),
     // Exported snapshots and notifications.
     (hot("hot-calm", Exports, |plan| is_alone(plan) && is_plain(plan)), &["ImportNewestSnapshot"]),
@@ -420,6 +482,11 @@ fn reads_followers(plan: &Plan) -> bool {
 /// Returns whether no option slows statements down or excuses their errors.
 fn is_plain(plan: &Plan) -> bool {
     !plan.buggify && !plan.limits.contains_key(SLICE_ROWS) && !plan.limits.contains_key(ENTRY_ROWS)
+}
+
+/// Returns whether `table` is cold and is flushed after every few writes.
+fn flushes_often(plan: &Plan, table: &str) -> bool {
+    plan.is_cold(table) && plan.limits.get(FLUSH_BYTES).is_some_and(|bytes| *bytes <= 512)
 }
 
 fn races(plan: &Plan) -> bool {

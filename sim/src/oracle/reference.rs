@@ -60,6 +60,7 @@ impl Reference {
             // The default segment would take longer to allocate than the program takes to run.
             limits: BTreeMap::from([("wal_segment_bytes".to_owned(), 1 << 20)]),
             canaries: Vec::new(),
+            archive: Default::default(),
             plugin: None,
         };
         let mut reference = Reference {

@@ -44,8 +44,8 @@ pub use op::{
 };
 pub use pg::{KEYS_PER_CLIENT, PASSWORD, PgWire, SETUP_ROWS, own_keys};
 pub use protocol::{
-    ClientProtocol, NoWire, ReadOptions, Request, Response, ServerEvent, SessionOptions,
-    SetupOption, TightLimit,
+    ClientProtocol, ENGINE_CHOICES, NoWire, ReadOptions, Request, Response, ServerEvent,
+    SessionOptions, SetupOption, TightLimit,
 };
 pub use read_committed::{COUNTERS, Race, RaceAction, generate_race_clients};
 pub use transaction::{

@@ -57,9 +57,9 @@ pub trait MultiStatementOp: Debug {
 const COMMIT: &str = "COMMIT";
 
 /// The SQLSTATEs of transient errors, after which a retry in a new transaction may succeed. The
-/// last two report disk errors on temporary files.
+/// last three report disk errors on temporary files and cold tables.
 pub const TRANSIENT_SQLSTATES: &[&str] =
-    &["40001", "40P01", "55P03", "57014", "57P03", "53100", "58030"];
+    &["40001", "40P01", "55P03", "57014", "57P03", "53100", "58030", "XX001"];
 /// The SQLSTATEs after which it is unknown whether the statement committed.
 pub const AMBIGUOUS_SQLSTATES: &[&str] = &["08006", "08007", "40003", "57P01"];
 

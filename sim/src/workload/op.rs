@@ -272,6 +272,9 @@ pub enum SchemaChange {
     /// Adds a column to `lists`. `AlterListsBack` drops it.
     AlterLists,
     AlterListsBack,
+    /// Makes `lists` a cold table. `ListsToMemory` moves it back.
+    ListsToDisk,
+    ListsToMemory,
     /// Adds a primary key to `inserted` if it has none, which moves most rows to another bucket.
     KeyInserted,
 }
@@ -416,6 +419,8 @@ impl Op {
                         | SchemaChange::AlterLists
                         // Dropping a column rewrites every row.
                         | SchemaChange::AlterListsBack
+                        | SchemaChange::ListsToDisk
+                        | SchemaChange::ListsToMemory
                         | SchemaChange::KeyInserted
                 )
             }

@@ -499,7 +499,9 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
     let global: Vec<_> = global.map(|step| (Some(SetupOption::GlobalTables), step)).collect();
     let cold = steps.iter().filter_map(|(_, step)| as_cold_table(step));
     let cold: Vec<_> = cold.map(|step| (Some(SetupOption::ColdTables), step)).collect();
-    overrides.chain(global).chain(cold).chain(steps).collect()
+    let engines =
+        super::ENGINE_CHOICES.map(|table| (Some(SetupOption::Vinyl(table)), make_cold(table)));
+    overrides.chain(global).chain(cold).chain(steps).chain(engines).collect()
 }
 
 /// Returns the setup statement `step` in the tier `cold`, if it creates one of the tables that
@@ -508,6 +510,14 @@ fn as_cold_table(step: &str) -> Option<String> {
     let name = step.strip_prefix("CREATE TABLE IF NOT EXISTS ")?.split(' ').next()?;
     let is_affected = ["lists", "accounts", "batches", "parents", "claims", "bulk"].contains(&name);
     is_affected.then(|| format!("{step} WITH (tier = 'cold')"))
+}
+
+/// Returns the setup statement that makes `table` a cold table.
+fn make_cold(table: &str) -> String {
+    match table {
+        "scratch" => "ALTER ROLE admin SET default_table_access_method = vinyl".to_owned(),
+        _ => format!("ALTER TABLE IF EXISTS {table} SET ACCESS METHOD vinyl"),
+    }
 }
 
 /// Returns the setup statement `step` with a global distribution, if it creates one of the tables
@@ -677,6 +687,8 @@ fn schema(change: SchemaChange) -> &'static str {
         SchemaChange::AlterLists => "ALTER TABLE lists ADD COLUMN IF NOT EXISTS note TEXT",
         SchemaChange::KeyInserted => "ALTER TABLE inserted ADD PRIMARY KEY (id)",
         SchemaChange::AlterListsBack => "ALTER TABLE lists DROP COLUMN IF EXISTS note",
+        SchemaChange::ListsToDisk => "ALTER TABLE lists SET ACCESS METHOD vinyl",
+        SchemaChange::ListsToMemory => "ALTER TABLE lists SET ACCESS METHOD memtx",
     }
 }
 

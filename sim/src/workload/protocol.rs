@@ -26,7 +26,29 @@ pub enum SetupOption {
     ImpatientMoves,
     /// Disables leader balancing, so that leaders change only because of faults.
     FixedLeaders,
+    /// Makes one of the [`ENGINE_CHOICES`] a cold table.
+    Vinyl(&'static str),
 }
+
+/// The tables whose engine a plan chooses. The last one also stands for all others that clients
+/// create.
+pub const ENGINE_CHOICES: [&str; 15] = [
+    "registers",
+    "pairs",
+    "accounts",
+    "own",
+    "inserted",
+    "batches",
+    "items",
+    "lists",
+    "bulk",
+    "parents",
+    "children",
+    "counters",
+    "claims",
+    "events",
+    "scratch",
+];
 
 /// A request that a client sends.
 #[derive(Clone, Copy, Debug)]

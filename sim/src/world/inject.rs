@@ -194,6 +194,11 @@ impl<N: Node> World<'_, N> {
         if fault.kind.damage() != Damage::None {
             machine.is_damaged = true;
         }
+        // Only for bit rot is it known which file is affected.
+        let may_hit_any_file = fault.kind.corrupts_data() && fault.kind != FaultKind::DiskBitRot;
+        if may_hit_any_file && self.plan.limits.contains_key(crate::plan::COLD_TABLES) {
+            self.disturbances.cold_damage_ns.get_or_insert(now_ns);
+        }
         let was_running = machine.is_running();
         if fault.kind.is_immediate() {
             self.coverage.record_if(was_running, fault.kind);
@@ -337,6 +342,9 @@ impl<N: Node> World<'_, N> {
         for _ in 0..bits {
             if let Some(location) = self.hosts[usize::from(node)].disk.flip_random_bit(N::LOG_DIR) {
                 self.coverage.record(FaultKind::DiskBitRot);
+                if N::SEALED_DIR.is_some_and(|dir| location.contains(&format!("{dir}/"))) {
+                    self.disturbances.cold_damage_ns.get_or_insert(self.now_ns);
+                }
                 self.log(format!("bit rot on n{}: {location}", node + 1));
             }
         }

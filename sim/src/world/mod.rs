@@ -34,6 +34,7 @@ use std::sync::Arc;
 
 use basalt_core::base::{GroupId, LogIndex, OpId};
 use basalt_core::runtime::{Effects, PeerAddr, Rng, Trace};
+use basalt_core::storage::lsm::Archive;
 use bytes::Bytes;
 
 use crate::check::{Check, Disturbances, Failure, Monitor, Waivers};
@@ -457,6 +458,7 @@ impl<'a, N: Node> World<'a, N> {
 fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
     let count = plan.topology.nodes.len() as u16;
     let peers: Vec<PeerAddr> = (1..=count).map(|k| PeerAddr::new(format!("n{k}:3301"))).collect();
+    let archive = Archive::default();
     (0..count)
         .zip(&plan.topology.nodes)
         .map(|(node, dc)| NodeConfig {
@@ -472,6 +474,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             may_bootstrap: node == 0,
             limits: plan.limits.clone(),
             canaries: plan.canaries.clone(),
+            archive: archive.clone(),
             plugin: plan.plugin.clone(),
         })
         .collect()

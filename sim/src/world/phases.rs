@@ -24,8 +24,8 @@ use super::{SAMPLE_NS, SimEvent, World};
 use crate::check::{Check, Waiver, check_history};
 use crate::faults::FaultKind;
 use crate::node::{
-    FILES, GroupView, MIGRATIONS, Node, PREPARED, RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ,
-    SURPLUS_BYTES, UNOWNED_ROWS,
+    CORRUPT_BLOCKS, FILES, GroupView, MIGRATIONS, Node, ORPHANS, PREPARED, RING_WAITERS,
+    SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
 use crate::workload::{Client, ClientProtocol, REGISTERS, RESPONSE_NS_MAX, Request, Role};
@@ -488,6 +488,17 @@ impl<N: Node> World<'_, N> {
             let Some(process) = &host.process else { continue };
             resources.clear();
             process.node.resources(&mut resources);
+            let used = process.node.sealed_files();
+            let stored = N::SEALED_DIR.into_iter().flat_map(|dir| host.disk.files_in(dir));
+            resources.push((
+                ORPHANS,
+                stored.filter(|path| !used.contains(*path)).count() as u64,
+                0,
+            ));
+            if self.has_failing_disk(host.config.node) {
+                // A file whose removal has failed stays until the next startup.
+                resources.retain(|(name, ..)| ![ORPHANS, CORRUPT_BLOCKS].contains(name));
+            }
             if lost.contains(&host.config.node) {
                 // An instance that keeps restarting, as on a full disk, is always catching up.
                 let waiters = resources.iter_mut().filter(|(name, ..)| *name == RING_WAITERS);
@@ -533,6 +544,14 @@ impl<N: Node> World<'_, N> {
             }
             _ => self.queue.push(self.now_ns + SAMPLE_NS, SimEvent::PhaseCheck),
         }
+    }
+
+    /// Returns whether the plan makes reads or writes fail on the disk of `node`, or corrupts it.
+    fn has_failing_disk(&self, node: u16) -> bool {
+        let errors =
+            [FaultKind::DiskReadError, FaultKind::DiskWriteError, FaultKind::DiskSyncError];
+        let mut faults = self.plan.faults.iter().filter(|fault| fault.nodes.contains(&node));
+        faults.any(|fault| errors.contains(&fault.kind) || fault.kind.corrupts_data())
     }
 
     /// Checks that all copies of the global tables are equal, which holds once the cluster is idle.

@@ -4,7 +4,8 @@
 //! boots an isolated process from it. That process must recover without help. It must have every
 //! committed entry that its leader saw it acknowledge, and the same state as its group at its
 //! applied index. If nothing was unsynced, it must also have the same term, vote and voter
-//! configuration as the live process. The live machine is unaffected.
+//! configuration as the live process. The immutable files that it uses must be complete. The live
+//! machine is unaffected.
 
 use basalt_core::runtime::{Effect, Event, Mono};
 
@@ -162,6 +163,14 @@ impl<N: Node> World<'_, N> {
                 }
             }
             turns_since_ready += u32::from(node.is_ready());
+            if turns_since_ready == 1 {
+                let is_complete = |path: &str| {
+                    machine.disk.contents(path).is_none_or(|c| Some(c) == disk.contents(path))
+                };
+                if let Some(path) = node.sealed_files().iter().find(|path| !is_complete(path)) {
+                    return ShadowOutcome::Stopped(format!("{path} would lose data"));
+                }
+            }
             if turns_since_ready > CATCH_UP_TURNS {
                 return ShadowOutcome::Running(node);
             }

@@ -31,6 +31,8 @@ static GRAMMARS: LazyLock<Grammars> = LazyLock::new(|| Grammars {
 const SAVEPOINT_DEPTH_MAX: usize = 2;
 /// The number of kinds to try before concluding that none applies to the current model.
 const KIND_ATTEMPTS: usize = 20;
+/// The percentage of programs that use cold tables.
+const COLD_PROGRAMS_PERCENT: usize = 40;
 
 /// Generates the program for `seed`, with about `length` transactions and none of the `omitted`
 /// kinds. The statements that create the first types and tables cannot be omitted.
@@ -46,6 +48,9 @@ pub fn generate(seed: u64, length: usize, omitted: &BTreeSet<Kind>) -> Program {
 /// The state of the generation of one program.
 pub(super) struct Builder {
     pub rng: SeededRng,
+    /// The source of the choices about engines, or `None` if the program has no cold tables. It is
+    /// separate from `rng`, so that such a program does not depend on these choices.
+    engines: Option<SeededRng>,
     pub model: Model,
     /// The weight of each kind in this program. Omitted kinds have no entry.
     weights: BTreeMap<Kind, usize>,
@@ -61,12 +66,21 @@ impl Builder {
         for kind in Kind::ALL {
             let factors: &[usize] =
                 if kind.placement() == Placement::Part { &[1] } else { &[0, 1, 1, 1, 1, 4] };
-            let weight = kind.weight() * rng.pick(factors);
+            let is_about_engines = matches!(kind, Kind::ColdTable | Kind::SetEngine);
+            let weight = if is_about_engines { 1 } else { kind.weight() * rng.pick(factors) };
             if weight > 0 && !omitted.contains(kind) {
                 weights.insert(*kind, weight);
             }
         }
-        Builder { rng, model: Model::default(), weights, focus: None, transactions: Vec::new() }
+        let mut engines = SeededRng::new(seed, 1);
+        let engines = engines.percent(COLD_PROGRAMS_PERCENT).then_some(engines);
+        let model = Model::default();
+        Builder { rng, engines, model, weights, focus: None, transactions: Vec::new() }
+    }
+
+    /// Does the same as [`Builder::sometimes`] for a choice about engines.
+    pub fn sometimes_cold(&mut self, kind: Kind, chance: usize) -> bool {
+        self.engines.as_mut().is_some_and(|rng| rng.percent(chance)) && self.allows(kind)
     }
 
     pub fn allows(&self, kind: Kind) -> bool {

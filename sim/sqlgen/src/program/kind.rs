@@ -133,6 +133,7 @@ kinds! {
     AlterSeveral "alter-several" Ddl Anywhere 2 Safe ", add column ";
     PrimaryKey "primary-key" Ddl Anywhere 3 Safe " drop constraint pk";
     Redistribute "redistribute" Ddl Anywhere 2 Safe " (distributed_globally";
+    SetEngine "set-engine" Ddl Part 1 Safe " set access method ";
     AddUnique "add-unique" Ddl Anywhere 3 Risky " unique (col";
     AddCheck "add-check" Ddl Anywhere 3 Risky " check (";
     AddForeignKey "add-foreign-key" Ddl Anywhere 4 Risky " foreign key (";
@@ -193,6 +194,7 @@ kinds! {
     Disconnect "disconnect" Feature Part 1 Safe "\\connect";
     IsolationLevel "isolation-level" Feature Part 1 Safe "begin isolation level ";
     Distribution "distribution" Feature Part 1 Safe " distributed by (";
+    ColdTable "cold-table" Feature Part 1 Safe " using vinyl";
     ForeignKey "foreign-key" Feature Part 1 Safe " references ";
     SelfReference "self-reference" Feature Part 1 Safe "nullif(g / 2, 0)";
     ReferentialAction "referential-action" Feature Part 1 Safe " on delete cascade";

@@ -4,6 +4,7 @@ use super::builder::Builder;
 use super::model::{Column, ObjectKind, PrimaryKey, Relation, RelationKind, split_name};
 use super::request::REDISTRIBUTIONS;
 use super::{Kind, SERIAL_PREFIX, Statement};
+use crate::schema::COLD_ENGINE;
 use crate::types::{self, TYPES, Type};
 
 const TABLES_MAX: usize = 5;
@@ -89,10 +90,19 @@ impl Builder {
             | Kind::Comment => self.schema_object(kind)?,
             _ => {
                 let table = self.pick_table_name()?;
-                format!("alter table {table} {}", self.alter_action(kind, &table)?)
+                let text = format!("alter table {table} {}", self.alter_action(kind, &table)?);
+                let set_engine = self.set_engine(&table);
+                return Some(set_engine.into_iter().chain([Statement::new(kind, text)]).collect());
             }
         };
         Some(vec![Statement::new(kind, text)])
+    }
+
+    /// Sometimes generates a statement that moves `table` to an engine.
+    fn set_engine(&mut self, table: &str) -> Option<Statement> {
+        let method = if self.sometimes_cold(Kind::ColdTable, 60) { "vinyl" } else { "heap" };
+        let text = format!("alter table {table} set access method {method}");
+        self.sometimes_cold(Kind::SetEngine, 25).then(|| Statement::new(Kind::SetEngine, text))
     }
 
     /// Returns the model of the table called `name`, which must exist.
@@ -119,7 +129,9 @@ impl Builder {
             parts.push(self.serial_column(&name));
         }
         let (keys, distribution) = self.keys_and_distribution(&name);
-        let text = format!("create table {name} ({}, {keys}){distribution}", parts.join(", "));
+        let engine = if self.sometimes_cold(Kind::ColdTable, 60) { COLD_ENGINE } else { "" };
+        let parts = parts.join(", ");
+        let text = format!("create table {name} ({parts}, {keys}){engine}{distribution}");
         let mut statements = vec![Statement::new(Kind::CreateTable, text)];
         if self.sometimes(Kind::Load, 95) {
             statements.push(self.load(Kind::Load, self.model.relations.len() - 1));

@@ -96,7 +96,7 @@ fn marker_is_part_of_the_transaction() {
 
 #[test]
 fn distribution_clauses_are_removed_for_postgres() {
-    let text = "create table app_a () distributed by (k); create table b () distributed globally";
+    let text = "create table app_a () using vinyl distributed by (k); create table b () distributed globally";
     let request = Namespace::numbered(2).request(text).for_postgres();
     assert_eq!(request.text, "create table app2_a (); create table b ()");
 }

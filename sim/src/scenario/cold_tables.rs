@@ -1,0 +1,59 @@
+//! Cold tables, which two plans in five use.
+//!
+//! They need no operations of their own: the plan draws the engine of each table, and all checks apply
+//! unchanged. The write buffers, blocks, files and cache are so small that a few rows cause flushes,
+//! compactions and cache misses.
+
+use basalt_core::runtime::Rng;
+
+use super::{ROW_MEMORY, max_rows};
+use crate::plan::{COLD_TABLES, FLUSH_BYTES, Plan};
+use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
+
+/// The remainders of the seeds with cold tables, modulo [`PERIOD`].
+const COLD_SEEDS: [u64; 2] = [3, 4];
+const PERIOD: u64 = 5;
+/// The maximum number of flushes that loading the largest table causes.
+const FLUSHES_MAX: u64 = 32;
+
+/// Chooses the engines of the tables of `plan`, if its seed selects that.
+pub(super) fn add_to(plan: &mut Plan) {
+    let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/cold", plan.scenario));
+    let flush_bytes = (128 << rng.below(6)).max(max_rows(&plan.clients) * ROW_MEMORY / FLUSHES_MAX);
+    if plan.sql.is_some() {
+        // Generated programs choose their own engines.
+        plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
+        return;
+    }
+    // A tight limit is derived from the size of the rows in memory.
+    if !COLD_SEEDS.contains(&(plan.seed % PERIOD)) || plan.tight_limit().is_some() {
+        return;
+    }
+    let tables = (rng.next_u64() | rng.next_u64()) % (1 << ENGINE_CHOICES.len());
+    plan.limits.insert(COLD_TABLES.to_owned(), tables);
+    plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
+    for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
+        let Op::Schema { change } = op else { continue };
+        *change = match *change {
+            SchemaChange::AlterLists if rng.below(2) == 0 => SchemaChange::ListsToMemory,
+            SchemaChange::AlterListsBack if rng.below(2) == 0 => SchemaChange::ListsToDisk,
+            other => other,
+        };
+    }
+}
+
+/// Returns `plan` as it was before any of its fixed tables was made cold.
+pub fn without_cold_tables(mut plan: Plan) -> Plan {
+    if plan.limits.remove(COLD_TABLES).is_some() {
+        plan.limits.remove(FLUSH_BYTES);
+    }
+    for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
+        let Op::Schema { change } = op else { continue };
+        *change = match *change {
+            SchemaChange::ListsToMemory => SchemaChange::AlterLists,
+            SchemaChange::ListsToDisk => SchemaChange::AlterListsBack,
+            other => other,
+        };
+    }
+    plan
+}
