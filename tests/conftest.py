@@ -10,6 +10,12 @@ pytest.register_assert_rewrite("tests.harness")
 def pytest_addoption(parser):
     add = parser.getgroup("basalt").addoption
     add(
+        "--cold-ratio",
+        type=float,
+        default=2,
+        help="the size of the cold table in test_cold_tables.py, as a multiple of --memory",
+    )
+    add(
         "--url",
         help="run the client tests against this server and skip the cluster tests",
     )

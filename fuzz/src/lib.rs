@@ -10,6 +10,7 @@
 //! | [`sql_text`] | SQL text | planning is deterministic |
 //! | [`sql_tree`] | choices for a query generator | as above; most queries reach the binder |
 //! | [`wal`] | WAL segments | recovery is idempotent, and the recovered log accepts appends |
+//! | [`cold`] | blocks and manifests of cold tables | decoded values round-trip |
 //! | [`codec`] | messages, log entries, snapshots, recordings | decoded values round-trip |
 //! | [`keys`] | keys, rows and generated values | key order equals value order |
 //! | [`values`] | a type and an input string | the text and binary formats round-trip |
@@ -34,6 +35,7 @@
 //! corpus under descriptive names.
 
 pub mod codec;
+pub mod cold;
 pub mod keys;
 pub mod memory_disk;
 pub mod pgwire;
@@ -57,11 +59,12 @@ pub struct Target {
 pub type Seeds = Vec<(String, Vec<u8>)>;
 
 /// All fuzz targets. The corpus of each is in `corpus/<name>`.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     Target { name: "pgwire", run: pgwire::run, seeds: pgwire::seeds },
     Target { name: "sql_text", run: sql_text::run, seeds: sql_text::seeds },
     Target { name: "sql_tree", run: sql_tree::run, seeds: sql_tree::seeds },
     Target { name: "wal", run: wal::run, seeds: wal::seeds },
+    Target { name: "cold", run: cold::run, seeds: cold::seeds },
     Target { name: "codec", run: codec::run, seeds: codec::seeds },
     Target { name: "keys", run: keys::run, seeds: keys::seeds },
     Target { name: "values", run: values::run, seeds: values::seeds },

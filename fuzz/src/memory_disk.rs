@@ -90,6 +90,8 @@ impl MemoryDisk {
                 let names = self.names.keys().filter_map(|p| p.strip_prefix(&prefix));
                 return Ok(DiskOk::Names(names.map(str::to_owned).collect()));
             }
+            DiskOp::ReadSealed { path, .. } => return Err(not_found(&path)),
+            DiskOp::FreeSpace => return Ok(DiskOk::FreeSpace(u64::MAX)),
             DiskOp::Sync { .. } | DiskOp::MakeDir { .. } | DiskOp::SyncDir { .. } => {}
         }
         Ok(DiskOk::Done)

@@ -105,6 +105,8 @@ class Server:
 
 
 class Postgres(Server):
+    shared_buffers = "512MB"
+
     def start(self):
         data = self.directory / "pg"
         user = None
@@ -127,7 +129,7 @@ class Postgres(Server):
             ["postgres", "-D", str(self.directory / "pg"), "-p", str(self.port),
              "-c", "listen_addresses=127.0.0.1", "-c", "unix_socket_directories=",
              "-c", "synchronous_commit=on", "-c", "max_connections=200",
-             "-c", "shared_buffers=512MB"],
+             "-c", f"shared_buffers={self.shared_buffers}"],
             user=self.user if os.getuid() == 0 else None, cwd="/", **QUIET)  # fmt: skip
 
     def url(self):
@@ -135,25 +137,31 @@ class Postgres(Server):
 
 
 class Basalt(Server):
+    memory = MEMORY
+
     def __init__(self, name, directory, binary=BINARY):
         super().__init__(name, directory)
-        self.binary, (self.http_port,) = binary, free_ports(1)
+        self.binary, (self.http_port, self.peer_port) = binary, free_ports(2)
 
-    def start(self):
+    def resume(self):
+        """Starts the server on its existing data without waiting for it to accept connections."""
         data, binary = self.directory / self.name, self.binary
         if not binary.exists():
             sys.exit(f"{binary} does not exist; run: cargo build --profile dist -p basalt-server")
         self.process = subprocess.Popen(
             [
                 str(binary), "run", "--data-dir", str(data),
-                "--listen", f"127.0.0.1:{free_ports(1)[0]}",
+                "--listen", f"127.0.0.1:{self.peer_port}",
                 "--pg-listen", f"127.0.0.1:{self.port}",
-                "--http-listen", f"127.0.0.1:{self.http_port}", "--memory", MEMORY,
+                "--http-listen", f"127.0.0.1:{self.http_port}", "--memory", self.memory,
             ],
             stdout=open(self.directory / f"{self.name}.log", "w"),
             stderr=subprocess.STDOUT,
         )  # fmt: skip
-        socket_path = data / "admin.sock"
+
+    def start(self):
+        self.resume()
+        binary, socket_path = self.binary, self.directory / self.name / "admin.sock"
         script = "CREATE USER bench WITH PASSWORD 'Bench-pass1';\nGRANT CREATE TABLE TO bench;\n"
         for _ in range(100):
             done = subprocess.run(

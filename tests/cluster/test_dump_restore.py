@@ -2,7 +2,7 @@
 
 Each test dumps a cluster while clients transfer money, and restores the dump into an empty cluster.
 The restored rows must be one consistent snapshot that includes every transfer confirmed before the
-dump began. Table distributions, roles, passwords and privileges must be preserved.
+dump began. Table distributions and engines, roles, passwords and privileges must be preserved.
 """
 
 import contextlib
@@ -24,7 +24,8 @@ SCHEMA = f"""
     CREATE TABLE receipt (id int, payer int, payee int, PRIMARY KEY (id, payer))
         DISTRIBUTED BY (payer);
     CREATE TABLE branch (id serial PRIMARY KEY, name text UNIQUE) DISTRIBUTED GLOBALLY;
-    CREATE TABLE visit ("Branch" int REFERENCES branch, note text) DISTRIBUTED BY ("Branch");
+    CREATE TABLE visit ("Branch" int REFERENCES branch, note text)
+        USING VINYL DISTRIBUTED BY ("Branch");
     CREATE FUNCTION visits() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM public.visit';
     INSERT INTO account SELECT g, {INITIAL_BALANCE} FROM generate_series(1, {ACCOUNTS}) g;
     INSERT INTO branch (name) SELECT 'branch ' || g FROM generate_series(1, 20) g;
@@ -36,7 +37,7 @@ INVARIANTS = [
     "SELECT * FROM visit ORDER BY 1, 2",
     "SELECT visits()",
     "SELECT last_value >= (SELECT max(id) FROM branch) FROM branch_id_seq",
-    "SELECT relname, reloptions, pg_get_userbyid(relowner) FROM pg_class "
+    "SELECT relname, relam, reloptions, pg_get_userbyid(relowner) FROM pg_class "
     "WHERE relnamespace = 'public'::regnamespace ORDER BY 1",
     "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint ORDER BY 1",
 ]

@@ -43,3 +43,8 @@ def cpu_seconds(pid):
     """Returns the user and system time of a process and of the children that it has reaped."""
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
+def anonymous_bytes(pid):
+    """Returns the resident memory of a process without its program file."""
+    return _status_bytes(pid, "RssAnon")

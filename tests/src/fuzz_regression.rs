@@ -222,6 +222,11 @@ mod tests {
         }
 
         #[test]
+        fn fuzz_cold(bytes in inputs("cold")) {
+            basalt_fuzz::cold::run(&bytes);
+        }
+
+        #[test]
         fn fuzz_codec(bytes in inputs("codec")) {
             codec::run(&bytes);
         }
