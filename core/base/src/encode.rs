@@ -289,7 +289,7 @@ impl Wire for SqlState {
         w.str(self.code());
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        match SqlState::from_code(&r.string()?) {
+        match SqlState::parse(&r.string()?) {
             Some(state) => Ok(state),
             None => r.invalid("unrecognized SQLSTATE"),
         }
@@ -319,6 +319,7 @@ impl Wire for ErrorFields {
             context: None,
             undefined_function: None,
             quoted: None,
+            is_raised: false,
         })
     }
 }
@@ -331,6 +332,8 @@ const RETRY_REASON_MARKER: u8 = 0;
 /// The byte that precedes an error's quoted values, which come between its retry reason and its
 /// SQLSTATE.
 const QUOTED_VALUES_MARKER: u8 = 1;
+/// The byte that precedes an error's context, which comes after its quoted values.
+const CONTEXT_MARKER: u8 = 2;
 
 wire_struct!(QuotedValues { table, owner, columns, values, redacted_detail });
 
@@ -353,6 +356,10 @@ impl Wire for SqlError {
             w.u8(QUOTED_VALUES_MARKER);
             quoted.write(w);
         }
+        if let Some(context) = &self.fields.context {
+            w.u8(CONTEXT_MARKER);
+            context.write(w);
+        }
         self.state.write(w);
         self.message.write(w);
         self.fields.write(w);
@@ -360,10 +367,11 @@ impl Wire for SqlError {
     fn read(r: &mut Reader) -> CodecResult<Self> {
         let retry_reason = read_marked(r, RETRY_REASON_MARKER)?;
         let quoted = read_marked(r, QUOTED_VALUES_MARKER)?;
+        let context = read_marked(r, CONTEXT_MARKER)?;
         Ok(SqlError {
             state: Wire::read(r)?,
             message: Wire::read(r)?,
-            fields: Box::new(ErrorFields { quoted, ..Wire::read(r)? }),
+            fields: Box::new(ErrorFields { quoted, context, ..Wire::read(r)? }),
             retry_reason,
         })
     }

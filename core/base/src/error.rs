@@ -17,14 +17,16 @@ pub struct ErrorFields {
     pub column: Option<String>,
     pub data_type: Option<String>,
     pub constraint: Option<String>,
-    /// The `CONTEXT` field, which locates the error in the client's data. It is set by the instance
-    /// that serves the client and is not sent between instances.
+    /// The `CONTEXT` field, which locates the error in the client's data or in a routine.
     pub context: Option<String>,
     /// The name of the function that could not be resolved. Not sent to clients or other instances.
     pub undefined_function: Option<String>,
     /// The table values that `detail` contains, so that the client's instance can withhold the ones
     /// that the user may not read. Sent to other instances, but not to clients.
     pub quoted: Option<QuotedValues>,
+    /// Whether a routine has raised the error, so that its SQLSTATE says nothing about the state of
+    /// the transaction. Not sent to clients or other instances.
+    pub is_raised: bool,
 }
 
 /// The values of one table row that an error's detail quotes.

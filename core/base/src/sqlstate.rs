@@ -5,15 +5,22 @@ macro_rules! states {
     ($($(#[$doc:meta])* $name:ident = $code:literal,)*) => {
         /// A SQLSTATE error code, which clients use to classify errors.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub enum SqlState { $($(#[$doc])* $name,)* }
+        pub enum SqlState {
+            $($(#[$doc])* $name,)*
+            /// Any other code, which only a routine can raise. It consists of ASCII characters.
+            Other([u8; 5]),
+        }
 
         impl SqlState {
             /// All codes that the server can send.
             pub const ALL: &'static [SqlState] = &[$(SqlState::$name,)*];
 
             /// Returns the five-character code.
-            pub fn code(self) -> &'static str {
-                match self { $(SqlState::$name => $code,)* }
+            pub fn code(&self) -> &str {
+                match self {
+                    $(SqlState::$name => $code,)*
+                    SqlState::Other(code) => std::str::from_utf8(code).unwrap_or("XX000"),
+                }
             }
 
             /// Returns whether the error is caused by data rather than by the statement: a
@@ -33,6 +40,13 @@ macro_rules! states {
             pub fn from_code(code: &str) -> Option<SqlState> {
                 match code { $($code => Some(SqlState::$name),)* _ => None }
             }
+
+            /// Parses any code of five digits or uppercase letters.
+            pub fn parse(code: &str) -> Option<SqlState> {
+                let is_valid = code.bytes().all(|c| c.is_ascii_digit() || c.is_ascii_uppercase());
+                let other = code.as_bytes().try_into().ok().filter(|_| is_valid);
+                SqlState::from_code(code).or(other.map(SqlState::Other))
+            }
         }
     };
 }
@@ -48,11 +62,14 @@ states! {
     ProtocolViolation = "08P01",
     FeatureNotSupported = "0A000",
     InvalidGrantOperation = "0LP01",
+    NoActiveHandler = "0Z002",
+    CaseNotFound = "20000",
     CardinalityViolation = "21000",
     DataException = "22000",
     StringDataRightTruncation = "22001",
     NumericValueOutOfRange = "22003",
     NullValueNotAllowed = "22004",
+    ErrorInAssignment = "22005",
     InvalidDatetimeFormat = "22007",
     DatetimeFieldOverflow = "22008",
     InvalidTimeZoneDisplacement = "22009",
@@ -99,9 +116,12 @@ states! {
     InFailedSqlTransaction = "25P02",
     IdleInTransactionSessionTimeout = "25P03",
     InvalidSqlStatementName = "26000",
+    TriggeredDataChangeViolation = "27000",
     InvalidAuthorizationSpecification = "28000",
     InvalidPassword = "28P01",
     DependentObjectsStillExist = "2BP01",
+    InvalidTransactionTermination = "2D000",
+    FunctionExecutedNoReturnStatement = "2F005",
     InvalidCursorName = "34000",
     ExternalRoutineException = "38000",
     InvalidSavepointSpecification = "3B001",
@@ -127,6 +147,7 @@ states! {
     InvalidTablesampleArgument = "2202H",
     UndefinedFunction = "42883",
     DuplicateFunction = "42723",
+    InvalidCursorDefinition = "42P11",
     InvalidFunctionDefinition = "42P13",
     UndefinedTable = "42P01",
     UndefinedParameter = "42P02",
@@ -171,6 +192,8 @@ states! {
     UndefinedFile = "58P01",
     RaiseException = "P0001",
     NoDataFound = "P0002",
+    TooManyRows = "P0003",
+    AssertFailure = "P0004",
     InternalError = "XX000",
     DataCorrupted = "XX001",
 }

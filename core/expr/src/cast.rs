@@ -125,7 +125,8 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
         return None;
     }
     if from.is_row() && to.is_row() {
-        let has_anonymous_record = from == SqlType::Record || to == SqlType::Record;
+        let is_anonymous = |ty: SqlType| ty.info().oid == SqlType::Record.info().oid;
+        let has_anonymous_record = is_anonymous(from) || is_anonymous(to);
         return has_anonymous_record.then_some(Implicit);
     }
     let listed = CASTS.iter().find(|(source, targets, _)| *source == from && targets.contains(&to));

@@ -11,6 +11,7 @@ use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
 use super::function::{self, Function};
+use super::function::{Body, UserBody};
 use super::functions::json;
 use super::operator::OperatorAction;
 use super::tree::{CaseArm, CompareOp, Expr, Truth};
@@ -19,6 +20,7 @@ const CONSTANT: u8 = 0;
 const COLUMN: u8 = 1;
 const PARAM: u8 = 2;
 const CALL: u8 = 3;
+const USER_CALL: u8 = 64;
 const COMPARE: u8 = 4;
 const CAST: u8 = 5;
 const AND: u8 = 6;
@@ -111,6 +113,7 @@ impl Expr {
             Expr::Constant { .. } => CONSTANT,
             Expr::Column { .. } => COLUMN,
             Expr::Param { .. } => PARAM,
+            Expr::Call { function, .. } if matches!(function.body, Body::User(_)) => USER_CALL,
             Expr::Call { .. } => CALL,
             Expr::Compare { .. } => COMPARE,
             Expr::Cast { .. } => CAST,
@@ -154,6 +157,11 @@ impl Expr {
             Expr::Call { function, args } => {
                 w.u32(function.oid);
                 w.varint(args.len() as u64);
+                if let Body::User(UserBody { row, is_set }) = function.body {
+                    w.str(function.name);
+                    write_type(w, row);
+                    w.bool(is_set);
+                }
             }
             Expr::Compare { op, .. } => w.u8(*op as u8),
             Expr::Cast { ty, typmod, explicit, .. } => {
@@ -304,6 +312,11 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
                 return invalid("wrong number of function arguments");
             }
             Expr::Call { function, args }
+        }
+        USER_CALL => {
+            let (oid, count, name) = (r.u32()?, r.varint_as()?, r.string()?);
+            let body = UserBody { row: read_type(r)?, is_set: r.bool()? };
+            crate::user_function::call(oid, name, decode_operands(r, count, depth)?, body)
         }
         COMPARE => {
             let op = read_op(r)?;

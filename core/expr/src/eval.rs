@@ -269,7 +269,8 @@ pub fn apply(
     context.budget.charge(args.iter().map(step_budget::value_steps).sum())?;
     let value = match (function.body, context.catalog) {
         (Body::Native(body), _) => body(args, context)?,
-        (Body::Catalog, Some(catalog)) => catalog.call(function, args)?,
+        (Body::Catalog | Body::User(_), Some(catalog)) => catalog.call(function, args)?,
+        (Body::User(_), None) => return Err(crate::user_function::not_hosted(function)),
         (Body::Catalog, None) => {
             let feature = format!("function {}() without catalog access", function.name);
             return Err(SqlError::unsupported(feature));

@@ -31,6 +31,17 @@ pub enum Body {
     Native(NativeBody),
     /// A call that is delegated to [`super::context::CatalogFunctions`].
     Catalog,
+    /// A call of a user-defined function, which is delegated in the same way.
+    User(UserBody),
+}
+
+/// The result of a user-defined function in one call.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct UserBody {
+    /// The type of the result, or of each row of a set.
+    pub row: SqlType,
+    /// Whether the call yields all rows of a set as one array.
+    pub is_set: bool,
 }
 
 /// The marker in [`Function::args`] for a value of any type, PostgreSQL's `"any"`. It reuses
@@ -126,7 +137,10 @@ impl Function {
 
 impl PartialEq for Function {
     fn eq(&self, other: &Function) -> bool {
-        self.oid == other.oid
+        match (self.body, other.body) {
+            (Body::User(_), _) | (_, Body::User(_)) => std::ptr::eq(self, other),
+            _ => self.oid == other.oid,
+        }
     }
 }
 

@@ -61,6 +61,7 @@ pub mod step_budget;
 mod style_changes;
 pub mod tree;
 pub mod typecheck;
+pub mod user_function;
 mod volatility;
 pub mod window;
 

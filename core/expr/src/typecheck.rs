@@ -523,6 +523,9 @@ impl ExprBuilder {
 
     /// Builds `left IS [NOT] DISTINCT FROM right`.
     pub fn is_distinct(&mut self, left: Expr, right: Expr, negated: bool) -> SqlResult<Expr> {
+        if [&left, &right].iter().any(|side| matches!(side.ty(), SqlType::Composite(_))) {
+            return self.rows_are_distinct(left, right, negated);
+        }
         let (left, right) = self.equal_operands(left, right)?;
         Ok(Expr::IsDistinct { left: Box::new(left), right: Box::new(right), negated })
     }

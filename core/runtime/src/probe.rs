@@ -166,6 +166,14 @@ canaries! {
     CallWithoutReceipt => "invariants",
     /// A routine commits its transaction although one of its statements had a conflict.
     CommitAfterConflict => "invariants",
+    /// An exception handler runs without rolling back the statements of its block.
+    HandlerKeepsWrites => "invariants",
+    /// The deferred triggers of a statement still fire after it was rolled back.
+    KeepDeferredTriggers => "invariants",
+    /// A statement with triggers does not lock the rows that it is about to change.
+    TriggerTargetsUnlocked => "invariants",
+    /// A statement with triggers changes rows without checking foreign keys.
+    TriggersSkipForeignKeys => "invariants",
     /// A plugin's background jobs keep running after their service has stopped.
     JobOutlivesService => "invariants resources",
     /// A call that was sent to another tier is sent again although it may have committed.

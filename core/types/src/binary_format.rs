@@ -145,8 +145,17 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         | SqlType::Bpchar
         | SqlType::Name
         | SqlType::Json
+        | SqlType::Refcursor
         | SqlType::Record
         | SqlType::Composite(_) => Datum::text(decode_text(bytes)?),
+        SqlType::Trigger
+        | SqlType::AnyElement
+        | SqlType::AnyArray
+        | SqlType::AnyNonArray
+        | SqlType::AnyEnum
+        | SqlType::AnyRange
+        | SqlType::AnyCompatible
+        | SqlType::AnyCompatibleArray => return Err(crate::text_format::no_values(ty)),
         SqlType::Jsonb | SqlType::Jsonpath => match bytes.split_first() {
             Some((&JSONB_VERSION, text)) => Datum::text(decode_text(text)?),
             Some((version, _)) => {
@@ -245,6 +254,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             | SqlType::Bpchar
             | SqlType::Name
             | SqlType::Json
+            | SqlType::Refcursor
             | SqlType::Record
             | SqlType::Composite(_),
             Datum::Text(v),

@@ -1,4 +1,5 @@
-//! User-defined composite types and the text format of their values.
+//! Composite types and the text format of their values. Besides user-defined types, they describe
+//! the rows of tables and, anonymously, those of queries.
 //!
 //! Like an enum type, a [`CompositeType`] is a reference to an interned definition that is never
 //! freed. A value is stored as its text output under default session settings:
@@ -8,7 +9,7 @@
 //!                                               ROW(2, NULL)       (2,)
 //! ```
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -35,23 +36,34 @@ pub struct CompositeDef {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CompositeField {
     pub name: String,
-    /// The field's type, which must be a built-in type.
+    /// The field's type. In a user-defined type, it must be a built-in one.
     pub ty: SqlType,
     pub typmod: i32,
 }
 
-/// A handle to an interned composite type. Equality, ordering and hashing use only the OID.
+/// A handle to an interned composite type. Equality, ordering and hashing use only the OID,
+/// except that anonymous types are told apart by their fields.
 #[derive(Clone, Copy)]
 pub struct CompositeType(&'static InternedComposite);
 
 struct InternedComposite {
     def: CompositeDef,
     info: TypeInfo,
+    /// The number of levels of composite types, including this one.
+    depth: usize,
 }
+
+/// The maximum nesting depth of composite types.
+const DEPTH_MAX: usize = 8;
+/// The maximum total number of fields in a thread's anonymous types, which are never freed.
+const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
 thread_local! {
     static INTERNED: RefCell<BTreeMap<CompositeDef, CompositeType>> =
         const { RefCell::new(BTreeMap::new()) };
+    static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
+    /// The nesting depth of the type that is being decoded.
+    static DECODED_DEPTH: Cell<usize> = const { Cell::new(0) };
 }
 
 impl CompositeType {
@@ -70,9 +82,86 @@ impl CompositeType {
             preferred: false,
             array_oid: def.array_oid,
         };
-        let ty = CompositeType(Box::leak(Box::new(InternedComposite { def: def.clone(), info })));
+        let interned = InternedComposite { depth: depth_of(&def.fields), def: def.clone(), info };
+        let ty = CompositeType(Box::leak(Box::new(interned)));
         INTERNED.with_borrow_mut(|all| all.insert(def, ty));
         ty
+    }
+
+    /// Returns the type of a row with `fields`, which clients see as `record`.
+    ///
+    /// # Errors
+    /// `54000` if rows are nested too deeply, or if too many such types exist.
+    pub fn anonymous(fields: Vec<CompositeField>) -> SqlResult<CompositeType> {
+        let TypeInfo { oid, name, .. } = *SqlType::Record.info();
+        let def = CompositeDef { oid, array_oid: 0, relation_oid: 0, name: name.into(), fields };
+        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
+            return Ok(interned);
+        }
+        let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
+        if total > ANONYMOUS_FIELDS_MAX || depth_of(&def.fields) > DEPTH_MAX {
+            let message = "too many record types, or a record type is nested too deeply";
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+        }
+        ANONYMOUS_FIELDS.set(total);
+        Ok(CompositeType::intern(def))
+    }
+
+    /// Returns an anonymous type with a text field for each field of the record `value`.
+    ///
+    /// # Errors
+    /// As [`CompositeType::anonymous`].
+    pub fn untyped(value: &str) -> SqlResult<CompositeType> {
+        let (mut parts, mut fields) = (RecordParser(value), Vec::new());
+        while let Some(rest) = parts.0.strip_prefix(['(', ',']) {
+            parts.0 = rest;
+            parts.next_field().ok_or_else(|| SqlError::internal("malformed record value"))?;
+            let name = format!("f{}", fields.len() + 1);
+            fields.push(CompositeField { name, ty: SqlType::Text, typmod: -1 });
+        }
+        CompositeType::anonymous(fields)
+    }
+
+    pub fn is_anonymous(self) -> bool {
+        self.def().relation_oid == 0
+    }
+
+    /// Returns whether two types also have the same definition, which a table's row type does not
+    /// keep.
+    pub fn is_identical(self, other: CompositeType) -> bool {
+        std::ptr::eq(self.0, other.0)
+    }
+
+    /// Returns the value that has `values` in its fields.
+    pub fn encode(self, values: &[Datum]) -> Datum {
+        let mut text = String::from("(");
+        for (at, (field, value)) in self.def().fields.iter().zip(values).enumerate() {
+            text.push_str(if at > 0 { "," } else { "" });
+            if !value.is_null() {
+                write_field(&text_format::to_string(field.ty, value), &mut text);
+            }
+        }
+        text.push(')');
+        Datum::text(text)
+    }
+
+    /// Returns the fields of the canonical text `value`.
+    ///
+    /// # Errors
+    /// `22P02` if it does not have this type's fields.
+    pub fn decode(self, value: &str) -> SqlResult<Vec<Datum>> {
+        let fields = &self.def().fields;
+        let decode = |(field, text): (&CompositeField, Option<String>)| match text {
+            None => Ok(Datum::Null),
+            Some(text) if field.ty.is_row() => Ok(Datum::text(text)),
+            Some(text) => text_format::parse(field.ty, field.typmod, &text),
+        };
+        fields.iter().zip(split(value, fields.len())?).map(decode).collect()
+    }
+
+    /// Returns the properties by which types are compared.
+    fn identity(self) -> (u32, &'static [CompositeField]) {
+        (self.def().oid, if self.is_anonymous() { &self.def().fields } else { &[] })
     }
 
     pub fn def(self) -> &'static CompositeDef {
@@ -93,7 +182,9 @@ impl CompositeType {
         let mut value = String::from("(");
         for (at, (field, text)) in fields.iter().zip(texts).enumerate() {
             value.push_str(if at > 0 { "," } else { "" });
-            if let Some(text) = text {
+            if let (Some(text), SqlType::Record) = (&text, field.ty) {
+                write_field(text, &mut value);
+            } else if let Some(text) = text {
                 let parsed = text_format::parse_in(field.ty, field.typmod, &text, context)?;
                 write_field(&text_format::to_string(field.ty, &parsed), &mut value);
             }
@@ -116,12 +207,20 @@ impl CompositeType {
             formatted.push_str(if at > 0 { "," } else { "" });
             let Some(text) = text else { continue };
             let value = text_format::parse(field.ty, field.typmod, &text);
-            let text = value.map(|value| text_format::to_string_in(field.ty, &value, style));
-            write_field(&text.unwrap_or_default(), &mut formatted);
+            let styled = value.map(|value| text_format::to_string_in(field.ty, &value, style));
+            write_field(&styled.unwrap_or(text), &mut formatted);
         }
         formatted.push(')');
         formatted
     }
+}
+
+fn depth_of(fields: &[CompositeField]) -> usize {
+    let depth = |field: &CompositeField| match field.ty {
+        SqlType::Composite(ty) => ty.0.depth,
+        _ => 0,
+    };
+    1 + fields.iter().map(depth).max().unwrap_or(0)
 }
 
 /// Returns whether the text output of `ty` depends on session settings such as `DateStyle`.
@@ -222,7 +321,7 @@ fn split(text: &str, count: usize) -> SqlResult<Vec<Option<String>>> {
 
 impl PartialEq for CompositeType {
     fn eq(&self, other: &CompositeType) -> bool {
-        self.def().oid == other.def().oid
+        self.is_identical(*other) || self.identity() == other.identity()
     }
 }
 
@@ -236,7 +335,7 @@ impl PartialOrd for CompositeType {
 
 impl Ord for CompositeType {
     fn cmp(&self, other: &CompositeType) -> Ordering {
-        self.def().oid.cmp(&other.def().oid)
+        self.identity().cmp(&other.identity())
     }
 }
 
@@ -257,11 +356,14 @@ impl Wire for CompositeType {
         self.def().write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let def = CompositeDef::read(r)?;
-        if def.fields.iter().any(|field| SqlType::from_oid(field.ty.info().oid).is_none()) {
-            return r.invalid("composite field has a user-defined type");
+        let depth = DECODED_DEPTH.get();
+        if depth >= DEPTH_MAX {
+            return r.invalid("composite type is nested too deeply");
         }
-        Ok(CompositeType::intern(def))
+        DECODED_DEPTH.set(depth + 1);
+        let def = CompositeDef::read(r);
+        DECODED_DEPTH.set(depth);
+        def.map(CompositeType::intern)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Catalog definitions of user-defined SQL functions.
+//! Catalog definitions of user-defined functions and procedures.
 
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::{wire_struct, wire_tags};
@@ -8,7 +8,7 @@ use super::typmod::format_type;
 use super::{quote_identifier, quote_literal};
 use crate::sql_type::SqlType;
 
-/// A user-defined SQL function.
+/// A user-defined function or procedure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FunctionDef {
     pub oid: u32,
@@ -31,6 +31,17 @@ pub struct FunctionDef {
     pub is_procedure: bool,
     /// The value of a procedure's [`ROUTE_BY`] setting, such as `account(id)`.
     pub route_by: Option<String>,
+    /// Whether the routine runs with the privileges of its owner instead of its caller.
+    pub is_security_definer: bool,
+    /// The `SET` clauses, which apply while the routine runs.
+    pub settings: Vec<RoutineSetting>,
+}
+
+/// A setting with the list of values that `SET` assigns to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoutineSetting {
+    pub name: String,
+    pub values: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +51,6 @@ pub struct Parameter {
     pub ty: SqlType,
     /// The SQL text of the default expression.
     pub default: Option<String>,
-    /// Always `In` for a function, whose output parameters are part of its result type.
     pub mode: ParameterMode,
 }
 
@@ -50,6 +60,23 @@ pub enum ParameterMode {
     In,
     Out,
     InOut,
+    /// An input array whose elements are passed as separate arguments.
+    Variadic,
+}
+
+impl ParameterMode {
+    pub fn is_output(self) -> bool {
+        matches!(self, ParameterMode::Out | ParameterMode::InOut)
+    }
+
+    pub fn keyword(self) -> &'static str {
+        match self {
+            ParameterMode::In => "IN",
+            ParameterMode::Out => "OUT",
+            ParameterMode::InOut => "INOUT",
+            ParameterMode::Variadic => "VARIADIC",
+        }
+    }
 }
 
 /// The setting of a procedure that names a table and the arguments that form its distribution key.
@@ -87,6 +114,8 @@ pub enum FunctionBody {
     Atomic,
     /// `LANGUAGE plugin`. The query is the name under which the plugin registers the procedure.
     Plugin,
+    /// `LANGUAGE plpgsql`.
+    Plpgsql,
 }
 
 /// The level of detail in a formatted parameter list.
@@ -101,9 +130,59 @@ pub enum ArgumentStyle {
 }
 
 impl FunctionDef {
-    /// Returns the number of leading parameters without a default, which every call must supply.
-    pub fn required_arguments(&self) -> usize {
-        self.parameters.iter().take_while(|parameter| parameter.default.is_none()).count()
+    /// Returns the procedure that stands for a `DO` block. It has no OID.
+    pub fn inline_block(body: String) -> FunctionDef {
+        FunctionDef {
+            oid: 0,
+            schema: String::new(),
+            name: "inline_code_block".into(),
+            owner: UserId(0),
+            version: CatalogVersion(0),
+            parameters: Vec::new(),
+            returns: FunctionReturn {
+                is_set: false,
+                ty: None,
+                columns: Vec::new(),
+                relation: None,
+            },
+            volatility: FunctionVolatility::Volatile,
+            is_strict: false,
+            body: FunctionBody::Plpgsql,
+            query: body,
+            is_procedure: true,
+            route_by: None,
+            is_security_definer: false,
+            settings: Vec::new(),
+        }
+    }
+
+    /// Returns the parameters for which a call has arguments. Unlike a function, a procedure is
+    /// called with arguments for its output parameters.
+    pub fn call_parameters(&self) -> Vec<&Parameter> {
+        if self.is_procedure { self.parameters.iter().collect() } else { self.inputs().collect() }
+    }
+
+    pub fn has_output_parameters(&self) -> bool {
+        self.parameters.iter().any(|parameter| parameter.mode.is_output())
+    }
+
+    /// Returns the columns of `RETURNS TABLE`, or none if the result is declared in another way.
+    pub fn table_columns(&self) -> &[(String, SqlType)] {
+        let is_table = self.returns.relation.is_none() && !self.has_output_parameters();
+        if is_table { &self.returns.columns } else { &[] }
+    }
+
+    pub fn is_trigger(&self) -> bool {
+        self.returns.ty == Some(SqlType::Trigger)
+    }
+
+    /// Returns the name of the routine's language.
+    pub fn language(&self) -> &'static str {
+        match self.body {
+            FunctionBody::Plugin => "plugin",
+            FunctionBody::Plpgsql => "plpgsql",
+            FunctionBody::Text | FunctionBody::Return | FunctionBody::Atomic => "sql",
+        }
     }
 
     pub fn types(&self) -> Vec<SqlType> {
@@ -140,12 +219,10 @@ impl FunctionDef {
         let shown = self.parameters.iter().filter(is_shown);
         let shown = shown.map(|Parameter { name, ty, default, mode }| {
             let mut text = String::new();
-            if style != ArgumentStyle::TypesOnly && self.is_procedure {
-                text += match mode {
-                    ParameterMode::In => "IN ",
-                    ParameterMode::Out => "OUT ",
-                    ParameterMode::InOut => "INOUT ",
-                };
+            if style != ArgumentStyle::TypesOnly
+                && (self.is_procedure || *mode != ParameterMode::In)
+            {
+                text = format!("{} ", mode.keyword());
             }
             if style != ArgumentStyle::TypesOnly && !name.is_empty() {
                 text += &format!("{} ", quote_identifier(name));
@@ -171,6 +248,7 @@ impl FunctionDef {
         match (ty, relation) {
             (Some(ty), _) => format!("{set}{}", type_name(*ty, -1)),
             (None, Some(relation)) => format!("{set}{relation}"),
+            (None, None) if self.has_output_parameters() => format!("{set}record"),
             (None, None) => {
                 let column = |(name, ty): &(String, SqlType)| {
                     format!("{} {}", quote_identifier(name), type_name(*ty, -1))
@@ -191,11 +269,18 @@ impl FunctionDef {
         if self.is_strict {
             properties += " STRICT";
         }
+        if self.is_security_definer {
+            properties += " SECURITY DEFINER";
+        }
         if !properties.is_empty() {
             properties += "\n";
         }
         if let Some(route) = &self.route_by {
             properties += &format!(" SET \"{ROUTE_BY}\" TO {}\n", quote_literal(route));
+        }
+        for RoutineSetting { name, values } in &self.settings {
+            let values: Vec<String> = values.iter().map(|value| quote_literal(value)).collect();
+            properties += &format!(" SET {} TO {}\n", quote_identifier(name), values.join(", "));
         }
         let quote = format!("${}$", self.noun());
         let body = match self.sql_body() {
@@ -211,7 +296,7 @@ impl FunctionDef {
             quote_identifier(&self.schema),
             quote_identifier(&self.name),
             self.arguments(ArgumentStyle::Full),
-            if self.body == FunctionBody::Plugin { "plugin" } else { "sql" },
+            self.language(),
         )
     }
 
@@ -219,7 +304,7 @@ impl FunctionDef {
     /// string literal.
     pub fn sql_body(&self) -> Option<String> {
         match self.body {
-            FunctionBody::Text | FunctionBody::Plugin => None,
+            FunctionBody::Text | FunctionBody::Plugin | FunctionBody::Plpgsql => None,
             FunctionBody::Return => {
                 let expression = self.query.strip_prefix("SELECT ").unwrap_or(&self.query);
                 Some(format!("RETURN {expression}"))
@@ -234,8 +319,9 @@ impl FunctionDef {
 }
 
 wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });
-wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2, Plugin = 3 });
-wire_tags!(ParameterMode { In = 0, Out = 1, InOut = 2 });
+wire_tags!(FunctionBody { Text = 0, Return = 1, Atomic = 2, Plugin = 3, Plpgsql = 4 });
+wire_tags!(ParameterMode { In = 0, Out = 1, InOut = 2, Variadic = 3 });
+wire_struct!(RoutineSetting { name, values });
 wire_struct!(Parameter { name, ty, default, mode });
 wire_struct!(FunctionReturn { is_set, ty, columns, relation });
 
@@ -253,4 +339,6 @@ wire_struct!(FunctionDef {
     query,
     is_procedure,
     route_by,
+    is_security_definer,
+    settings,
 });

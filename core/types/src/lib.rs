@@ -62,6 +62,7 @@ pub mod sequence;
 pub mod sql_type;
 pub mod stored_name;
 pub mod text_format;
+pub mod trigger;
 pub mod typmod;
 pub mod user_type;
 

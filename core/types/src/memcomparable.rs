@@ -69,8 +69,10 @@ const DIMENSIONS: u8 = 0x03;
 /// Returns whether the type has a sort order and can therefore be used in keys.
 #[inline]
 pub fn is_orderable(ty: SqlType) -> bool {
-    let has_no_order =
-        matches!(ty, SqlType::Json | SqlType::JsonArray | SqlType::Jsonpath | SqlType::Void);
+    let has_no_order = matches!(
+        ty,
+        SqlType::Json | SqlType::JsonArray | SqlType::Jsonpath | SqlType::Void | SqlType::Refcursor
+    ) || ty.is_signature_only();
     !ty.is_row() && !has_no_order
 }
 
@@ -379,6 +381,15 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
         | SqlType::JsonArray
         | SqlType::Jsonpath
         | SqlType::Void
+        | SqlType::Refcursor
+        | SqlType::Trigger
+        | SqlType::AnyElement
+        | SqlType::AnyArray
+        | SqlType::AnyNonArray
+        | SqlType::AnyEnum
+        | SqlType::AnyRange
+        | SqlType::AnyCompatible
+        | SqlType::AnyCompatibleArray
         | SqlType::Record
         | SqlType::Composite(_) => {
             return Err(not_orderable(ty));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
 use super::user_type::DomainDef;
+use crate::composite::{CompositeDef, CompositeField, CompositeType};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
 use crate::memcomparable::KeyOrder;
@@ -299,6 +300,8 @@ pub struct Constraints {
     /// The indexes of `DEFERRABLE` key constraints. Like all unique keys, they are checked at the
     /// end of each statement.
     pub deferrable: Vec<IndexId>,
+    /// The triggers, sorted by name, which is the order in which they fire.
+    pub triggers: Vec<crate::trigger::TriggerDef>,
 }
 
 /// A foreign key constraint.
@@ -406,6 +409,15 @@ pub struct TableDef {
 pub type TableRef = Arc<TableDef>;
 
 impl TableDef {
+    /// Returns the composite type of the visible columns. It has the OID of the relation.
+    pub fn row_type(&self) -> CompositeType {
+        let visible = self.columns.iter().filter(|column| !column.hidden);
+        let field =
+            |of: &ColumnDef| CompositeField { name: of.name.clone(), ty: of.ty, typmod: of.typmod };
+        let (oid, name, fields) = (self.id.0, self.name.clone(), visible.map(field).collect());
+        CompositeType::intern(CompositeDef { oid, array_oid: 0, relation_oid: oid, name, fields })
+    }
+
     /// Returns the position of the column with exactly this name. The caller must already have
     /// case-folded `name`.
     pub fn column(&self, name: &str) -> Option<ColumnIndex> {

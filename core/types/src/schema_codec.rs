@@ -119,7 +119,7 @@ wire_struct!(IndexDef {
 });
 wire_tags!(IndexMethod { Tree = 0, Gin = 1, GinPaths = 2 });
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
-wire_struct!(Constraints { checks, foreign_keys, referenced_by, deferrable });
+wire_struct!(Constraints { checks, foreign_keys, referenced_by, deferrable, triggers });
 wire_tags!(ReferentialAction { NoAction = 0, Restrict = 1, Cascade = 2, SetNull = 3, SetDefault = 4 });
 wire_struct!(ForeignKeyDef {
     id,
@@ -279,6 +279,7 @@ mod tests {
                 method: IndexMethod::GinPaths,
             }],
             constraints: Constraints {
+                triggers: Vec::new(),
                 checks: vec![CheckDef {
                     id: ConstraintId(16_387),
                     name: "t_a_check".into(),

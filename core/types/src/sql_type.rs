@@ -173,6 +173,18 @@ sql_types! {
     DateRangeArray = 73: row(3913, "_daterange", "daterange[]", -1, 'A', false, 0),
     TsRangeArray = 74: row(3909, "_tsrange", "tsrange[]", -1, 'A', false, 0),
     TstzRangeArray = 75: row(3911, "_tstzrange", "tstzrange[]", -1, 'A', false, 0),
+    /// The name of a cursor.
+    Refcursor = 76: row(1790, "refcursor", "refcursor", -1, 'U', false, 0),
+    /// The result type of a trigger function. It and the polymorphic types that follow occur only
+    /// in the signatures of routines, and have no values.
+    Trigger = 77: row(2279, "trigger", "trigger", 4, 'P', false, 0),
+    AnyElement = 78: row(2283, "anyelement", "anyelement", 4, 'P', false, 0),
+    AnyArray = 79: row(2277, "anyarray", "anyarray", -1, 'P', false, 0),
+    AnyNonArray = 80: row(2776, "anynonarray", "anynonarray", 4, 'P', false, 0),
+    AnyEnum = 81: row(3500, "anyenum", "anyenum", 4, 'P', false, 0),
+    AnyRange = 82: row(3831, "anyrange", "anyrange", -1, 'P', false, 0),
+    AnyCompatible = 83: row(5077, "anycompatible", "anycompatible", 4, 'P', false, 0),
+    AnyCompatibleArray = 84: row(5078, "anycompatiblearray", "anycompatiblearray", -1, 'P', false, 0),
 }
 
 impl SqlType {
@@ -285,6 +297,16 @@ impl SqlType {
     #[inline]
     pub fn is_enum(self) -> bool {
         matches!(self, SqlType::Enum(_) | SqlType::EnumArray(_))
+    }
+
+    /// Returns whether the type can occur only in the signature of a routine.
+    pub fn is_signature_only(self) -> bool {
+        (SqlType::Trigger..=SqlType::AnyCompatibleArray).contains(&self)
+    }
+
+    /// Returns whether the type of a parameter or result is determined by each call.
+    pub fn is_polymorphic(self) -> bool {
+        self.is_signature_only() && self != SqlType::Trigger
     }
 }
 

@@ -39,7 +39,7 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
     match ty {
         SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
         SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
-        SqlType::Composite(of) => reference(of.def().oid, &of.def().name),
+        SqlType::Composite(of) if !of.is_anonymous() => reference(of.def().oid, &of.def().name),
         ty => typmod::format_type(ty, typmod),
     }
 }

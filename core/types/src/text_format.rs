@@ -74,6 +74,15 @@ fn parse_plain(
         }
         SqlType::Uuid => Datum::Uuid(parse_uuid(text)?),
         SqlType::Void => Datum::text(""),
+        SqlType::Refcursor => Datum::text(text),
+        SqlType::Trigger
+        | SqlType::AnyElement
+        | SqlType::AnyArray
+        | SqlType::AnyNonArray
+        | SqlType::AnyEnum
+        | SqlType::AnyRange
+        | SqlType::AnyCompatible
+        | SqlType::AnyCompatibleArray => return Err(no_values(ty)),
         SqlType::Record => {
             let message = "input of anonymous composite types is not implemented";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
@@ -435,6 +444,12 @@ fn write_array(ty: SqlType, array: &Array, style: &FormatSettings, out: &mut Vec
         array_text::write_element((!value.is_null()).then_some(&text), out);
         out.extend(std::iter::repeat_n(b'}', closes));
     }
+}
+
+/// Returns the error for input of a type that has no values.
+pub fn no_values(ty: SqlType) -> SqlError {
+    let message = format!("cannot accept a value of type {}", ty.info().name);
+    SqlError::new(SqlState::FeatureNotSupported, message)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use basalt_types::{Datum, SqlType};
 use super::{CastContext, ExprBuilder};
 use crate::function;
 use crate::functions::record::{FIELD_OF, RECORD_OF};
-use crate::tree::{CaseArm, Expr};
+use crate::tree::{CaseArm, Expr, Truth};
 
 /// The maximum number of expression nodes that row expansion may copy per statement. Without a
 /// limit, nested rows would grow exponentially with their depth.
@@ -109,6 +109,21 @@ impl ExprBuilder {
         let when = Expr::and([is_not_null(left), is_not_null(right)]);
         let arms = vec![CaseArm { when, then }];
         Ok(Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Bool }))
+    }
+
+    /// Builds `left IS [NOT] DISTINCT FROM right` where either operand is of a composite type.
+    pub(super) fn rows_are_distinct(
+        &mut self,
+        left: Expr,
+        right: Expr,
+        negated: bool,
+    ) -> SqlResult<Expr> {
+        let is_null = |side: &Expr| Expr::IsNull { input: Box::new(side.clone()), negated: false };
+        let both_null = Expr::and([is_null(&left), is_null(&right)]);
+        let input = Box::new(self.binary("=", left, right)?);
+        let equal = Expr::IsTruth { input, truth: Truth::True, negated: false };
+        let is_same = Expr::or([equal, both_null]);
+        if negated { Ok(is_same) } else { self.not(is_same) }
     }
 
     /// Fails with 42846 if `row` is a row constructor whose field count differs from that of

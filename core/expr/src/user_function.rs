@@ -1,0 +1,76 @@
+//! Calls of user-defined functions that are not inlined.
+//!
+//! Such a call is an [`Expr::Call`] of an interned [`Function`], which has the OID of the
+//! definition and the types of this call. It always counts as volatile, whatever its definition
+//! says: it runs statements, so it may wait, and must not be moved, repeated or sent to another
+//! instance.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use basalt_base::SqlError;
+use basalt_types::SqlType;
+
+use crate::function::{Body, Function, UserBody, Volatility};
+use crate::tree::Expr;
+
+/// The properties that distinguish interned functions. The addresses are those of the definitions
+/// of composite types, which can change while the type stays equal.
+type Key = (u32, String, Vec<SqlType>, UserBody, Vec<usize>);
+
+thread_local! {
+    static INTERNED: RefCell<BTreeMap<Key, &'static Function>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Returns a call of the function `oid` with `args`. Its `name` must be qualified, so that it
+/// cannot be mistaken for a built-in function.
+pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
+    let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+    let addresses = types.iter().chain([&body.row]).map(|ty| std::ptr::from_ref(ty.info()).addr());
+    let key = (oid, name, types.clone(), body, addresses.collect());
+    let function = INTERNED.with_borrow_mut(|all| {
+        *all.entry(key).or_insert_with_key(|(_, name, ..)| {
+            Box::leak(Box::new(Function {
+                oid,
+                name: name.clone().leak(),
+                args: types.leak(),
+                result: if body.is_set { SqlType::TextArray } else { body.row },
+                strict: false,
+                variadic: false,
+                volatility: Volatility::Volatile,
+                body: Body::User(body),
+            }))
+        })
+    });
+    Expr::Call { function, args }
+}
+
+/// Returns the error for a call of `function` outside a statement that can run user code.
+pub fn not_hosted(function: &Function) -> SqlError {
+    let name = function.name;
+    SqlError::unsupported(format_args!("calling {name}() for existing rows in a schema change"))
+}
+
+impl Expr {
+    /// Returns whether the expression calls a user-defined function that is not inlined.
+    pub fn calls_user_code(&self) -> bool {
+        self.has_call(|function| matches!(function.body, Body::User(_)))
+    }
+
+    /// Returns whether the expression calls a built-in function that changes the session or the
+    /// database, or that waits.
+    pub fn has_side_effects(&self) -> bool {
+        self.has_call(|of| {
+            matches!(of.body, Body::Catalog) && of.volatility == Volatility::Volatile
+        })
+    }
+
+    fn has_call(&self, is_wanted: impl Fn(&Function) -> bool) -> bool {
+        let mut is_found = false;
+        self.walk(&mut |part| {
+            is_found |= matches!(part, Expr::Call { function, .. } if is_wanted(function));
+        });
+        is_found
+    }
+}

@@ -1,0 +1,179 @@
+//! Catalog definitions of triggers (PostgreSQL manual, "CREATE TRIGGER").
+
+use basalt_base::{wire_struct, wire_tags};
+
+use super::{quote_identifier, quote_literal};
+use crate::schema::Deferral;
+
+/// A trigger of a table or view.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TriggerDef {
+    pub oid: u32,
+    pub name: String,
+    pub timing: TriggerTiming,
+    /// The events, without duplicates and in their order of declaration in [`TriggerEvent`].
+    pub events: Vec<TriggerEvent>,
+    /// The columns of `UPDATE OF`, or none if any update fires the trigger.
+    pub columns: Vec<String>,
+    pub is_per_row: bool,
+    pub condition: Option<TriggerCondition>,
+    /// The OID of the function.
+    pub function: u32,
+    pub arguments: Vec<String>,
+    /// The names of the transition tables.
+    pub old_table: Option<String>,
+    pub new_table: Option<String>,
+    /// The deferral of a constraint trigger, or `None` for any other.
+    pub constraint: Option<Deferral>,
+    pub firing: TriggerFiring,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TriggerTiming {
+    Before,
+    After,
+    InsteadOf,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TriggerEvent {
+    Insert,
+    Delete,
+    Update,
+    Truncate,
+}
+
+/// The values of `session_replication_role` under which a trigger fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TriggerFiring {
+    /// All but `replica`.
+    Origin,
+    Disabled,
+    Replica,
+    Always,
+}
+
+/// The `WHEN` clause of a trigger. It is bound for each statement, because `OLD.*` includes columns
+/// that are added later.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TriggerCondition {
+    /// The [stored text](crate::stored_name) between the column names, with one more part than
+    /// there are `columns`.
+    pub parts: Vec<String>,
+    /// The name after each `OLD.` and `NEW.`.
+    pub columns: Vec<String>,
+}
+
+impl TriggerTiming {
+    pub fn keywords(self) -> &'static str {
+        match self {
+            TriggerTiming::Before => "BEFORE",
+            TriggerTiming::After => "AFTER",
+            TriggerTiming::InsteadOf => "INSTEAD OF",
+        }
+    }
+}
+
+impl TriggerEvent {
+    pub const ALL: [TriggerEvent; 4] =
+        [TriggerEvent::Insert, TriggerEvent::Delete, TriggerEvent::Update, TriggerEvent::Truncate];
+
+    pub fn keyword(self) -> &'static str {
+        match self {
+            TriggerEvent::Insert => "INSERT",
+            TriggerEvent::Delete => "DELETE",
+            TriggerEvent::Update => "UPDATE",
+            TriggerEvent::Truncate => "TRUNCATE",
+        }
+    }
+}
+
+impl TriggerFiring {
+    /// Returns whether the trigger fires. No session can have the role `replica`.
+    pub fn is_enabled(self) -> bool {
+        matches!(self, TriggerFiring::Origin | TriggerFiring::Always)
+    }
+}
+
+impl TriggerCondition {
+    /// Returns the stored text of the condition.
+    pub fn text(&self) -> String {
+        let names = self.columns.iter().map(|name| quote_identifier(name)).chain([String::new()]);
+        self.parts.iter().zip(names).map(|(part, name)| format!("{part}{name}")).collect()
+    }
+}
+
+impl TriggerDef {
+    /// Iterates over the names of the columns that the definition mentions.
+    pub fn column_names(&mut self) -> impl Iterator<Item = &mut String> {
+        self.columns.iter_mut().chain(self.condition.iter_mut().flat_map(|when| &mut when.columns))
+    }
+
+    pub fn mentions_column(&self, name: &str) -> bool {
+        let in_condition = self.condition.iter().flat_map(|when| &when.columns);
+        self.columns.iter().chain(in_condition).any(|column| column == name)
+    }
+
+    /// Returns `EXECUTE FUNCTION` with the SQL name `function` and the trigger's arguments.
+    pub fn action(&self, function: &str) -> String {
+        let arguments: Vec<String> =
+            self.arguments.iter().map(|text| quote_literal(text)).collect();
+        format!("EXECUTE FUNCTION {function}({})", arguments.join(", "))
+    }
+
+    /// Returns the `CREATE TRIGGER` statement as stored text, given the SQL names of the `table`
+    /// and the `function`.
+    pub fn definition(&self, table: &str, function: &str) -> String {
+        let columns: Vec<String> = self.columns.iter().map(|name| quote_identifier(name)).collect();
+        let events = self.events.iter().map(|event| match event {
+            TriggerEvent::Update if !columns.is_empty() => {
+                format!("UPDATE OF {}", columns.join(", "))
+            }
+            event => event.keyword().to_owned(),
+        });
+        let mut text = format!(
+            "CREATE {}TRIGGER {} {} {} ON {table} ",
+            if self.constraint.is_some() { "CONSTRAINT " } else { "" },
+            quote_identifier(&self.name),
+            self.timing.keywords(),
+            events.collect::<Vec<_>>().join(" OR "),
+        );
+        text += match self.constraint {
+            None => "",
+            Some(Deferral::NotDeferrable) => "NOT DEFERRABLE INITIALLY IMMEDIATE ",
+            Some(Deferral::InitiallyImmediate) => "DEFERRABLE INITIALLY IMMEDIATE ",
+            Some(Deferral::InitiallyDeferred) => "DEFERRABLE INITIALLY DEFERRED ",
+        };
+        if self.old_table.is_some() || self.new_table.is_some() {
+            text += "REFERENCING ";
+        }
+        for (age, name) in [("OLD", &self.old_table), ("NEW", &self.new_table)] {
+            text.extend(
+                name.as_ref().map(|name| format!("{age} TABLE AS {} ", quote_identifier(name))),
+            );
+        }
+        text += if self.is_per_row { "FOR EACH ROW " } else { "FOR EACH STATEMENT " };
+        text.extend(self.condition.as_ref().map(|when| format!("WHEN ({}) ", when.text())));
+        text + &self.action(function)
+    }
+}
+
+wire_tags!(TriggerTiming { Before = 0, After = 1, InsteadOf = 2 });
+wire_tags!(TriggerEvent { Insert = 0, Delete = 1, Update = 2, Truncate = 3 });
+wire_tags!(TriggerFiring { Origin = 0, Disabled = 1, Replica = 2, Always = 3 });
+wire_struct!(TriggerCondition { parts, columns });
+wire_struct!(TriggerDef {
+    oid,
+    name,
+    timing,
+    events,
+    columns,
+    is_per_row,
+    condition,
+    function,
+    arguments,
+    old_table,
+    new_table,
+    constraint,
+    firing,
+});
