@@ -36,6 +36,8 @@ impl ParsedStatement {
 /// A parsed statement, classified by how it is executed.
 #[derive(Clone, Debug)]
 pub enum Stmt {
+    /// `DO`, with its PL/pgSQL block.
+    Do(String),
     /// A query, a DML statement, or an `EXPLAIN` of either.
     Sql(Box<ast::Statement>),
     /// A DDL statement parsed by sqlparser.
@@ -68,6 +70,7 @@ pub struct DdlStmt {
 /// all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Definition {
+    Trigger(crate::trigger_ast::TriggerStmt),
     Schema(SchemaDefinition),
     /// `ALTER TABLE … SET SCHEMA`.
     SetSchema {
@@ -162,10 +165,17 @@ pub enum FunctionStmt {
         owner: RoleName,
         kind: RoutineKind,
     },
-    /// `ALTER PROCEDURE … SET basalt.route_by`, or `RESET` if there is no value.
-    SetRoute {
-        procedure: FunctionName,
-        route_by: Option<String>,
+    Alter {
+        function: FunctionName,
+        options: Vec<RoutineOption>,
+        kind: RoutineKind,
+    },
+    /// `RENAME TO` or `SET SCHEMA`.
+    Move {
+        function: FunctionName,
+        schema: Option<String>,
+        name: Option<String>,
+        kind: RoutineKind,
     },
 }
 
@@ -178,21 +188,32 @@ pub enum RoutineKind {
     Routine,
 }
 
-/// `CREATE FUNCTION … LANGUAGE sql`.
+/// A property of a routine that `CREATE` and `ALTER` can set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RoutineOption {
+    Volatility(FunctionVolatility),
+    Strict(bool),
+    SecurityDefiner(bool),
+    /// `SET`, or `RESET` if the value is `Default`.
+    Set(String, SetValue),
+    SetFromCurrent(String),
+    ResetAll,
+    /// An option of functions that has no effect, such as `COST`.
+    Hint,
+}
+
+/// `CREATE FUNCTION` or `CREATE PROCEDURE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateFunctionStmt {
     pub name: QualifiedName,
     pub or_replace: bool,
     pub parameters: Vec<ParameterStmt>,
     pub returns: Option<ReturnsStmt>,
-    pub volatility: FunctionVolatility,
-    pub is_strict: bool,
+    pub options: Vec<RoutineOption>,
     pub text: Option<FunctionText>,
     pub is_procedure: bool,
-    /// Whether the language is `plugin`.
-    pub is_plugin: bool,
-    /// The value of `SET basalt.route_by`.
-    pub route_by: Option<String>,
+    /// The kind of body that the language gives to a string.
+    pub language: FunctionBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,7 +230,7 @@ pub struct ParameterStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReturnsStmt {
     Type { is_set: bool, ty: ast::DataType },
-    Columns { is_set: bool, columns: Vec<(String, ast::DataType)> },
+    Columns(Vec<(String, ast::DataType)>),
 }
 
 /// The body of a SQL function, as written in `CREATE FUNCTION`.
@@ -235,6 +256,10 @@ pub struct CommentStmt {
 /// The object of a `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommentOn {
+    Trigger {
+        trigger: String,
+        table: QualifiedName,
+    },
     Object(ObjectKind, QualifiedName),
     Column(ColumnName),
     Constraint {
@@ -336,6 +361,8 @@ pub struct CreateViewStmt {
 /// `CREATE TABLE … AS`, `SELECT … INTO` and `CREATE MATERIALIZED VIEW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateTableAsStmt {
+    /// The names of the parameters, if the statement is part of a routine.
+    pub variables: Option<crate::variables::Variables>,
     pub name: QualifiedName,
     pub if_not_exists: bool,
     pub unlogged: bool,

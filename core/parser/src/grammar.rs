@@ -17,6 +17,7 @@ mod role;
 mod schema;
 mod sequence;
 mod session;
+mod trigger;
 pub mod unsupported;
 mod user_type;
 mod view;
@@ -54,6 +55,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
     if let Some(stmt) = copy::parse(cursor)? {
         return Ok(Some(Stmt::Copy(Box::new(stmt))));
     }
+    if let Some(body) = do_block::parse(cursor)? {
+        return Ok(Some(Stmt::Do(body)));
+    }
     let mut definition = schema::parse(cursor)?;
     for parse in [
         sequence::parse,
@@ -63,7 +67,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         create_table_as::parse,
         user_type::parse,
         comment::parse,
-        do_block::parse,
+        trigger::parse,
         function::parse,
         role::parse_owned,
     ] {

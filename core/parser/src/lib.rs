@@ -63,6 +63,7 @@ pub mod subscripts;
 mod table_query;
 mod token_cursor;
 mod token_rewrite;
+mod trigger_ast;
 mod variables;
 
 pub use access_ast::*;
@@ -81,7 +82,8 @@ pub use token_rewrite::{
     DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
     with_ties,
 };
-pub use variables::Variables;
+pub use trigger_ast::{CreateTriggerStmt, TriggerStmt, split_trigger_condition};
+pub use variables::{VariableConflict, Variables};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::keywords::Keyword;
@@ -183,7 +185,14 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     }
     stmt = match (variables, stmt) {
         (Some(variables), Stmt::Sql(statement)) => Stmt::InRoutine(statement, variables),
-        (Some(_), _) => return Err(SqlError::unsupported("USING VARIABLES with this statement")),
+        (Some(variables), Stmt::Definition(mut definition, options)) => {
+            let Definition::CreateTableAs(create) = &mut *definition else {
+                return Err(Variables::not_allowed());
+            };
+            create.variables = Some(variables);
+            Stmt::Definition(definition, options)
+        }
+        (Some(_), _) => return Err(Variables::not_allowed()),
         (None, stmt) => stmt,
     };
     if cursor.consume_token(&Token::SemiColon) == has_semicolon && cursor.at_end() {
@@ -398,6 +407,21 @@ fn is_operator(token: &Token) -> bool {
         | Token::Period => false,
         _ => true,
     }
+}
+
+/// Returns the value of a string literal.
+///
+/// # Errors
+/// `42601` if `text` is anything else.
+pub fn parse_string(text: &str) -> SqlResult<String> {
+    let source = Source::new(text);
+    let tokens = token_rewrite::rewrite_tokens(lexer::tokens(&source)?);
+    let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
+    let mut value = cursor.string()?;
+    while !cursor.at_end() {
+        value += &cursor.string()?;
+    }
+    Ok(value)
 }
 
 #[cfg(test)]

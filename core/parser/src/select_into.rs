@@ -78,6 +78,7 @@ pub fn into_create_table_as(stmt: Stmt, into: IntoClause, end: usize) -> SqlResu
         _ => return Err(SqlError::unsupported("INTO in this position")),
     };
     let create = CreateTableAsStmt {
+        variables: None,
         name: into.name,
         if_not_exists: false,
         unlogged: into.unlogged,

@@ -47,6 +47,7 @@ fn shape(stmt: &Stmt) -> String {
         Stmt::Copy(s) => format!("Copy {s:?}"),
         Stmt::InRoutine(statement, variables) => format!("{variables:?} {statement}"),
         Stmt::Plugin(s) => format!("{s:?}"),
+        Stmt::Do(body) => format!("Do({body:?})"),
     }
 }
 

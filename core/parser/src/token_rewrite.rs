@@ -30,6 +30,7 @@
 //! | `tablespace pg_default`, `using index tablespace pg_default` | removed (it is the only tablespace) |
 //! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
 //! | `f(a, variadic b)` | `f(a, variadic => b)` |
+//! | `t.*::text`, `($1).*` | `t::text`, `"$1".*` |
 //! | `x in ((select …), 2)` | `x in ("$list", (select …), 2)`, see [`in_list_elements`] |
 //! | `(order by a rows 1 preceding exclude ties)` | `(order by a, $exclude ties rows 1 preceding)`, see [`split_frame_exclusion`] |
 //!
@@ -160,6 +161,7 @@ fn may_trigger_rewrite(token: &Token) -> bool {
             | Keyword::TABLESPACE
             | Keyword::EXPLAIN
     ) || is_word(token, "oids")
+        || *token == Token::Assignment
 }
 
 /// Returns whether `token` is the unquoted `word`, ignoring case.
@@ -306,7 +308,7 @@ impl<'a> TokenRewriter<'a> {
             Keyword::OPERATOR => self.operator(at),
             Keyword::EXCLUDE => self.exclude(at),
             Keyword::ROW if self.is(at + 1, &Token::LParen) => self.row(at),
-            Keyword::VARIADIC if at > 0 && !self.is(at + 1, &Token::RArrow) => {
+            Keyword::VARIADIC if self.marks_variadic_argument(at) => {
                 self.insert(at + 1, vec![Token::RArrow]);
             }
             Keyword::IN if at > 0 && self.is(at + 1, &Token::LParen) => self.in_list(at),
@@ -316,6 +318,15 @@ impl<'a> TokenRewriter<'a> {
             Keyword::TABLESPACE if at > 3 => self.tablespace(at),
             Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
             _ if self.is(at, &Token::Assignment) => self.replace(at, vec![Token::RArrow]),
+            _ if self.is_row_cast(at) => {
+                self.remove(at);
+                self.remove(at + 1);
+            }
+            _ if self.is_parameter_star(at) => {
+                self.remove(at);
+                self.replace(at + 1, vec![name(&self.tokens[at + 1].to_string())]);
+                self.remove(at + 2);
+            }
             _ if self.is_parenthesized_qualifier(at) => {
                 self.remove(at);
                 self.remove(at + 2);
@@ -432,6 +443,39 @@ impl<'a> TokenRewriter<'a> {
         } else if self.keyword(at - 1) == Keyword::WITHOUT {
             (at - 1..=at).for_each(|at| self.remove(at));
         }
+    }
+
+    /// Returns whether the `VARIADIC` at `at` precedes an argument of a call, and has not been
+    /// rewritten. In the signature of a routine, it is the mode of a parameter.
+    fn marks_variadic_argument(&self, at: usize) -> bool {
+        let is_routine = |at| {
+            matches!(self.keyword(at), Keyword::FUNCTION | Keyword::PROCEDURE)
+                || self.tokens.get(at).is_some_and(|token| is_word(token, "routine"))
+        };
+        let is_about_routine = match self.keyword(0) {
+            Keyword::GRANT | Keyword::REVOKE | Keyword::COMMENT => true,
+            Keyword::CREATE | Keyword::ALTER | Keyword::DROP => is_routine(1) || is_routine(3),
+            _ => false,
+        };
+        let starts_body = |at| matches!(self.keyword(at), Keyword::RETURN | Keyword::BEGIN);
+        let is_in_signature = is_about_routine && !(0..at).any(starts_body);
+        at > 0 && !self.is(at + 1, &Token::RArrow) && !is_in_signature
+    }
+
+    /// Returns whether the `.*` of `t.*::type` starts at `at`.
+    fn is_row_cast(&self, at: usize) -> bool {
+        self.is(at, &Token::Period)
+            && self.is(at + 1, &Token::Mul)
+            && self.is(at + 2, &Token::DoubleColon)
+    }
+
+    /// Returns whether `($1).*` starts at `open`.
+    fn is_parameter_star(&self, open: usize) -> bool {
+        self.is(open, &Token::LParen)
+            && matches!(self.tokens.get(open + 1), Some(Token::Placeholder(_)))
+            && self.is(open + 2, &Token::RParen)
+            && self.is(open + 3, &Token::Period)
+            && self.is(open + 4, &Token::Mul)
     }
 
     /// Returns whether `(t).` starts at `open` and is not the argument list of a function call.

@@ -7,6 +7,9 @@
 //! A name that is not a column then stands for the parameter at its position, optionally qualified
 //! by the routine's name. The names are part of the text so that the statement can be cached,
 //! forwarded and planned on another instance like any other.
+//!
+//! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list changes what a name means that is
+//! also a column. The name of a variable may contain periods, and then matches a qualified name.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::quote_identifier;
@@ -22,6 +25,28 @@ pub struct Variables {
     pub scope: String,
     /// The name of `$1`, `$2` and so on.
     pub names: Vec<String>,
+    pub conflict: VariableConflict,
+}
+
+/// The meaning of a name that is both a variable and a column.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum VariableConflict {
+    #[default]
+    UseColumn,
+    UseVariable,
+    Error,
+}
+
+impl VariableConflict {
+    /// Parses a value of `plpgsql.variable_conflict`.
+    pub fn from_name(name: &str) -> Option<VariableConflict> {
+        match name {
+            "use_column" => Some(VariableConflict::UseColumn),
+            "use_variable" => Some(VariableConflict::UseVariable),
+            "error" => Some(VariableConflict::Error),
+            _ => None,
+        }
+    }
 }
 
 impl Variables {
@@ -29,7 +54,23 @@ impl Variables {
     pub fn declare_in(&self, statement: &str) -> String {
         let names: Vec<String> = self.names.iter().map(|name| quote_identifier(name)).collect();
         let scope = quote_identifier(&self.scope);
-        format!("USING VARIABLES {scope} ({}) {statement}", names.join(", "))
+        let conflict = match self.conflict {
+            VariableConflict::UseColumn => "",
+            VariableConflict::UseVariable => "CONFLICT USE_VARIABLE ",
+            VariableConflict::Error => "CONFLICT ERROR ",
+        };
+        format!("USING VARIABLES {scope} ({}) {conflict}{statement}", names.join(", "))
+    }
+
+    /// Returns the names of the two parameters that make `table` a relation. The first has its row
+    /// type, and the second is an array of its rows as text.
+    pub fn table_parameters(table: &str) -> [String; 2] {
+        [format!("{table} type"), format!("{table} rows")]
+    }
+
+    /// Returns the error for the prefix on a statement that cannot have parameters.
+    pub fn not_allowed() -> SqlError {
+        SqlError::unsupported("USING VARIABLES with this statement")
     }
 }
 
@@ -46,9 +87,16 @@ pub(crate) fn extract(tokens: &mut Vec<TokenWithSpan>) -> SqlResult<Option<Varia
     let (Some("variables"), Some(scope)) = (words.nth(1).as_deref(), words.next()) else {
         return Err(SqlError::new(SqlState::SyntaxError, "syntax error at or near \"USING\"").at(1));
     };
-    let variables = Variables { scope, names: words.collect() };
-    let is_blank = |token: &&TokenWithSpan| matches!(token.token, Token::Whitespace(_));
-    let blanks = tokens[end + 1..].iter().take_while(is_blank).count();
-    tokens.drain(..=end + blanks);
+    let mut variables = Variables { scope, names: words.collect(), ..Variables::default() };
+    let next_after = |at: usize| {
+        (at + 1..tokens.len()).find(|at| !matches!(tokens[*at].token, Token::Whitespace(_)))
+    };
+    let mut start = next_after(end);
+    if let Some(at) = start.filter(|at| is_word(&tokens[*at], "CONFLICT")).and_then(next_after) {
+        let conflict = VariableConflict::from_name(&tokens[at].to_string().to_lowercase());
+        (variables.conflict, start) =
+            (conflict.ok_or_else(Variables::not_allowed)?, next_after(at));
+    }
+    tokens.drain(..start.unwrap_or(tokens.len()));
     Ok(Some(variables))
 }

@@ -121,6 +121,8 @@ impl Resolver<'_> {
             TableAlteration::SetDistribution(to) => self.set_distribution(builder, to)?,
             TableAlteration::SetEngine(to) => {
                 builder.has_new_engine |= std::mem::replace(&mut table.engine, *to) != *to;
+            TableAlteration::SetTriggerFiring { name, firing } => {
+                super::triggers::set_firing(table, name.as_deref(), *firing)?
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
@@ -236,6 +238,7 @@ impl Resolver<'_> {
         cascade: bool,
     ) -> SqlResult<()> {
         let name = &builder.table.columns[usize::from(position)].name.clone();
+        self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
         let dropped = self.drop_dependent_views(builder, name, cascade)?;
         builder.related_ops.extend(dropped);
         let generated = dependent_generated_columns(&builder.table, position);
@@ -382,6 +385,7 @@ impl Resolver<'_> {
 
     fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
         let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
+        super::triggers::check_type_change(&builder.table, column)?;
         if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
         {
             let message = "cannot alter type of a column used by a view or rule";
@@ -568,6 +572,9 @@ fn rename_column(table: &mut TableDef, from: &str, to: &str) -> SqlResult<()> {
     }
     let before: Vec<String> = visible_column_names(table).map(str::to_owned).collect();
     table.columns[usize::from(position)].name = to.to_owned();
+    let mentioned =
+        table.constraints.triggers.iter_mut().flat_map(|trigger| trigger.column_names());
+    mentioned.filter(|name| *name == from).for_each(|name| to.clone_into(name));
     let names: Vec<&str> = visible_column_names(table).collect();
     let query =
         table.query().map(|view| ViewDef::rename_columns(view.query.clone(), &before, &names));

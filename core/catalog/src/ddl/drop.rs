@@ -17,6 +17,7 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     CheckDef, ColumnDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef,
 };
+use basalt_types::trigger::TriggerDef;
 use basalt_types::user_type::TypeDef;
 use basalt_types::{SqlType, stored_name};
 
@@ -129,6 +130,7 @@ impl<'a> Resolver<'a> {
             gone.extend(self.owned_sequences(table.id).map(|sequence| sequence.id));
         }
         let (mut dependents, mut columns) = (named, Vec::new());
+        self.add_functions_of_row_types(&mut dropped, &mut dependents);
         let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
         let DropSet { functions, types, .. } = dropped;
         // A view's `sources` also contains the OIDs of the functions and types that it uses.
@@ -168,6 +170,48 @@ impl<'a> Resolver<'a> {
         let types = types.iter().map(|def| SchemaOp::DropType(def.oid()));
         let functions = functions.iter().map(|def| SchemaOp::DropFunction(def.oid));
         Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
+    }
+
+    /// Adds the functions whose signatures mention the row type of a dropped relation to
+    /// `dropped` and `dependents`.
+    fn add_functions_of_row_types(
+        &self,
+        dropped: &mut DropSet<'a>,
+        dependents: &mut Vec<Dependent>,
+    ) {
+        let types: Vec<(u32, &str)> =
+            dropped.relations.iter().map(|table| (table.id.0, &*table.name)).collect();
+        for def in self.catalog.functions.iter() {
+            let named = def.signature_types().map(|ty| ty.element().unwrap_or(ty).info().oid);
+            let returned =
+                def.returns.relation.iter().flat_map(|text| stored_name::referenced_oids(text));
+            let used =
+                named.chain(returned).find_map(|oid| types.iter().find(|(known, _)| *known == oid));
+            if let Some((_, name)) = used.filter(|_| !dropped.functions.contains(&def)) {
+                let object = format!("function {}", def.signature());
+                dependents.push(Dependent { object, depends_on: format!("type {name}") });
+                dropped.functions.push(def);
+            }
+        }
+    }
+
+    /// Reports that the described `objects` are dropped together with `depends_on`.
+    ///
+    /// # Errors
+    /// `2BP01` if there are any and `cascade` is not set.
+    pub(super) fn drop_described(
+        &mut self,
+        depends_on: &str,
+        objects: Vec<String>,
+        cascade: bool,
+    ) -> SqlResult<()> {
+        let dependent = |object| Dependent { object, depends_on: depends_on.to_owned() };
+        let dependents: Vec<Dependent> = objects.into_iter().map(dependent).collect();
+        if !cascade && !dependents.is_empty() {
+            return Err(dependent_objects_error(depends_on, &dependents));
+        }
+        self.notices.extend(cascade_notice(&dependents));
+        Ok(())
     }
 
     /// Adds to `dropped` the functions with a dropped type in their signature, and the domains and
@@ -258,6 +302,15 @@ impl<'a> Resolver<'a> {
                 depends(format!("constraint {} on {}", check.name, describe_relation(table)));
             }
             without.constraints.checks.retain(|check| !calls(&check.calls));
+            let runs_function = |trigger: &TriggerDef| {
+                let mut conditions = trigger.condition.iter();
+                trigger.function == def.oid || conditions.any(|when| text_calls(&when.text(), def))
+            };
+            let mut triggers: Vec<_> =
+                existing.constraints.triggers.iter().filter(|of| runs_function(of)).collect();
+            triggers.sort_by_key(|trigger| trigger.oid);
+            triggers.into_iter().for_each(|trigger| depends(describe_trigger(table, trigger)));
+            without.constraints.triggers.retain(|trigger| !runs_function(trigger));
             let calls_function = |index: &IndexDef| {
                 let column = |key: &IndexColumn| &existing.columns[usize::from(key.column)];
                 index.columns.iter().map(column).any(|c| c.hidden && calls(&c.calls))
@@ -662,4 +715,9 @@ pub(crate) fn format_dependents(mut lines: Vec<String>) -> String {
 /// Returns whether the stored SQL `text` calls the function `def`.
 fn text_calls(text: &str, def: &FunctionDef) -> bool {
     stored_name::referenced_oids(text).any(|oid| oid == def.oid)
+}
+
+/// Describes a trigger for an error message, as in `trigger audit on table account`.
+pub(super) fn describe_trigger(table: &TableDef, trigger: &TriggerDef) -> String {
+    format!("trigger {} on {}", trigger.name, describe_relation(table))
 }

@@ -109,6 +109,39 @@ impl Resolver<'_> {
         }
         Ok(SchemaOp::batch(ops))
     }
+
+    /// Renames a function, or moves it to another schema.
+    pub(super) fn move_function(
+        &self,
+        oid: u32,
+        to: &super::ObjectName,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let catalog = self.catalog;
+        let Some(def) = catalog.functions.by_oid(oid) else {
+            return Err(SqlError::new(
+                SqlState::UndefinedFunction,
+                format!("function with OID {oid} does not exist"),
+            ));
+        };
+        catalog.check(self.requester, Access::OwnFunction(def))?;
+        catalog.check(self.requester, Access::CreateIn(catalog.namespaces.require(&to.schema)?))?;
+        check_name(&to.name)?;
+        let (schema, name) = (to.schema.clone(), to.name.clone());
+        let moved = FunctionDef { schema, name, version: self.version, ..FunctionDef::clone(def) };
+        if catalog
+            .functions
+            .named(&to.schema, &to.name)
+            .any(|other| other.oid != oid && other.types() == def.types())
+        {
+            let message = format!(
+                "function {} already exists in schema \"{}\"",
+                moved.signature(),
+                to.schema
+            );
+            return Err(SqlError::new(SqlState::DuplicateFunction, message));
+        }
+        Ok(Some(SchemaOp::PutFunction(moved.into())))
+    }
 }
 
 /// Checks that `CREATE OR REPLACE` keeps the function's return type and parameter names and removes
@@ -123,11 +156,18 @@ fn check_replaceable(existing: &FunctionDef, new: &FunctionDef) -> SqlResult<()>
         return Err(SqlError::new(SqlState::WrongObjectType, "cannot change routine kind")
             .with_detail(format!("\"{}\" is a {}.", existing.name, existing.noun())));
     }
-    let shape = |returns: &FunctionReturn| (returns.is_set, returns.ty, returns.columns.clone());
+    // The columns of a table's row type may have changed since the function was created.
+    let shape = |returns: &FunctionReturn| {
+        let relation = returns
+            .relation
+            .as_deref()
+            .and_then(|text| basalt_types::stored_name::referenced_oids(text).next());
+        (returns.is_set, returns.ty, relation.ok_or_else(|| returns.columns.clone()))
+    };
     if shape(&existing.returns) != shape(&new.returns) {
         return invalid("cannot change return type of existing function".into());
     }
-    for (old, new) in existing.parameters.iter().zip(&new.parameters) {
+    for (old, new) in existing.inputs().zip(new.inputs()) {
         if !old.name.is_empty() && old.name != new.name {
             return invalid(format!("cannot change name of input parameter \"{}\"", old.name));
         }

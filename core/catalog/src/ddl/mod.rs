@@ -22,6 +22,7 @@ mod resolve;
 pub mod sequences;
 mod table_builder;
 mod tables;
+mod triggers;
 mod user_types;
 mod views;
 
@@ -56,7 +57,7 @@ pub use request::{
     CreateSequenceRequest, CreateTableRequest, CreateViewRequest, DdlRequest, DependentView,
     DistributionRequest, DomainAlteration, DropOptions, DropRequest, ForeignKeyRequest,
     IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
-    TypeAlteration, UniqueRequest,
+    TriggerChange, TypeAlteration, UniqueRequest,
 };
 pub use resolve::{Resolver, missing_distribution_column};
 pub use tables::{Relation, Tables};

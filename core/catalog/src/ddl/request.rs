@@ -12,6 +12,7 @@ use basalt_types::schema::{
     ColumnDef, ColumnIndex, Deferral, Engine, Identity, IndexMethod, ReferentialAction, ViewDef,
 };
 use basalt_types::sequence::SequenceOptions;
+use basalt_types::trigger::{TriggerDef, TriggerFiring};
 use bytes::Bytes;
 
 use crate::plugins::PluginChange;
@@ -30,6 +31,16 @@ pub struct DropOptions {
 /// A DDL statement as stored in the ring's log. Names are already case-folded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DdlRequest {
+    /// A change of one trigger of `table`.
+    Trigger {
+        table: ObjectName,
+        change: TriggerChange,
+    },
+    /// `ALTER FUNCTION … RENAME TO` or `SET SCHEMA`.
+    MoveFunction {
+        oid: u32,
+        to: ObjectName,
+    },
     CreateTable(CreateTableRequest),
     AlterTable(AlterTableRequest),
     CreateIndex(CreateIndexRequest),
@@ -367,6 +378,11 @@ pub struct DependentView {
 /// An action of an `ALTER TABLE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TableAlteration {
+    /// `ENABLE` or `DISABLE TRIGGER`, for all triggers if there is no name.
+    SetTriggerFiring {
+        name: Option<String>,
+        firing: TriggerFiring,
+    },
     RenameTo(String),
     RenameColumn {
         from: String,
@@ -630,6 +646,16 @@ impl Wire for DdlRequest {
                 oids.write(w);
                 owner.write(w);
             }
+            DdlRequest::Trigger { table, change } => {
+                w.u8(70);
+                table.write(w);
+                change.write(w);
+            }
+            DdlRequest::MoveFunction { oid, to } => {
+                w.u8(71);
+                oid.write(w);
+                to.write(w);
+            }
             DdlRequest::CreateComposite { name, fields } => {
                 w.u8(20);
                 name.write(w);
@@ -692,6 +718,8 @@ impl Wire for DdlRequest {
             15 => DdlRequest::Comment(Wire::read(r)?),
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
+            70 => DdlRequest::Trigger { table: Wire::read(r)?, change: Wire::read(r)? },
+            71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
             40 => DdlRequest::ReassignOwned { from: Wire::read(r)?, to: Wire::read(r)? },
@@ -791,6 +819,38 @@ wire_enum!(TableAlteration {
     19 = AlterIdentity { column, identity, options },
     20 = SetDistribution(distribution),
     40 = SetEngine(engine),
+    70 = SetTriggerFiring { name, firing },
+});
+
+/// A statement about one trigger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TriggerChange {
+    /// `CREATE TRIGGER`. The definition has no OID yet, and was checked against the table at
+    /// `version`.
+    Create {
+        def: TriggerDef,
+        or_replace: bool,
+        version: CatalogVersion,
+    },
+    Drop {
+        name: String,
+        if_exists: bool,
+    },
+    Rename {
+        name: String,
+        to: String,
+    },
+    Comment {
+        name: String,
+        text: Option<String>,
+    },
+}
+
+wire_enum!(TriggerChange {
+    0 = Create { def, or_replace, version },
+    1 = Drop { name, if_exists },
+    2 = Rename { name, to },
+    3 = Comment { name, text },
 });
 wire_enum!(TypeAlteration {
     0 = AddValue { label, if_not_exists, next_to },

@@ -103,6 +103,8 @@ impl Resolver<'_> {
                 self.create_function(def, *or_replace)
             }
             DdlRequest::DropFunctions { oids, cascade } => self.drop_functions(oids, *cascade),
+            DdlRequest::Trigger { table, change } => self.change_trigger(table, change),
+            DdlRequest::MoveFunction { oid, to } => self.move_function(*oid, to),
             DdlRequest::AlterFunctionsOwner { oids, owner } => {
                 self.alter_functions_owner(oids, *owner)
             }
@@ -561,7 +563,9 @@ pub(super) fn check_columns(columns: &[ColumnDef]) -> SqlResult<()> {
 
 pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
     check_name(&column.name)?;
-    if matches!(column.ty, SqlType::Unknown | SqlType::Void | SqlType::Record) {
+    if matches!(column.ty, SqlType::Unknown | SqlType::Void)
+        || column.ty.info().oid == SqlType::Record.info().oid
+    {
         return Err(SqlError::new(
             SqlState::InvalidTableDefinition,
             format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().name),

@@ -208,6 +208,9 @@ impl Resolver<'_> {
 
     fn current_type(&self, ty: SqlType) -> SqlResult<SqlType> {
         if let SqlType::Composite(requested) = ty {
+            if requested.def().relation_oid == requested.def().oid {
+                return Err(SqlError::unsupported("storing the row type of a table"));
+            }
             return Ok(self.current_def(requested.def().oid, &requested.def().name)?.ty());
         }
         let (SqlType::Enum(requested) | SqlType::EnumArray(requested)) = ty else { return Ok(ty) };

@@ -40,6 +40,11 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
             .ok_or_else(|| SqlError::new(SqlState::SyntaxError, "column name must be qualified"))?;
         return Ok(CommentOn::Column(column));
     }
+    if cursor.consume_keyword("TRIGGER") {
+        let trigger = cursor.name()?;
+        cursor.expect_keyword("ON")?;
+        return Ok(CommentOn::Trigger { trigger, table: cursor.qualified_name()? });
+    }
     if cursor.consume_keyword("CONSTRAINT") {
         let constraint = cursor.name()?;
         cursor.expect_keyword("ON")?;

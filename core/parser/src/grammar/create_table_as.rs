@@ -48,6 +48,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }
     let stmt = CreateTableAsStmt {
+        variables: None,
         name,
         if_not_exists,
         unlogged,

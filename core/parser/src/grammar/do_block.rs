@@ -1,57 +1,27 @@
-//! Parsing of `DO`. The only supported block is the idiom that migration tools use to create an
-//! enum type if it does not exist:
-//!
-//! ```text
-//!   DO $$ BEGIN
-//!       CREATE TYPE mood AS ENUM ('sad', 'ok');
-//!   EXCEPTION WHEN duplicate_object THEN null; END $$
-//! ```
+//! Parsing of `DO`.
 
-use basalt_base::{SqlError, SqlResult};
-use sqlparser::tokenizer::Span;
+use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::ast::{Definition, Stmt, TypeStmt};
-use crate::parse_only;
+use super::function::{language_name, unknown_language};
 use crate::token_cursor::Cursor;
 
-pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+/// Parses `DO [LANGUAGE name] code [LANGUAGE name]`, and returns the code.
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
     if !cursor.consume_keyword("DO") {
         return Ok(None);
     }
-    let names_language = cursor.consume_keywords(&["LANGUAGE", "plpgsql"]);
+    let mut language =
+        cursor.consume_keyword("LANGUAGE").then(|| language_name(cursor)).transpose()?;
     let body = cursor.string()?;
-    if !names_language {
-        cursor.consume_keywords(&["LANGUAGE", "plpgsql"]);
+    if language.is_none() && cursor.consume_keyword("LANGUAGE") {
+        language = Some(language_name(cursor)?);
     }
-    let unsupported = || SqlError::unsupported("DO");
-    let text = guarded_create_type(&body).ok_or_else(unsupported)?;
-    match parse_only(text)?.map(|parsed| parsed.stmt) {
-        Some(Stmt::Definition(definition, _)) => match *definition {
-            Definition::Type(TypeStmt::CreateEnum { mut name, labels, .. }) => {
-                // Clear the span, because it refers to the block's body rather than the statement's
-                // text.
-                name.span = Span::empty();
-                let stmt = TypeStmt::CreateEnum { name, labels, if_not_exists: true };
-                Ok(Some(Definition::Type(stmt)))
-            }
-            _ => Err(unsupported()),
-        },
-        _ => Err(unsupported()),
+    match language.as_deref() {
+        None | Some("plpgsql") => Ok(Some(body)),
+        Some(name @ ("sql" | "c" | "internal" | "plugin")) => {
+            let message = format!("language \"{name}\" does not support inline code execution");
+            Err(SqlError::new(SqlState::FeatureNotSupported, message))
+        }
+        Some(name) => Err(unknown_language(name)),
     }
-}
-
-/// Returns the text of the `CREATE TYPE` statement if the `body` of a `DO` block only runs that
-/// statement and ignores `duplicate_object` errors. Returns `None` for any other block.
-fn guarded_create_type(body: &str) -> Option<&str> {
-    // ASCII case conversion preserves byte offsets.
-    let words = body.to_ascii_uppercase();
-    let begin = words.find("BEGIN").filter(|at| words[..*at].trim().is_empty())? + "BEGIN".len();
-    let handler = words.rfind("EXCEPTION").filter(|at| *at > begin)?;
-    let is_end = |c: char| c.is_whitespace() || c == ';';
-    let handler_words: Vec<&str> =
-        words[handler..].split(is_end).filter(|word| !word.is_empty()).collect();
-    let statement = body[begin..handler].trim();
-    let matches = handler_words == ["EXCEPTION", "WHEN", "DUPLICATE_OBJECT", "THEN", "NULL", "END"]
-        && words[begin..handler].trim_start().starts_with("CREATE TYPE");
-    matches.then_some(statement)
 }

@@ -1,18 +1,15 @@
-//! Parsing of `CREATE FUNCTION` for SQL-language functions, `DROP FUNCTION` and
-//! `ALTER FUNCTION … OWNER TO`.
-
-use std::ops::Range;
+//! Parsing of `CREATE`, `ALTER` and `DROP` for functions and procedures.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode, ROUTE_BY};
-use sqlparser::ast::DataType;
+use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode};
+use sqlparser::ast::{DataType, Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
 use crate::ast::{
     CreateFunctionStmt, Definition, FunctionName, FunctionStmt, FunctionText, ParameterStmt,
-    ReturnsStmt, RoutineKind,
+    ReturnsStmt, RoutineKind, RoutineOption, SetValue,
 };
 use crate::token_cursor::Cursor;
 
@@ -33,7 +30,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         } else if cursor.consume_keywords(&["DROP", word]) {
             drop_functions(cursor, kind)?
         } else if cursor.consume_keywords(&["ALTER", word]) {
-            alter(cursor, word, kind)?
+            alter(cursor, kind)?
         } else {
             continue;
         };
@@ -42,90 +39,27 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(None)
 }
 
-/// Parses the rest of `ALTER FUNCTION`, `PROCEDURE` or `ROUTINE`, whose second keyword is `word`.
-fn alter(cursor: &mut Cursor<'_>, word: &str, kind: RoutineKind) -> SqlResult<FunctionStmt> {
+/// Parses the rest of `ALTER FUNCTION`, `PROCEDURE` or `ROUTINE`.
+fn alter(cursor: &mut Cursor<'_>, kind: RoutineKind) -> SqlResult<FunctionStmt> {
     let function = signature(cursor)?;
     if cursor.consume_keywords(&["OWNER", "TO"]) {
         return Ok(FunctionStmt::OwnerTo { function, owner: role(cursor)?, kind });
     }
-    let is_set = cursor.peek_keywords(&["SET"]) && !cursor.peek_keywords(&["SET", "SCHEMA"]);
-    if kind == RoutineKind::Procedure && is_set {
-        return Ok(FunctionStmt::SetRoute { procedure: function, route_by: Some(route(cursor)?) });
+    if cursor.consume_keywords(&["RENAME", "TO"]) {
+        return Ok(FunctionStmt::Move { function, schema: None, name: Some(cursor.name()?), kind });
     }
-    if kind == RoutineKind::Procedure && cursor.consume_keyword("RESET") {
-        if !cursor.consume_keyword("ALL") {
-            route_setting_name(cursor)?;
-        }
-        return Ok(FunctionStmt::SetRoute { procedure: function, route_by: None });
+    if cursor.consume_keywords(&["SET", "SCHEMA"]) {
+        return Ok(FunctionStmt::Move { function, schema: Some(cursor.name()?), name: None, kind });
     }
-    let created = if kind == RoutineKind::Procedure { "PROCEDURE" } else { "FUNCTION" };
-    let hint =
-        format!("Use CREATE OR REPLACE {created} to redefine the {}.", created.to_lowercase());
-    Err(cursor.unsupported_clause(&format!("ALTER {word}")).with_hint(hint))
-}
-
-/// Parses `SET basalt.route_by = 'value'` and returns the value.
-fn route(cursor: &mut Cursor<'_>) -> SqlResult<String> {
-    cursor.expect_keyword("SET")?;
-    route_setting_name(cursor)?;
-    if !cursor.consume_keyword("TO") {
-        cursor.expect_token(&Token::Eq)?;
+    let mut options = Vec::new();
+    while let Some(option) = option(cursor)? {
+        options.push(option);
     }
-    cursor.string()
-}
-
-fn route_setting_name(cursor: &mut Cursor<'_>) -> SqlResult<()> {
-    let mut name = cursor.name()?;
-    if cursor.consume_token(&Token::Period) {
-        name = format!("{name}.{}", cursor.name()?);
+    if options.is_empty() {
+        return Err(cursor.unsupported_clause("ALTER FUNCTION"));
     }
-    match name == ROUTE_BY {
-        true => Ok(()),
-        false => Err(SqlError::unsupported(format_args!("setting \"{name}\" for a procedure"))),
-    }
-}
-
-/// Parses the rest of `CREATE PROCEDURE` after the name.
-fn procedure(cursor: &mut Cursor<'_>, create: &mut CreateFunctionStmt) -> SqlResult<()> {
-    cursor.expect_token(&Token::LParen)?;
-    while !cursor.consume_token(&Token::RParen) {
-        if !create.parameters.is_empty() {
-            cursor.expect_token(&Token::Comma)?;
-        }
-        let (count, mut outputs) = (create.parameters.len(), Vec::new());
-        parameter(cursor, &mut create.parameters, &mut outputs)?;
-        // Unlike a function, a procedure is called with arguments for its output parameters.
-        if let Some((name, ty)) = outputs.pop().filter(|_| create.parameters.len() == count) {
-            let mode = ParameterMode::Out;
-            create.parameters.push(ParameterStmt { name, ty, default: None, mode });
-        }
-    }
-    let invalid = |message| Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
-    let mut language = None;
-    while !cursor.at_end() && cursor.peek().token != Token::SemiColon {
-        let is_one_of = |words: &[&str]| words.iter().any(|word| cursor.peek_keywords(&[word]));
-        if is_one_of(&["LANGUAGE", "SECURITY", "EXTERNAL", "AS"]) {
-            option(cursor, create, &mut language)?;
-        } else if is_one_of(&["SET"]) {
-            create.route_by = Some(route(cursor)?);
-        } else if is_one_of(&["IMMUTABLE", "STABLE", "VOLATILE", "STRICT", "COST", "PARALLEL"]) {
-            return invalid("invalid attribute in procedure definition");
-        } else if cursor.peek_keywords(&["BEGIN", "ATOMIC"]) {
-            // Its names would have to be resolved now, and its tables kept from being dropped.
-            return Err(SqlError::unsupported("BEGIN ATOMIC in a procedure")
-                .with_hint("Give the body as a string, with LANGUAGE sql."));
-        } else {
-            return Err(cursor.unexpected());
-        }
-    }
-    match language.as_deref() {
-        Some(language @ ("sql" | "plugin")) => {
-            create.is_plugin = language == "plugin";
-            Ok(())
-        }
-        None => invalid("no language specified"),
-        Some(other) => Err(SqlError::unsupported(format_args!("a procedure in {other}"))),
-    }
+    cursor.consume_keyword("RESTRICT");
+    Ok(FunctionStmt::Alter { function, options, kind })
 }
 
 fn create(
@@ -133,171 +67,196 @@ fn create(
     or_replace: bool,
     kind: RoutineKind,
 ) -> SqlResult<CreateFunctionStmt> {
-    let mut create = CreateFunctionStmt {
-        name: cursor.qualified_name()?,
-        or_replace,
-        parameters: Vec::new(),
-        returns: None,
-        volatility: FunctionVolatility::Volatile,
-        is_strict: false,
-        text: None,
-        is_procedure: kind == RoutineKind::Procedure,
-        is_plugin: false,
-        route_by: None,
-    };
-    if create.is_procedure {
-        return procedure(cursor, &mut create).map(|()| create);
-    }
-    let mut outputs = Vec::new();
+    let (name, is_procedure) = (cursor.qualified_name()?, kind == RoutineKind::Procedure);
     cursor.expect_token(&Token::LParen)?;
-    while !cursor.consume_token(&Token::RParen) {
-        if !create.parameters.is_empty() || !outputs.is_empty() {
-            cursor.expect_token(&Token::Comma)?;
-        }
-        parameter(cursor, &mut create.parameters, &mut outputs)?;
-    }
-    if cursor.consume_keyword("RETURNS") {
-        create.returns = Some(returns(cursor)?);
-    }
-    if !outputs.is_empty() {
-        let is_set = matches!(create.returns, Some(ReturnsStmt::Type { is_set: true, .. }));
-        create.returns = Some(match outputs.as_slice() {
-            [(_, ty)] => ReturnsStmt::Type { is_set, ty: ty.clone() },
-            _ => ReturnsStmt::Columns { is_set, columns: outputs },
-        });
-    }
-    let mut language = None;
+    let parameters = parameters(cursor)?;
+    let has_result = !is_procedure
+        && !cursor.peek_keywords(&["RETURNS", "NULL"])
+        && cursor.consume_keyword("RETURNS");
+    let returns = has_result.then(|| returns(cursor)).transpose()?;
+    let (mut options, mut language, mut body) = (Vec::new(), None, None);
     while !cursor.at_end() && cursor.peek().token != Token::SemiColon {
-        option(cursor, &mut create, &mut language)?;
-    }
-    match language.as_deref() {
-        Some("sql") => Ok(create),
-        None if matches!(create.text, Some(FunctionText::Query { .. })) => Ok(create),
-        None => {
-            let message = "no language specified";
-            Err(SqlError::new(SqlState::InvalidFunctionDefinition, message))
+        if cursor.consume_keyword("LANGUAGE") {
+            language = Some(language_name(cursor)?);
+        } else if let Some(option) = option(cursor)? {
+            options.push(option);
+        } else {
+            body = Some(text(cursor)?);
         }
-        Some(other) => Err(SqlError::unsupported(format_args!("a function in {other}"))),
     }
+    let invalid = |message| Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
+    let language = match (language.as_deref(), matches!(body, Some(FunctionText::Query { .. }))) {
+        (Some("sql"), _) | (None, true) => FunctionBody::Text,
+        (None, false) => return invalid("no language specified"),
+        (Some("plpgsql" | "plugin"), true) => {
+            return invalid("inline SQL function body only valid for language SQL");
+        }
+        (Some("plpgsql"), _) => FunctionBody::Plpgsql,
+        (Some("plugin"), _) if is_procedure => FunctionBody::Plugin,
+        (Some(other), _) => return Err(unknown_language(other)),
+    };
+    Ok(CreateFunctionStmt {
+        name,
+        or_replace,
+        parameters,
+        returns,
+        options,
+        text: body,
+        is_procedure,
+        language,
+    })
 }
 
-/// Parses `[IN | OUT | INOUT] [name] type [DEFAULT value]` and appends it to `inputs`, `outputs` or
-/// both.
-fn parameter(
-    cursor: &mut Cursor<'_>,
-    inputs: &mut Vec<ParameterStmt>,
-    outputs: &mut Vec<(String, DataType)>,
-) -> SqlResult<()> {
-    if cursor.peek_keywords(&["VARIADIC"]) {
-        return Err(SqlError::unsupported("a VARIADIC parameter"));
-    }
-    let is_both = cursor.consume_keyword("INOUT");
-    let is_output = is_both || cursor.consume_keyword("OUT");
-    if !is_output {
-        cursor.consume_keyword("IN");
-    }
-    let name = if has_name(cursor) { cursor.name()? } else { String::new() };
-    let ty = cursor.with_sqlparser(Parser::parse_data_type)?;
-    if is_output {
-        let column = match name.is_empty() {
-            true => format!("column{}", outputs.len() + 1),
-            false => name.clone(),
-        };
-        outputs.push((column, ty.clone()));
-    }
-    if is_output && !is_both {
-        return Ok(());
-    }
-    let has_default = cursor.consume_keyword("DEFAULT") || cursor.consume_token(&Token::Eq);
-    let default = match has_default {
-        true => {
-            let start = cursor.offset();
-            cursor.with_sqlparser(Parser::parse_expr)?;
-            Some(start..cursor.offset())
+pub(super) fn language_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
+    let name = cursor.optional_string().map_or_else(|| cursor.name(), Ok)?;
+    Ok(name.to_ascii_lowercase())
+}
+
+pub(super) fn unknown_language(name: &str) -> SqlError {
+    SqlError::unsupported(format_args!("a function in {name}"))
+}
+
+/// Parses a list of parameters after its opening parenthesis.
+fn parameters(cursor: &mut Cursor<'_>) -> SqlResult<Vec<ParameterStmt>> {
+    let mut all = Vec::new();
+    while !cursor.consume_token(&Token::RParen) {
+        if !all.is_empty() {
+            cursor.expect_token(&Token::Comma)?;
         }
-        false => None,
-    };
-    let mode = if is_both { ParameterMode::InOut } else { ParameterMode::In };
-    inputs.push(ParameterStmt { name, ty, default, mode });
-    Ok(())
+        all.push(parameter(cursor)?);
+    }
+    Ok(all)
+}
+
+/// Parses `[mode] [name] type [DEFAULT value]`. The mode may also follow the name.
+fn parameter(cursor: &mut Cursor<'_>) -> SqlResult<ParameterStmt> {
+    let before = parameter_mode(cursor);
+    let name = if has_name(cursor) { cursor.name()? } else { String::new() };
+    let mode = before.or_else(|| parameter_mode(cursor)).unwrap_or(ParameterMode::In);
+    let (ty, mut default) = (signature_type(cursor)?, None);
+    if cursor.consume_keyword("DEFAULT") || cursor.consume_token(&Token::Eq) {
+        let start = cursor.offset();
+        cursor.with_sqlparser(Parser::parse_expr)?;
+        default = Some(start..cursor.offset());
+    }
+    Ok(ParameterStmt { name, ty, default, mode })
+}
+
+fn parameter_mode(cursor: &mut Cursor<'_>) -> Option<ParameterMode> {
+    if cursor.consume_keywords(&["IN", "OUT"]) {
+        return Some(ParameterMode::InOut);
+    }
+    let modes =
+        [ParameterMode::In, ParameterMode::Out, ParameterMode::InOut, ParameterMode::Variadic];
+    modes.into_iter().find(|mode| cursor.consume_keyword(mode.keyword()))
+}
+
+/// Parses a type. `table.column%TYPE` becomes a custom type with the modifier `%TYPE`.
+fn signature_type(cursor: &mut Cursor<'_>) -> SqlResult<DataType> {
+    if cursor.consume_keyword("TRIGGER") {
+        return Ok(DataType::Custom(ObjectName::from(vec![Ident::new("trigger")]), Vec::new()));
+    }
+    match cursor.with_sqlparser(Parser::parse_data_type)? {
+        DataType::Custom(name, _) if cursor.consume_token(&Token::Mod) => {
+            cursor.expect_keyword("TYPE").map(|()| DataType::Custom(name, vec!["%TYPE".into()]))
+        }
+        ty => Ok(ty),
+    }
 }
 
 /// Returns whether the upcoming parameter has a name before its type.
 fn has_name(cursor: &Cursor<'_>) -> bool {
-    let is_type = MULTIWORD_TYPES.iter().any(|word| cursor.peek_keywords(&[word]));
-    let ends = ["DEFAULT", "ARRAY"].iter().any(|word| cursor.peek_keywords_at(1, &[word]));
-    !is_type && !ends && matches!(cursor.peek_token_at(1), Token::Word(_))
+    let continues = [
+        "PRECISION",
+        "VARYING",
+        "WITH",
+        "WITHOUT",
+        "CHARACTER",
+        "CHAR",
+        "YEAR",
+        "MONTH",
+        "DAY",
+        "HOUR",
+        "MINUTE",
+        "SECOND",
+    ];
+    let is_followed_by =
+        |words: &[&str]| words.iter().any(|word| cursor.peek_keywords_at(1, &[word]));
+    let is_type = MULTIWORD_TYPES.iter().any(|word| cursor.peek_keywords(&[word]))
+        && is_followed_by(&continues);
+    !is_type
+        && !is_followed_by(&["DEFAULT", "ARRAY"])
+        && matches!(cursor.peek_token_at(1), Token::Word(_))
 }
 
 fn returns(cursor: &mut Cursor<'_>) -> SqlResult<ReturnsStmt> {
     if !cursor.consume_keyword("TABLE") {
         let is_set = cursor.consume_keyword("SETOF");
-        return Ok(ReturnsStmt::Type {
-            is_set,
-            ty: cursor.with_sqlparser(Parser::parse_data_type)?,
-        });
+        return Ok(ReturnsStmt::Type { is_set, ty: signature_type(cursor)? });
     }
     cursor.expect_token(&Token::LParen)?;
     let mut columns = Vec::new();
-    while !cursor.consume_token(&Token::RParen) {
-        if !columns.is_empty() {
-            cursor.expect_token(&Token::Comma)?;
-        }
-        columns.push((cursor.name()?, cursor.with_sqlparser(Parser::parse_data_type)?));
+    while columns.is_empty() || cursor.consume_token(&Token::Comma) {
+        columns.push((cursor.name()?, signature_type(cursor)?));
     }
-    Ok(ReturnsStmt::Columns { is_set: true, columns })
+    cursor.expect_token(&Token::RParen).map(|()| ReturnsStmt::Columns(columns))
 }
 
-fn option(
-    cursor: &mut Cursor<'_>,
-    create: &mut CreateFunctionStmt,
-    language: &mut Option<String>,
-) -> SqlResult<()> {
-    for (word, volatility) in [
-        ("IMMUTABLE", FunctionVolatility::Immutable),
-        ("STABLE", FunctionVolatility::Stable),
-        ("VOLATILE", FunctionVolatility::Volatile),
-    ] {
-        if cursor.consume_keyword(word) {
-            create.volatility = volatility;
-            return Ok(());
-        }
+/// Parses an option, if one is next.
+fn option(cursor: &mut Cursor<'_>) -> SqlResult<Option<RoutineOption>> {
+    cursor.consume_keyword("EXTERNAL");
+    let fixed: [(&[&str], RoutineOption); 11] = [
+        (&["IMMUTABLE"], RoutineOption::Volatility(FunctionVolatility::Immutable)),
+        (&["STABLE"], RoutineOption::Volatility(FunctionVolatility::Stable)),
+        (&["VOLATILE"], RoutineOption::Volatility(FunctionVolatility::Volatile)),
+        (&["STRICT"], RoutineOption::Strict(true)),
+        (&["RETURNS", "NULL", "ON", "NULL", "INPUT"], RoutineOption::Strict(true)),
+        (&["CALLED", "ON", "NULL", "INPUT"], RoutineOption::Strict(false)),
+        (&["SECURITY", "INVOKER"], RoutineOption::SecurityDefiner(false)),
+        (&["SECURITY", "DEFINER"], RoutineOption::SecurityDefiner(true)),
+        (&["NOT", "LEAKPROOF"], RoutineOption::Hint),
+        (&["LEAKPROOF"], RoutineOption::Hint),
+        (&["RESET", "ALL"], RoutineOption::ResetAll),
+    ];
+    if let Some((_, option)) = fixed.into_iter().find(|(words, _)| cursor.consume_keywords(words)) {
+        return Ok(Some(option));
     }
-    if cursor.consume_keyword("LANGUAGE") {
-        let name = match cursor.optional_string() {
-            Some(name) => name,
-            None => cursor.name()?,
-        };
-        *language = Some(name.to_ascii_lowercase());
-    } else if cursor.consume_keyword("STRICT")
-        || cursor.consume_keywords(&["RETURNS", "NULL", "ON", "NULL", "INPUT"])
-    {
-        create.is_strict = true;
-    } else if cursor.consume_keywords(&["CALLED", "ON", "NULL", "INPUT"]) {
-        create.is_strict = false;
-    } else if cursor.consume_keyword("PARALLEL") {
-        cursor.name()?;
+    Ok(Some(if cursor.consume_keyword("PARALLEL") {
+        cursor.name().map(|_| RoutineOption::Hint)?
     } else if cursor.consume_keyword("COST") || cursor.consume_keyword("ROWS") {
-        if cursor.optional_number().is_none() {
-            return Err(cursor.unexpected());
-        }
-    } else if cursor.consume_keywords(&["SECURITY", "INVOKER"])
-        || cursor.consume_keywords(&["EXTERNAL", "SECURITY", "INVOKER"])
-        || cursor.consume_keywords(&["NOT", "LEAKPROOF"])
-        || cursor.consume_keyword("LEAKPROOF")
-    {
-        // These options restate the default or have no effect.
-    } else if cursor.peek_keywords(&["SECURITY"]) || cursor.peek_keywords(&["EXTERNAL"]) {
-        return Err(SqlError::unsupported("SECURITY DEFINER"));
-    } else if cursor.peek_keywords(&["SET"])
-        || cursor.peek_keywords(&["WINDOW"])
-        || cursor.peek_keywords(&["SUPPORT"])
-    {
+        cursor.optional_number().map(|_| RoutineOption::Hint).ok_or_else(|| cursor.unexpected())?
+    } else if cursor.consume_keyword("RESET") {
+        RoutineOption::Set(setting_name(cursor)?, SetValue::Default)
+    } else if cursor.consume_keyword("SET") {
+        setting(cursor)?
+    } else if cursor.peek_keywords(&["WINDOW"]) || cursor.peek_keywords(&["SUPPORT"]) {
         return Err(cursor.unsupported_clause("CREATE FUNCTION"));
     } else {
-        create.text = Some(text(cursor)?);
+        return Ok(None);
+    }))
+}
+
+/// Parses the rest of a `SET` clause.
+fn setting(cursor: &mut Cursor<'_>) -> SqlResult<RoutineOption> {
+    if cursor.consume_keywords(&["TIME", "ZONE"]) {
+        return Ok(RoutineOption::Set("timezone".into(), super::session::set_value(cursor)?));
     }
-    Ok(())
+    let name = setting_name(cursor)?;
+    if cursor.consume_keywords(&["FROM", "CURRENT"]) {
+        return Ok(RoutineOption::SetFromCurrent(name));
+    }
+    if !cursor.consume_keyword("TO") {
+        cursor.expect_token(&Token::Eq)?;
+    }
+    Ok(RoutineOption::Set(name, super::session::set_value(cursor)?))
+}
+
+fn setting_name(cursor: &mut Cursor<'_>) -> SqlResult<String> {
+    let mut name = cursor.name()?;
+    while cursor.consume_token(&Token::Period) {
+        name = format!("{name}.{}", cursor.name()?);
+    }
+    Ok(name.to_lowercase())
 }
 
 /// Parses a function body: `AS '…'`, `RETURN …` or `BEGIN ATOMIC … END`.
@@ -314,12 +273,13 @@ fn text(cursor: &mut Cursor<'_>) -> SqlResult<FunctionText> {
     if !cursor.consume_keywords(&["BEGIN", "ATOMIC"]) {
         return Err(cursor.unexpected());
     }
-    let start = cursor.offset();
-    cursor.with_sqlparser(|parser| parser.parse_statement().map(drop))?;
-    let text: Range<usize> = start..cursor.offset();
-    cursor.expect_token(&Token::SemiColon)?;
-    if !cursor.consume_keyword("END") {
-        return Err(SqlError::unsupported("a function of several statements"));
+    let mut text = cursor.offset()..cursor.offset();
+    while !cursor.consume_keyword("END") {
+        if !cursor.consume_token(&Token::SemiColon) {
+            cursor.with_sqlparser(|parser| parser.parse_statement().map(drop))?;
+            text.end = cursor.offset();
+            cursor.expect_token(&Token::SemiColon)?;
+        }
     }
     Ok(FunctionText::Query { text, body: FunctionBody::Atomic })
 }
@@ -330,14 +290,8 @@ pub(super) fn signature(cursor: &mut Cursor<'_>) -> SqlResult<FunctionName> {
     if !cursor.consume_token(&Token::LParen) {
         return Ok((name, None));
     }
-    let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
-    while !cursor.consume_token(&Token::RParen) {
-        if !inputs.is_empty() || !outputs.is_empty() {
-            cursor.expect_token(&Token::Comma)?;
-        }
-        parameter(cursor, &mut inputs, &mut outputs)?;
-    }
-    Ok((name, Some(inputs.into_iter().map(|input| input.ty).collect())))
+    let inputs = parameters(cursor)?.into_iter().filter(|input| input.mode != ParameterMode::Out);
+    Ok((name, Some(inputs.map(|input| input.ty).collect())))
 }
 
 /// Parses the rest of `DROP FUNCTION`: `[IF EXISTS] name [(type, …)] [, …] [CASCADE | RESTRICT]`.

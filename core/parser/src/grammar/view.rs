@@ -105,6 +105,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
     Ok(Definition::CreateTableAs(CreateTableAsStmt {
+        variables: None,
         name,
         if_not_exists,
         unlogged: false,
