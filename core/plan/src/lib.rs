@@ -12,6 +12,7 @@
 //! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
+//! | [`hosted`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
@@ -39,6 +40,7 @@ pub mod distribute;
 pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
+pub mod hosted;
 pub mod logical;
 mod lower;
 pub mod physical;
@@ -67,6 +69,7 @@ use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, PluginStmt, SessionStmt};
+use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{CheckDef, ColumnIndex, Deferral, TableDef, TableRef};
 use basalt_types::user_type::DomainDef;
@@ -109,6 +112,8 @@ pub struct Prepared {
     /// The options of `EXPLAIN ANALYZE`, which executes the statement and returns its plan with row
     /// counts instead of its rows.
     pub analyze: Option<AnalyzeOptions>,
+    /// The rest of the plan of a statement that calls user-defined functions or fires triggers.
+    pub hosted: Option<Arc<hosted::HostedPlan>>,
 }
 
 /// The output options of `EXPLAIN ANALYZE`.
@@ -127,6 +132,47 @@ const REPLAN_FACTOR: u64 = 8;
 const SMALL_TABLE_BYTES: u64 = 64 << 10;
 
 impl Prepared {
+    /// Returns the type of the statement's result rows.
+    ///
+    /// # Errors
+    /// As [`CompositeType::anonymous`].
+    pub fn row_type(&self) -> SqlResult<CompositeType> {
+        let field = |of: &ResultColumn| CompositeField {
+            name: of.name.clone(),
+            ty: of.ty,
+            typmod: of.typmod,
+        };
+        CompositeType::anonymous(self.columns.iter().flatten().map(field).collect())
+    }
+
+    /// Returns the expression of a query of the form `SELECT expression`.
+    pub fn sole_expression(&self) -> Option<&Expr> {
+        let exprs = match &self.plan {
+            Plan::Query(Physical::Project { input, exprs }) => match &**input {
+                Physical::Values { rows } if matches!(&rows[..], [row] if row.is_empty()) => exprs,
+                _ => return None,
+            },
+            Plan::Query(Physical::Values { rows }) if rows.len() == 1 => &rows[0],
+            _ => return None,
+        };
+        exprs
+            .first()
+            .filter(|_| exprs.len() == 1 && self.subqueries.is_empty() && self.analyze.is_none())
+    }
+
+    /// Returns whether evaluating the [sole expression](Prepared::sole_expression) can take the
+    /// place of running the statement.
+    pub fn is_expression(&self) -> bool {
+        self.sole_expression()
+            .is_some_and(|expr| !expr.has_side_effects() && !self.access.exports_snapshot)
+    }
+
+    /// Returns whether the [sole expression](Prepared::sole_expression) checks a domain's
+    /// constraints.
+    pub fn checks_domain(&self) -> bool {
+        matches!(self.sole_expression(), Some(Expr::Case { .. }))
+    }
+
     /// Returns whether the statement may defer a foreign key check until commit.
     pub fn may_defer_keys(&self) -> bool {
         let keys = self.foreign_keys.iter().flat_map(|references| &references.keys);
@@ -214,6 +260,11 @@ pub struct TableAccess {
     pub skips_locked: bool,
     /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
     pub skip_locked_mode: Option<RowLock>,
+    /// The mode in which a [step](hosted::Step) locks the rows that it finds for a later change.
+    pub locks_targets: Option<RowLock>,
+    /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
+    /// forwarded.
+    pub is_internal: bool,
     /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
     /// [`Prepared::distributed`] sets this.
     pub writes_at_owners: bool,
@@ -249,13 +300,13 @@ impl TableAccess {
 
     /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
     pub fn locks_any_rows(&self) -> bool {
-        self.locks_rows.is_some() || self.skips_locked
+        self.locks_rows.is_some() || self.skips_locked || self.locks_targets.is_some()
     }
 
     /// Returns the mode in which the statement locks the rows that it selects, or `None` if it has
     /// no locking clause.
     pub fn row_lock_mode(&self) -> Option<RowLock> {
-        self.locks_rows.or(self.skip_locked_mode)
+        self.locks_rows.or(self.skip_locked_mode).max(self.locks_targets)
     }
 
     /// Returns the tables that the statement reads or writes. A table may appear twice.
@@ -306,6 +357,7 @@ pub enum Plan {
     Session(SessionStmt),
     Copy(Arc<Copy>),
     Call(Box<CallPlan>),
+    Step(Box<hosted::Step>),
     /// `CREATE`, `ALTER` or `DROP PLUGIN`.
     Plugin(PluginStmt),
 }
@@ -320,6 +372,7 @@ impl Plan {
             Plan::Update(plan) => Some(&plan.source),
             Plan::Delete(plan) => Some(&plan.source),
             Plan::Merge(plan) => Some(&plan.source),
+            Plan::Step(step) => step.source(),
             _ => None,
         }
     }
@@ -332,6 +385,7 @@ impl Plan {
             Plan::Update(plan) => Some(&mut plan.source),
             Plan::Delete(plan) => Some(&mut plan.source),
             Plan::Merge(plan) => Some(&mut plan.source),
+            Plan::Step(step) => step.source_mut(),
             _ => None,
         }
     }

@@ -25,6 +25,16 @@ pub enum RowLock {
 wire_tags!(RowLock { KeyShare = 1, Share = 2, NoKeyUpdate = 3, Update = 4 });
 
 impl RowLock {
+    /// Returns the locking clause that takes this lock.
+    pub fn clause(self) -> &'static str {
+        match self {
+            RowLock::KeyShare => "FOR KEY SHARE",
+            RowLock::Share => "FOR SHARE",
+            RowLock::NoKeyUpdate => "FOR NO KEY UPDATE",
+            RowLock::Update => "FOR UPDATE",
+        }
+    }
+
     /// Returns whether two different transactions cannot hold a lock in these modes together.
     pub fn conflicts_with(self, other: RowLock) -> bool {
         match self.max(other) {

@@ -157,6 +157,7 @@ mod tests {
             search_path: Arc::new([]),
             planned_bytes: vec![],
             analyze: None,
+            hosted: None,
         })
     }
 

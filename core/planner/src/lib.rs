@@ -32,6 +32,7 @@
 pub mod bind;
 pub mod cache;
 mod optimizer;
+mod parts;
 mod prepare;
 mod system_relation;
 

@@ -8,19 +8,22 @@ use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::Catalog;
+use basalt_plan::hosted::{ChangedTable, HostedPlan};
 use basalt_plan::logical::WORKING_TABLE;
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
-    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowQuery, Subquery,
-    TableAccess, Update, lower,
+    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowLock, RowQuery,
+    Subquery, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
+use basalt_types::schema::{ColumnIndex, TableRef};
 
 use super::bind::{
     BindContext, Binder, BoundCall, BoundConflict, BoundStatement, BoundSubquery, OUTER_PARAM,
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::rewrite;
+use crate::parts::{Parts, Targets};
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
 /// that the client declared, with `Unknown` for unspecified ones.
@@ -81,23 +84,39 @@ fn plan_statement(
         search_path: search_path.clone(),
         planned_bytes: Vec::new(),
         analyze: None,
+        hosted: None,
     };
-    let statement = match stmt {
-        Stmt::Sql(statement) => statement,
+    let bound = match stmt {
+        Stmt::Sql(statement) => binder.statement(statement)?,
+        Stmt::Do(body) => binder.inline_block(body),
         Stmt::InRoutine(statement, variables) => {
             binder.variables = variables.clone();
-            statement
+            binder.statement(statement)?
         }
         Stmt::Plugin(stmt) => {
             return Ok(without_rows(Plan::Plugin(stmt.clone()), &mut binder.access));
         }
         Stmt::Ddl(ddl) => {
             let change = binder.schema_change(ddl)?;
-            return Ok(without_rows(Plan::Ddl(change, ddl.options), &mut binder.access));
+            // A `TRUNCATE` can fire triggers.
+            let tables = binder.changed_tables(None)?.filter(|tables| !tables.is_empty());
+            let hosted = tables.map(|tables| Arc::new(HostedPlan { parts: Vec::new(), tables }));
+            return Ok(Prepared {
+                hosted,
+                ..without_rows(Plan::Ddl(change, ddl.options), &mut binder.access)
+            });
         }
         Stmt::Definition(definition, options) => {
             let change = binder.definition(definition)?;
-            return Ok(without_rows(Plan::Ddl(change, *options), &mut binder.access));
+            let params = if binder.variables.names.is_empty() {
+                Vec::new()
+            } else {
+                binder.param_types()?
+            };
+            return Ok(Prepared {
+                params,
+                ..without_rows(Plan::Ddl(change, *options), &mut binder.access)
+            });
         }
         Stmt::Session(stmt) => {
             binder.require_table_locks(stmt)?;
@@ -115,11 +134,13 @@ fn plan_statement(
             return Ok(without_rows(Plan::Copy(Arc::new(copy)), &mut binder.access));
         }
     };
-    let bound = binder.statement(statement)?;
     let foreign_keys = binder.plan_foreign_keys()?;
     let params = binder.param_types()?;
     let subqueries = std::mem::take(&mut binder.subqueries);
-    let planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
+    let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
+    if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
+        planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
+    }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);
     let subqueries = run_before.map(|subquery| planner.subquery(subquery)).collect();
     let prepared = Prepared {
@@ -138,8 +159,15 @@ fn plan_statement(
         search_path: search_path.clone(),
         planned_bytes: Vec::new(),
         analyze: None,
+        hosted: None,
     };
     Ok(planner.statement(bound, prepared))
+}
+
+/// Returns the mode in which an update of the columns `assigned` locks a row of `table`.
+fn update_lock(table: &TableRef, mut assigned: impl Iterator<Item = ColumnIndex>) -> RowLock {
+    let is_key = |column| table.primary_key.contains(&column);
+    if assigned.any(is_key) { RowLock::Update } else { RowLock::NoKeyUpdate }
 }
 
 fn uses_global_index(plan: &Physical) -> bool {
@@ -177,6 +205,9 @@ struct Planner<'a> {
     converts_params: Cell<bool>,
     /// Whether any expression planned so far is volatile.
     is_volatile: Cell<bool>,
+    /// The tables that the statement changes if it is hosted, and otherwise `None`.
+    changed_tables: Option<Vec<Arc<ChangedTable>>>,
+    parts: Parts,
 }
 
 impl<'a> Planner<'a> {
@@ -204,6 +235,8 @@ impl<'a> Planner<'a> {
             next_param,
             converts_params,
             is_volatile: Cell::new(false),
+            changed_tables: None,
+            parts: Parts::default(),
         }
     }
 
@@ -254,6 +287,12 @@ impl<'a> Planner<'a> {
         let bytes = |id: &TableId| Some((*id, self.catalog.table_bytes(*id)?));
         prepared.planned_bytes = read.filter_map(bytes).collect();
         self.add_index_tables(&mut prepared);
+        if let Some(tables) =
+            self.changed_tables.clone().filter(|_| !matches!(prepared.plan, Plan::Call(_)))
+        {
+            let parts = self.parts.finish(&prepared, self.first_outer_param, self.catalog);
+            prepared.hosted = Some(Arc::new(HostedPlan { parts, tables }));
+        }
         prepared
     }
 
@@ -340,10 +379,16 @@ impl<'a> Planner<'a> {
             BoundStatement::Update(update) => {
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(update.returning);
+                let assigned = update.assignments.iter().map(|(column, _)| *column);
                 let plan = Update {
                     layout: basalt_plan::layout_of(&update.table),
+                    source: self.source(
+                        update.source,
+                        &update.table,
+                        0,
+                        update_lock(&update.table, assigned),
+                    ),
                     table: update.table,
-                    source: self.plan(update.source),
                     assignments: self.assignments(update.assignments),
                     checks: update.checks,
                     returning,
@@ -356,8 +401,8 @@ impl<'a> Planner<'a> {
                     self.returning(delete.returning);
                 let plan = Delete {
                     layout: basalt_plan::layout_of(&delete.table),
+                    source: self.source(delete.source, &delete.table, 0, RowLock::Update),
                     table: delete.table,
-                    source: self.plan(delete.source),
                     returning,
                     returning_query,
                 };
@@ -367,8 +412,13 @@ impl<'a> Planner<'a> {
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));
                 let plan = Merge {
                     layout: basalt_plan::layout_of(&merge.table),
+                    source: self.source(
+                        merge.source,
+                        &merge.table,
+                        merge.target_offset,
+                        RowLock::NoKeyUpdate,
+                    ),
                     table: merge.table,
-                    source: self.plan(merge.source),
                     target_offset: merge.target_offset,
                     checks: merge.checks,
                     clauses: clauses.collect(),
@@ -391,14 +441,31 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn plan(&self, mut plan: Logical) -> Physical {
+    fn plan(&self, plan: Logical) -> Physical {
+        self.plan_with(plan, None)
+    }
+
+    /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
+    /// statement is hosted, it locks them in `mode`.
+    fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
+        self.plan_with(
+            plan,
+            table.view().is_none().then(|| Targets { table: table.clone(), offset, mode }),
+        )
+    }
+
+    fn plan_with(&self, mut plan: Logical, targets: Option<Targets>) -> Physical {
         self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
             self.is_volatile.update(|found| found || expr.is_volatile());
             expr.walk(&mut |part| self.record_param_cast(part));
         });
-        lower(rewrite(plan, self.catalog, &self.next_param))
+        let mut plan = rewrite(plan, self.catalog, &self.next_param);
+        if self.changed_tables.is_some() {
+            self.parts.extract(&mut plan, targets.as_ref());
+        }
+        lower(plan)
     }
 
     /// Inlines the CTEs that are not materialized, and assigns final parameter numbers to the

@@ -144,6 +144,7 @@ impl EncodedFragment {
         let bindings = Bindings::read(&mut decoder.r)?;
         decoder.r.finish()?;
         let mut statement = Prepared {
+            hosted: None,
             text: "".into(),
             declared_params: Vec::new(),
             plan,

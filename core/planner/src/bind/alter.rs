@@ -20,6 +20,7 @@ use basalt_parser::{
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
+use basalt_types::trigger::TriggerFiring;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{
     self, AlterColumnOperation, AlterIndexOperation, AlterTableOperation, DropBehavior,
@@ -27,6 +28,7 @@ use sqlparser::ast::{
 };
 
 use super::constraint::{draft_scope, is_deferrable};
+use super::trigger::set_firing;
 use super::user_type::ResolvedType;
 use super::{Binder, ExprBinder};
 
@@ -152,6 +154,16 @@ impl Binder<'_> {
             }
             AlterTableOperation::ValidateConstraint { name } => {
                 TableAlteration::ValidateConstraint(fold(name))
+            }
+            AlterTableOperation::EnableTrigger { name } => set_firing(name, TriggerFiring::Origin),
+            AlterTableOperation::DisableTrigger { name } => {
+                set_firing(name, TriggerFiring::Disabled)
+            }
+            AlterTableOperation::EnableReplicaTrigger { name } => {
+                set_firing(name, TriggerFiring::Replica)
+            }
+            AlterTableOperation::EnableAlwaysTrigger { name } => {
+                set_firing(name, TriggerFiring::Always)
             }
             AlterTableOperation::OwnerTo { new_owner } => {
                 TableAlteration::OwnerTo(self.owner(new_owner)?)

@@ -217,3 +217,18 @@ impl<'q> Arguments<'q> {
             )
     }
 }
+
+/// The way in which the arguments of a call are written.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Notation<'a> {
+    /// The names of the trailing named arguments.
+    pub names: &'a [String],
+    /// Whether the last argument is marked `VARIADIC`.
+    pub is_variadic: bool,
+}
+
+impl Arguments<'_> {
+    pub(super) fn notation(&self) -> Notation<'_> {
+        Notation { names: &self.names, is_variadic: self.variadic }
+    }
+}

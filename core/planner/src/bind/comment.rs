@@ -18,6 +18,14 @@ use super::Binder;
 impl Binder<'_> {
     pub(super) fn comment(&mut self, stmt: &CommentStmt) -> SqlResult<Ddl> {
         let on = match &stmt.on {
+            CommentOn::Trigger { trigger, table } => {
+                let table = self.comment_target(ObjectKind::Table, table)?;
+                let change = basalt_catalog::ddl::TriggerChange::Comment {
+                    name: trigger.clone(),
+                    text: stmt.text.clone(),
+                };
+                return Ok(Ddl::new("COMMENT", DdlRequest::Trigger { table, change }));
+            }
             CommentOn::Object(kind, name) => {
                 CommentTarget::Object { kind: *kind, name: self.comment_target(*kind, name)? }
             }

@@ -27,8 +27,9 @@ impl Binder<'_> {
         let into =
             stmt.into.iter().map(|range| TextEdit { range: range.clone(), text: String::new() });
         self.edits = Some(into.collect());
+        self.variables = stmt.variables.clone().filter(|_| !stmt.is_view).unwrap_or_default();
         let bound = self.in_definition(|binder| binder.query(&stmt.query))?;
-        if !self.param_types()?.is_empty() {
+        if stmt.variables.is_none() && !self.param_types()?.is_empty() {
             return Err(SqlError::unsupported("a parameter in CREATE TABLE AS"));
         }
         let query = self.apply_edits(stmt.text.clone());
@@ -58,9 +59,14 @@ impl Binder<'_> {
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
         self.set_distribution(stmt.distribution.as_ref(), &mut request)?;
+        let insert = format!("INSERT INTO {table} {query}");
         let populate = stmt.with_data.then(|| Populate {
             clear: None,
-            insert: format!("INSERT INTO {table} {query}"),
+            insert: stmt
+                .variables
+                .as_ref()
+                .map(|variables| variables.declare_in(&insert))
+                .unwrap_or(insert),
             owner: stmt.is_view.then_some(self.context.user),
         });
         let request = match stmt.is_view {

@@ -214,7 +214,7 @@ impl Binder<'_> {
             let [row @ .., _] = parts else {
                 return Err(SqlError::internal("qualified name has too few parts"));
             };
-            if let Ok(row) = self.column(row, at)
+            if let Ok(row) = self.column_or_variable(row, at)
                 && matches!(row.ty(), SqlType::Composite(_))
             {
                 let field = self.exprs.field(&row, &fold(name));
@@ -359,8 +359,8 @@ impl Binder<'_> {
         if row_fields(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
             return Err(SqlError::unsupported("a row compared with a subquery"));
         }
-        if let (Some(left), Some(right)) = (row_fields(left), row_fields(right)) {
-            return self.compare_rows(left, op, right, at);
+        if let Some([left, right]) = self.row_operands(left, right, at)? {
+            return self.compare_rows(&left, op, &right, at);
         }
         let span = left.span();
         let left = self.expr(left, at)?;
@@ -628,13 +628,13 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let (Some(left), Some(right)) = (row_fields(left), row_fields(right)) else {
+        let Some([left, right]) = self.row_operands(left, right, at)? else {
             let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
             return self.exprs.is_distinct(left, right, negated);
         };
-        check_same_width(left, right)?;
+        check_same_width(&left, &right)?;
         let mut pairs = Vec::with_capacity(left.len());
-        for (left, right) in left.iter().zip(right) {
+        for (left, right) in left.iter().zip(right.iter()) {
             let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
             pairs.push(self.exprs.is_distinct(left, right, negated)?);
         }
@@ -725,7 +725,7 @@ impl Binder<'_> {
         };
         let (value, chain) = match names.len() {
             0 | 1 => (self.expr(root, at)?, chain),
-            count => (self.column(&names, at)?, &chain[count - 1..]),
+            count => (self.column_or_variable(&names, at)?, &chain[count - 1..]),
         };
         let (mut value, mut chain) = (value, chain);
         while let ([AccessExpr::Dot(ast::Expr::Identifier(field)), rest @ ..], true) =

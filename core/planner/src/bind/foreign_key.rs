@@ -30,6 +30,7 @@ pub(super) enum DmlKind {
     /// An update that assigns to these columns.
     Update(BTreeSet<ColumnIndex>),
     Delete,
+    Truncate,
 }
 
 impl DmlKind {
@@ -38,14 +39,14 @@ impl DmlKind {
         match self {
             DmlKind::Insert => true,
             DmlKind::Update(changed) => columns.iter().any(|column| changed.contains(column)),
-            DmlKind::Delete => false,
+            DmlKind::Delete | DmlKind::Truncate => false,
         }
     }
 
     /// Returns whether the modification may remove existing values from any of `columns`.
     fn removes_any(&self, columns: &[ColumnIndex]) -> bool {
         match self {
-            DmlKind::Insert => false,
+            DmlKind::Insert | DmlKind::Truncate => false,
             DmlKind::Update(_) => self.writes_any(columns),
             DmlKind::Delete => true,
         }
@@ -117,7 +118,7 @@ impl Binder<'_> {
     pub fn plan_foreign_keys(&mut self) -> SqlResult<Option<Arc<ForeignKeyPlan>>> {
         let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new() };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
-        for (table, change) in std::mem::take(&mut self.changes) {
+        for (table, change) in self.changes.clone() {
             let constraints = &table.constraints;
             if !constraints.foreign_keys.is_empty() || !constraints.referenced_by.is_empty() {
                 worklist.push((self.add_fk_table(&table, &mut found)?, change));
@@ -129,6 +130,14 @@ impl Binder<'_> {
                 continue;
             }
             let table = found.tables[at].table.clone();
+            self.changes.push((table.clone(), change.clone()));
+            // A trigger can change any column.
+            let change = match change {
+                DmlKind::Update(_) if super::trigger::may_change_any_column(&table) => {
+                    DmlKind::Update((0..table.columns.len() as ColumnIndex).collect())
+                }
+                change => change,
+            };
             // A row with a pending deferred check must be tracked when its primary key changes,
             // even if its referencing columns do not.
             let may_be_deferred = |key: &ForeignKeyDef| {

@@ -206,7 +206,9 @@ impl Binder<'_> {
     }
 
     fn factor(&mut self, factor: &TableFactor) -> SqlResult<(Logical, Scope)> {
-        if let Some(NamedCall { name, overloads, args }) = self.sql_function_in_from(factor)? {
+        if let Some(NamedCall { name, overloads, args, with_ordinality }) =
+            self.sql_function_in_from(factor)?
+        {
             self.count_relation()?;
             return self.lateral(|binder| {
                 let arguments = Arguments::from_list(args)?;
@@ -216,8 +218,8 @@ impl Binder<'_> {
                 let bound = bound.collect::<SqlResult<Vec<Expr>>>()?;
                 at.reject_marks()?;
                 let bound = Arguments::strip_void_params(bound);
-                let call = binder.sql_call(&name, &overloads, bound, &arguments.names)?;
-                binder.sql_call_rows(call, alias_of(factor))
+                let call = binder.sql_call(&name, &overloads, bound, arguments.notation())?;
+                binder.sql_call_rows(call, alias_of(factor), with_ordinality)
             });
         }
         if let Some(call) = function(factor)? {
@@ -345,6 +347,9 @@ impl Binder<'_> {
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
             let bound =
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
+            return self.aliased(bound, &name.name, alias);
+        }
+        if let (None, Some(bound)) = (&name.schema, self.transition_table(&name.name)?) {
             return self.aliased(bound, &name.name, alias);
         }
         let relation = self.queried_relation(name)?;

@@ -107,6 +107,14 @@ impl Binder<'_> {
             };
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
+        if name.name == "row" && name.schema.is_none() {
+            let fields = self.row_call_fields(call, at)?;
+            let fields = self.exprs(&fields, at)?;
+            return self.exprs.record(fields);
+        }
+        if name.name == "pg_trigger_depth" && arguments.exprs.is_empty() {
+            return Ok(self.trigger_depth());
+        }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
@@ -128,14 +136,10 @@ impl Binder<'_> {
             }
         }
         let args = Arguments::strip_void_params(args);
-        if name.name == "row" && name.schema.is_none() {
-            super::json_record::row_call_fields(call)?;
-            return self.exprs.record(args);
-        }
         let known = self.sql_functions(name);
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
         if !known.is_empty() && (is_user_schema || !is_built_in(&name.name)) {
-            let call = self.sql_call(name, &known, args, &arguments.names)?;
+            let call = self.sql_call(name, &known, args, arguments.notation())?;
             return self.sql_call_value(call, at);
         }
         let mut args = arguments.to_positional(&name.name, args)?;
@@ -184,7 +188,7 @@ impl Binder<'_> {
         }
         match self.named_call(&name.name, args.clone()) {
             Err(error) if error.state == SqlState::UndefinedFunction => {
-                let call = self.sql_call(name, &known, args, &[])?;
+                let call = self.sql_call(name, &known, args, Default::default())?;
                 self.sql_call_value(call, at)
             }
             called => called,
@@ -441,7 +445,12 @@ impl Binder<'_> {
                 let fields = self.exprs(parts, at)?;
                 self.exprs.record(fields)
             }
-            E::Wildcard(_) | E::QualifiedWildcard(..) => {
+            E::QualifiedWildcard(name, _) => {
+                let parts: Vec<ast::Ident> =
+                    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+                self.column_or_variable(&parts, at)
+            }
+            E::Wildcard(_) => {
                 Err(SqlError::new(SqlState::SyntaxError, "syntax error at or near \"*\""))
             }
             other => Err(SqlError::unsupported(format_args!("the expression {other}"))),

@@ -103,12 +103,29 @@ impl Binder<'_> {
         };
         match plain_values(query) {
             Some(values) => {
+                let values = &*self.without_stars(values)?;
                 let width = values.rows.first().map_or(0, |row| row.content.len());
                 self.require_inserts(target, targets.columns.iter().copied().take(width));
                 self.insert_values(table, targets, values)
             }
             None => self.insert_query(target, targets, query),
         }
+    }
+
+    /// Expands each `record.*` in the rows of `values`.
+    fn without_stars<'v>(
+        &mut self,
+        values: &'v ast::Values,
+    ) -> SqlResult<std::borrow::Cow<'v, ast::Values>> {
+        let (mut result, scope) = (std::borrow::Cow::Borrowed(values), Scope::default());
+        for (at, row) in values.rows.iter().enumerate() {
+            if let Some(expanded) =
+                self.expand_stars(&row.content, &mut ExprBinder::new(&scope, "VALUES"))?
+            {
+                result.to_mut().rows[at].content = expanded;
+            }
+        }
+        Ok(result)
     }
 
     fn insert_values(

@@ -21,7 +21,6 @@ use basalt_types::SqlType;
 use sqlparser::ast::{self, Spanned, TableAlias};
 use sqlparser::tokenizer::Span;
 
-use super::arguments::Arguments;
 use super::expr::column_ref;
 use super::query::strip_parens;
 use super::scope::{ColumnLookup, ScopeTable};
@@ -49,20 +48,6 @@ const ROW_ARGUMENT_FUNCTIONS: &[&str] = &[
 pub(super) fn is_json_record_function(name: &str) -> bool {
     let name = name.strip_prefix("jsonb_").or_else(|| name.strip_prefix("json_"));
     matches!(name, Some("to_record" | "to_recordset" | "populate_record" | "populate_recordset"))
-}
-
-/// Returns the unbound fields of a `ROW(…)` constructor, or `0A000` for `ROW(table.*)`.
-pub(super) fn row_call_fields(call: &ast::Function) -> SqlResult<Vec<Cow<'_, ast::Expr>>> {
-    let fields = Arguments::from_call(&call.args)?.exprs;
-    let ast::FunctionArguments::List(list) = &call.args else { return Ok(fields) };
-    let is_star = |arg: &ast::FunctionArg| {
-        matches!(arg, ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(_)))
-    };
-    if list.args.iter().any(is_star) {
-        return Err(SqlError::unsupported("ROW(table.*)")
-            .with_hint("Use the table name without .* instead."));
-    }
-    Ok(fields)
 }
 
 /// An output column of a function that expands JSON into records.
@@ -96,19 +81,15 @@ impl Binder<'_> {
                 self.row_to_json_object(&parts.iter().collect::<Vec<_>>(), at)
             }
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                let parts = row_call_fields(call)?;
-                self.row_to_json_object(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>(), at)
+                let parts = self.row_call_fields(call, at)?;
+                self.row_to_json_object(&parts.iter().collect::<Vec<_>>(), at)
             }
             ast::Expr::Identifier(name)
-                if at.scope.column(&fold(name)) == ColumnLookup::NotFound =>
+                if at.scope.column(&fold(name)) == ColumnLookup::NotFound
+                    && at.scope.table(None, &fold(name)).is_some_and(|table| !table.is_scalar) =>
             {
-                match at.scope.table(None, &fold(name)) {
-                    Some(table) if !table.is_scalar => {
-                        let table = table.clone();
-                        self.whole_row_json(&table, arg, at)
-                    }
-                    _ => self.expr(arg, at),
-                }
+                let table = at.scope.table(None, &fold(name)).cloned().unwrap_or_default();
+                self.whole_row_json(&table, arg, at)
             }
             _ => {
                 let value = self.expr(arg, at)?;
@@ -143,7 +124,7 @@ impl Binder<'_> {
         let parts: Vec<Cow<'_, ast::Expr>> = match strip_parens(expr) {
             ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
             ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
-                row_call_fields(call)?
+                self.row_call_fields(call, at)?.into_iter().map(Cow::Owned).collect()
             }
             _ => return Ok(None),
         };
@@ -196,6 +177,12 @@ impl Binder<'_> {
         self.require_reads(at.scope, columns.iter().copied());
         let fields = columns.iter().map(|index| column_ref(at, *index, span)).collect();
         let record = self.exprs.record(fields)?;
+        let named = columns
+            .iter()
+            .map(|index| &at.scope.columns[*index])
+            .map(|of| (of.name.clone(), of.ty));
+        let record = self.typed_record(record, named.collect())?;
+        let ty = record.ty();
         if !table.is_nullable_side {
             return Ok(record);
         }
@@ -205,7 +192,7 @@ impl Binder<'_> {
             negated: true,
         });
         let arm = CaseArm { when: Expr::or(is_present), then: record };
-        Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty: SqlType::Record })
+        Ok(Expr::Case { operand: None, arms: vec![arm], otherwise: None, ty })
     }
 
     /// Binds a call in `FROM` to a function that expands JSON into records. Its argument may

@@ -46,10 +46,12 @@ mod insert;
 mod json_record;
 mod merge;
 mod modifying_cte;
+mod polymorphism;
 mod privileges;
 mod procedure;
 mod query;
 mod recursive_cte;
+mod routine_definition;
 mod row_query;
 mod scope;
 mod select;
@@ -62,12 +64,15 @@ mod stored_expression;
 mod stored_text;
 mod subquery;
 mod temporary_tables;
+mod trigger;
 mod truncate;
 mod type_names;
 mod updatable_view;
 mod update;
+mod user_call;
 mod user_type;
 mod values;
+mod variables;
 mod view;
 mod view_rename;
 mod window;
@@ -158,6 +163,10 @@ pub struct Binder<'a> {
     pub access: TableAccess,
     /// The names of the parameters, if the statement is part of a routine.
     pub variables: basalt_parser::Variables,
+    /// Whether the statement calls a user-defined function that is not inlined.
+    pub calls_user_code: bool,
+    /// Whether SQL functions are called instead of inlined, because no subquery can be planned.
+    forbids_inlining: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -326,6 +335,8 @@ impl<'a> Binder<'a> {
             subqueries: Vec::new(),
             access: TableAccess::default(),
             variables: Default::default(),
+            calls_user_code: false,
+            forbids_inlining: false,
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),

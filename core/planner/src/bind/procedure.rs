@@ -1,30 +1,28 @@
 //! Binding of `CALL`, and the parts of `CREATE PROCEDURE` that differ from `CREATE FUNCTION`.
 //!
-//! A function is inlined into the statement that calls it. A procedure is not: its statements are
-//! planned and run one at a time, with the arguments as their parameters.
+//! A procedure is never inlined: its statements are planned and run one at a time, with the
+//! arguments as their parameters.
 
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_catalog::ddl::DdlRequest;
-use basalt_expr::Expr;
+use basalt_expr::{CastContext, Expr, cast};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    FunctionName, RoutineKind, Source, Stmt, Variables, fold, object_name, parse_cached,
-    parse_expression, split_statements,
+    SessionStmt, Source, Stmt, Variables, fold, object_name, parse_cached, parse_expression,
+    split_statements,
 };
 use basalt_plan::catalog::Relation;
-use basalt_plan::{CallRoute, Ddl, ResultColumn};
+use basalt_plan::{CallRoute, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY,
 };
 use basalt_types::typmod::format_type;
-use sqlparser::ast::{self, Ident};
-use sqlparser::tokenizer::Span;
+use sqlparser::ast;
 
 use super::arguments::Arguments;
-use super::sql_function::SqlCall;
+use super::sql_function::{SqlCall, return_type_mismatch};
 use super::{Binder, BoundStatement, ExprBinder, Scope};
 
 /// A bound `CALL`.
@@ -53,6 +51,7 @@ impl Binder<'_> {
         }
         let (scope, mut values) = (Scope::default(), Vec::new());
         let mut at = ExprBinder::new(&scope, "CALL arguments");
+        self.forbids_inlining = true;
         for expr in &given.exprs {
             values.push(self.expr(expr, &mut at)?);
         }
@@ -62,7 +61,7 @@ impl Binder<'_> {
         }
         let overloads = self.sql_functions(&name);
         let SqlCall { def, args } = self
-            .routine_call(&name, &overloads, values, &given.names)
+            .routine_call(&name, &overloads, values, given.notation())
             .map_err(|error| self.with_position(about_procedure(error), name.span))?;
         if !def.is_procedure {
             let message = format!("{} is not a procedure", def.signature());
@@ -88,48 +87,64 @@ impl Binder<'_> {
         }))
     }
 
-    /// Checks the route and the statements of a new procedure. As in PostgreSQL, statements other
-    /// than queries and DML are only parsed.
-    pub(super) fn check_procedure(&mut self, def: &FunctionDef) -> SqlResult<()> {
-        self.route(def)?;
-        let mut result_width = None;
+    /// Checks the statements of a new routine in SQL that is not inlined. As in PostgreSQL,
+    /// statements other than queries and DML are only parsed.
+    pub(super) fn check_statements(&mut self, def: &FunctionDef) -> SqlResult<()> {
+        let mut result = None;
         for text in body_statements(def)? {
             let Some(parsed) = parse_cached(&text)? else { continue };
-            result_width = None;
+            result = None;
             let Stmt::InRoutine(statement, variables) = &parsed.stmt else { continue };
             let source = Source::new(&text);
             let mut binder = Binder::new(self.context, &source, def.types());
             binder.variables = variables.clone();
-            let bound = binder.statement(statement).map_err(super::copy::without_position)?;
-            result_width = returned_columns(&bound);
+            match binder.statement(statement).map_err(super::copy::without_position) {
+                // A function that calls itself does not exist yet.
+                Err(error) if error.fields.undefined_function.as_ref() == Some(&def.name) => {
+                    return Ok(());
+                }
+                bound => result = returned_types(&bound?),
+            }
         }
-        let outputs = def.returns.columns.len();
-        if def.body != FunctionBody::Plugin && outputs > 0 && result_width != Some(outputs) {
-            let message = "return type mismatch in function declared to return record";
-            return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message)
-                .with_detail("Final statement must return one column per output parameter."));
-        }
-        Ok(())
+        check_result(def, result.as_deref())
     }
 
-    /// Binds `ALTER PROCEDURE … SET basalt.route_by`, as a replacement of the procedure.
-    pub(super) fn set_route(
-        &mut self,
-        procedure: &FunctionName,
-        route_by: Option<&String>,
-    ) -> SqlResult<Ddl> {
-        let names = std::slice::from_ref(procedure);
-        let (oids, _) = self.functions_named(names, false, RoutineKind::Procedure)?;
-        let found = self.sql_functions(&procedure.0).into_iter().find(|def| def.oid == oids[0]);
-        let found = found.ok_or_else(|| SqlError::internal("the procedure has disappeared"))?;
-        let def = FunctionDef { route_by: route_by.cloned(), ..FunctionDef::clone(&found) };
-        self.route(&def)?;
-        Ok(Ddl::new("ALTER PROCEDURE", DdlRequest::CreateFunction { def, or_replace: true }))
+    /// Returns the text to store for an SQL-standard body that is not inlined, with its names
+    /// resolved.
+    pub(super) fn stored_statements(&self, def: &FunctionDef) -> SqlResult<String> {
+        let mut stored = Vec::new();
+        for span in split_statements(&def.query)? {
+            let text = def.query[span.range].trim_end_matches(';');
+            let Some(parsed) = parse_cached(text)? else { continue };
+            let Stmt::Sql(statement) = &parsed.stmt else {
+                return Err(SqlError::unsupported("a utility statement in an unquoted body"));
+            };
+            let source = parsed.source(text);
+            let mut binder = Binder::new(self.context, &source, def.types());
+            (binder.edits, binder.only_defines) = (Some(Vec::new()), true);
+            binder.variables = variables_of(def);
+            binder.statement(statement).map_err(super::copy::without_position)?;
+            stored.push(binder.apply_edits(0..text.len()));
+        }
+        Ok(stored.join(";\n "))
+    }
+
+    /// Binds `DO`, as a call of a procedure that is not in the catalog.
+    pub fn inline_block(&mut self, body: &str) -> BoundStatement {
+        let procedure = Arc::new(FunctionDef::inline_block(body.to_owned()));
+        let (arguments, statements) = (Vec::new(), Vec::new());
+        BoundStatement::Call(BoundCall {
+            procedure,
+            arguments,
+            statements,
+            route: None,
+            columns: None,
+        })
     }
 
     /// Resolves the procedure's `basalt.route_by`. An unqualified table is looked up in the
     /// procedure's schema first.
-    fn route(&self, def: &FunctionDef) -> SqlResult<Option<CallRoute>> {
+    pub(super) fn route(&self, def: &FunctionDef) -> SqlResult<Option<CallRoute>> {
         let Some(text) = &def.route_by else { return Ok(None) };
         let invalid = |detail: String| {
             let message = format!("invalid value for parameter \"{ROUTE_BY}\": \"{text}\"");
@@ -162,40 +177,11 @@ impl Binder<'_> {
             }
         }
     }
-
-    /// Binds a name as a column or, failing that, as a variable of the enclosing routine.
-    pub(super) fn column_or_variable(
-        &mut self,
-        parts: &[Ident],
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        self.column(parts, at).or_else(|error| match error.state {
-            SqlState::UndefinedColumn | SqlState::UndefinedTable => {
-                self.variable(parts).unwrap_or(Err(error))
-            }
-            _ => Err(error),
-        })
-    }
-
-    /// Returns the parameter that `parts` names as a variable of the enclosing routine, if any.
-    fn variable(&mut self, parts: &[Ident]) -> Option<SqlResult<Expr>> {
-        // The text of a view or function was written without these variables.
-        if self.view_owner.is_some() || !self.function_stack.is_empty() {
-            return None;
-        }
-        let name = match parts {
-            [name] => fold(name),
-            [scope, name] if fold(scope) == self.variables.scope => fold(name),
-            _ => return None,
-        };
-        let position = self.variables.names.iter().position(|known| *known == name)?;
-        Some(self.param(&format!("${}", position + 1), Span::empty()))
-    }
 }
 
 /// Returns the result type of a procedure with `parameters`.
 pub(super) fn output_columns(parameters: &[Parameter]) -> FunctionReturn {
-    let outputs = parameters.iter().filter(|parameter| parameter.mode != ParameterMode::In);
+    let outputs = parameters.iter().filter(|parameter| parameter.mode.is_output());
     let column = |(at, parameter): (usize, &Parameter)| match parameter.name.as_str() {
         "" => (format!("column{}", at + 1), parameter.ty),
         name => (name.to_owned(), parameter.ty),
@@ -204,18 +190,23 @@ pub(super) fn output_columns(parameters: &[Parameter]) -> FunctionReturn {
     FunctionReturn { is_set: false, ty: None, columns, relation: None }
 }
 
-/// Returns the statements of a procedure in SQL, with the names of its parameters declared in
-/// those that can have parameters.
-fn body_statements(def: &FunctionDef) -> SqlResult<Vec<String>> {
-    if def.body == FunctionBody::Plugin {
-        return Ok(Vec::new());
-    }
+/// Returns the names of the input parameters of `def`.
+fn variables_of(def: &FunctionDef) -> Variables {
     let name = |(at, parameter): (usize, &Parameter)| match parameter.name.as_str() {
         "" => format!("${}", at + 1),
         name => name.to_owned(),
     };
     let names = def.inputs().enumerate().map(name).collect();
-    let variables = Variables { scope: def.name.clone(), names };
+    Variables { scope: def.name.clone(), names, ..Variables::default() }
+}
+
+/// Returns the statements of a procedure in SQL, with the names of its parameters declared in
+/// those that can have parameters.
+fn body_statements(def: &FunctionDef) -> SqlResult<Vec<String>> {
+    if matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql) {
+        return Ok(Vec::new());
+    }
+    let variables = variables_of(def);
     let mut statements = Vec::new();
     for span in split_statements(&def.query)? {
         let text = &def.query[span.range];
@@ -223,6 +214,14 @@ fn body_statements(def: &FunctionDef) -> SqlResult<Vec<String>> {
         match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(_)) => statements.push(variables.declare_in(text)),
             Some(Stmt::Ddl(_) | Stmt::Definition(..) | Stmt::Access(_)) => {
+                statements.push(text.to_owned());
+            }
+            Some(
+                Stmt::Session(
+                    SessionStmt::Set { .. } | SessionStmt::Notify { .. } | SessionStmt::Lock { .. },
+                )
+                | Stmt::Do(_),
+            ) if !def.is_procedure => {
                 statements.push(text.to_owned());
             }
             _ => {
@@ -235,15 +234,51 @@ fn body_statements(def: &FunctionDef) -> SqlResult<Vec<String>> {
     Ok(statements)
 }
 
-fn returned_columns(statement: &BoundStatement) -> Option<usize> {
-    let returning = match statement {
-        BoundStatement::Query { columns, .. } => return Some(columns.len()),
-        BoundStatement::Insert(insert) => &insert.returning,
-        BoundStatement::Update(update) => &update.returning,
-        BoundStatement::Delete(delete) => &delete.returning,
+fn returned_types(statement: &BoundStatement) -> Option<Vec<SqlType>> {
+    let columns = match statement {
+        BoundStatement::Query { columns, .. } => columns,
+        BoundStatement::Insert(insert) => &insert.returning.as_ref()?.columns,
+        BoundStatement::Update(update) => &update.returning.as_ref()?.columns,
+        BoundStatement::Delete(delete) => &delete.returning.as_ref()?.columns,
         _ => return None,
     };
-    returning.as_ref().map(|returning| returning.columns.len())
+    Some(columns.iter().map(|column| column.ty).collect())
+}
+
+/// Checks that the last statement of `def`, whose columns have the types `given`, fits its result.
+fn check_result(def: &FunctionDef, given: Option<&[SqlType]>) -> SqlResult<()> {
+    let expected: Vec<SqlType> = match def.returns.ty {
+        Some(SqlType::Void) => return Ok(()),
+        Some(SqlType::Composite(row)) => row.def().fields.iter().map(|field| field.ty).collect(),
+        Some(ty) => vec![ty],
+        None if def.returns.columns.is_empty() => return Ok(()),
+        None => def.returns.columns.iter().map(|(_, ty)| *ty).collect(),
+    };
+    let is_assignable =
+        |(from, to): &(&SqlType, &SqlType)| cast::can_coerce(**from, **to, CastContext::Assignment);
+    let is_scalar = def.returns.ty.is_some_and(|ty| !ty.is_row());
+    let detail = match given {
+        Some([only]) if only.is_row() && !is_scalar && !def.is_procedure => return Ok(()),
+        Some(_) if def.returns.ty == Some(SqlType::Record) => return Ok(()),
+        Some(given) if given.len() == expected.len() => {
+            match given.iter().zip(&expected).find(|pair| !is_assignable(pair)) {
+                Some((from, _)) => format!("Actual return type is {}.", from.info().sql_name),
+                None => return Ok(()),
+            }
+        }
+        _ if def.is_procedure => {
+            "Final statement must return one column per output parameter.".into()
+        }
+        None => {
+            "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.".into()
+        }
+        Some(_) if is_scalar => "Final statement must return exactly one column.".into(),
+        Some(given) if given.len() < expected.len() => {
+            "Final statement returns too few columns.".into()
+        }
+        Some(_) => "Final statement returns too many columns.".into(),
+    };
+    Err(return_type_mismatch(def, &detail))
 }
 
 /// Splits `table(parameter, ...)` into its names.

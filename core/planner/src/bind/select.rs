@@ -281,7 +281,9 @@ impl Binder<'_> {
             .map(|(column, expr)| ResultColumn { ty: expr.ty(), typmod: expr.typmod(), ..column })
             .collect();
         let mut late = None;
-        if may_defer {
+        // Rows are locked by an internal statement, which cannot run user code.
+        let calls_after_locking = !tables.is_empty() && exprs.iter().any(Expr::calls_user_code);
+        if may_defer || calls_after_locking {
             let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
             let compared = keys.iter().flat_map(|key| key.expr.columns());
             compared
@@ -304,7 +306,7 @@ impl Binder<'_> {
             plan = Logical::Distinct { input: Box::new(plan), columns };
         }
         let has_ties = limit.has_ties();
-        if let Some(late) = late.take_if(|_| !has_ties) {
+        if let Some(late) = late.take_if(|_| !has_ties && !calls_after_locking) {
             plan = late.apply(plan);
         }
         if !tables.is_empty() {
@@ -469,7 +471,10 @@ impl Binder<'_> {
         let bound = match self.row_constructor(expr, at)? {
             Some(fields) => {
                 outputs.fields.insert(outputs.exprs.len(), fields.clone());
-                self.exprs.record(fields)?
+                let named =
+                    (1..).zip(&fields).map(|(at, field)| (format!("f{at}"), field.ty())).collect();
+                let record = self.exprs.record(fields)?;
+                if self.depth == 1 { self.typed_record(record, named)? } else { record }
             }
             None => self.expr(expr, at)?,
         };
@@ -518,8 +523,12 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
         outputs: &mut SelectList,
     ) -> SqlResult<bool> {
-        let column = ast::Ident::new(&name.name);
-        let row = self.expr(&ast::Expr::Identifier(column), at);
+        let parts =
+            name.schema.iter().chain([&name.name]).map(|part| ast::Ident::with_quote('"', part));
+        let mut row = self.column_or_variable(&parts.collect::<Vec<_>>(), at);
+        if row.is_err() && name.name.starts_with('$') {
+            row = self.param(&name.name, name.span);
+        }
         let Some(row) = row.ok().filter(|row| matches!(row.ty(), SqlType::Composite(_))) else {
             return Ok(false);
         };

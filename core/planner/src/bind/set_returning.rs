@@ -143,6 +143,18 @@ impl Binder<'_> {
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        self.expansion_in_expr(at, |binder| match returns_records(name) {
+            true => Err(SqlError::unsupported(format_args!("a row of {name} as a value"))),
+            false => binder.srf_array(name, args),
+        })
+    }
+
+    /// Records the set that `bind` returns in the clause `at`, and returns its placeholder column.
+    pub(super) fn expansion_in_expr(
+        &mut self,
+        at: &mut ExprBinder<'_>,
+        bind: impl FnOnce(&mut Self) -> SqlResult<SetExpansion>,
+    ) -> SqlResult<Expr> {
         if at.in_aggregate {
             let message = "aggregate function calls cannot contain set-returning function calls";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message).with_hint(
@@ -159,10 +171,7 @@ impl Binder<'_> {
         if !is_in_list && at.clause != "GROUP BY" {
             return Err(srf_not_allowed(at.clause));
         }
-        if returns_records(name) {
-            return Err(SqlError::unsupported(format_args!("a row of {name} as a value")));
-        }
-        let rows = self.srf_array(name, args)?;
+        let rows = bind(self)?;
         if rows.array.columns().any(|index| (SET_COLUMN..AGGREGATE_COLUMN).contains(&index)) {
             return Err(SqlError::unsupported(
                 "a set-returning function in the arguments of another",

@@ -1,7 +1,7 @@
-//! SQL-language functions: their DDL, overload resolution and inlining.
+//! Calls of user-defined functions: overload resolution, and the inlining of SQL functions.
 //!
-//! The executor never calls such a function. The binder replaces each call with the function's body
-//! and substitutes the arguments for the parameters.
+//! If a function consists of one query, the binder replaces each call with that query and
+//! substitutes the arguments for the parameters. [`super::user_call`] binds all other calls.
 //!
 //! ```text
 //!   CREATE FUNCTION next(n int) RETURNS int LANGUAGE sql AS 'SELECT n + 1'
@@ -17,26 +17,23 @@
 use std::sync::Arc;
 
 use basalt_base::limits::EXPR_DEPTH_MAX;
-use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
-use basalt_catalog::ddl::DdlRequest;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{
-    CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ReturnsStmt, RoutineKind, Stmt,
-    object_name, parse_cached, parse_expression,
-};
-use basalt_plan::catalog::Relation;
+use basalt_parser::{Stmt, object_name, parse_cached, parse_expression};
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind};
-use basalt_plan::{Ddl, Logical, ResultColumn};
+use basalt_plan::{Logical, ResultColumn};
 use basalt_types::function_def::{
-    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter, ParameterMode,
+    FunctionBody, FunctionDef, FunctionVolatility, Parameter, ParameterMode,
 };
-use basalt_types::{Datum, SqlType, stored_name};
+use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{self, Statement, TableAlias};
 
+use super::arguments::Notation;
 use super::function::is_built_in;
+use super::polymorphism::Polymorphs;
 use super::query::{BoundQuery, as_dml};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::subquery::{Correlation, OuterScope};
@@ -61,12 +58,7 @@ pub(super) struct NamedCall<'q> {
     pub name: QualifiedName,
     pub overloads: Vec<Arc<FunctionDef>>,
     pub args: &'q [ast::FunctionArg],
-}
-
-/// The name and columns of a table that is used as a function's return type.
-struct RowType {
-    name: String,
-    columns: Vec<(String, SqlType)>,
+    pub with_ordinality: bool,
 }
 
 impl Binder<'_> {
@@ -86,8 +78,8 @@ impl Binder<'_> {
         }
     }
 
-    /// Resolves a call to one of `overloads`, fills in defaults and coerces the arguments. `names`
-    /// holds the names of the trailing named arguments.
+    /// Resolves a call to one of `overloads`, fills in defaults and coerces the arguments. The
+    /// definition in the result has the types of this call in place of polymorphic ones.
     ///
     /// # Errors
     /// `42883` if no function matches, `42725` if the call is ambiguous.
@@ -96,9 +88,9 @@ impl Binder<'_> {
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
         args: Vec<Expr>,
-        names: &[String],
+        notation: Notation<'_>,
     ) -> SqlResult<SqlCall> {
-        let call = self.routine_call(name, overloads, args, names)?;
+        let call = self.routine_call(name, overloads, args, notation)?;
         if call.def.is_procedure {
             let message = format!("{} is a procedure", call.def.signature());
             return Err(SqlError::new(SqlState::WrongObjectType, message)
@@ -113,40 +105,60 @@ impl Binder<'_> {
         name: &QualifiedName,
         overloads: &[Arc<FunctionDef>],
         args: Vec<Expr>,
-        names: &[String],
+        notation: Notation<'_>,
     ) -> SqlResult<SqlCall> {
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-        let mut candidates = Vec::new();
+        let mut candidates: Vec<(Candidate, Vec<SqlType>)> = Vec::new();
         for def in overloads {
-            let Some(positions) = argument_positions(def, args.len(), names) else { continue };
-            let expected: Vec<SqlType> =
-                positions.iter().map(|at| def.parameters[*at].ty).collect();
-            let is_shadowed = |(other, _): &((Arc<FunctionDef>, Vec<usize>), Vec<SqlType>)| {
-                other.0.types() == def.types()
+            let Some((candidate, expected)) = Candidate::new(def, &types, notation) else {
+                continue;
             };
-            if !candidates.iter().any(is_shadowed) {
-                candidates.push(((def.clone(), positions), expected));
+            // An earlier schema hides a later one, and a function hides a variadic one.
+            let hides = |(other, known): &(Candidate, Vec<SqlType>)| {
+                other.def.types() == def.types()
+                    || *known == expected && candidate.rank() > other.rank()
+            };
+            if !candidates.iter().any(hides) {
+                candidates.retain(|(other, known)| {
+                    *known != expected || other.rank() <= candidate.rank()
+                });
+                candidates.push((candidate, expected));
             }
         }
-        let (def, positions) = match overload::choose_overload(candidates, &types, &types) {
-            OverloadChoice::One(found) => found,
-            OverloadChoice::None => return Err(overload::no_function(&name.name, &types)),
-            OverloadChoice::Ambiguous => {
-                return Err(overload::ambiguous_function(&name.name, &types));
-            }
-        };
-        let mut placed: Vec<Option<Expr>> = vec![None; def.parameters.len()];
-        for (arg, at) in args.into_iter().zip(positions) {
-            placed[at] = Some(arg);
-        }
-        let mut all = Vec::with_capacity(placed.len());
-        for (arg, Parameter { ty, default, .. }) in placed.into_iter().zip(&def.parameters) {
-            let arg = match (arg, default) {
-                (Some(arg), _) => arg,
-                (None, Some(default)) => self.parameter_default(default)?,
-                (None, None) => return Err(overload::no_function(&name.name, &types)),
+        let Candidate { def, positions, polymorphs, packs } =
+            match overload::choose_overload(candidates, &types, &types) {
+                OverloadChoice::One(found) => found,
+                OverloadChoice::None => return Err(overload::no_function(&name.name, &types)),
+                OverloadChoice::Ambiguous => {
+                    return Err(overload::ambiguous_function(&name.name, &types));
+                }
             };
-            all.push(self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?);
+        let def = self.specialize(def, &polymorphs)?;
+        let mut all = Vec::with_capacity(args.len());
+        let mut given: Vec<(usize, Expr)> = positions.into_iter().zip(args).collect();
+        for (at, Parameter { ty, default, mode, .. }) in
+            def.call_parameters().into_iter().enumerate()
+        {
+            let mut values: Vec<Expr> =
+                given.extract_if(.., |(position, _)| *position == at).map(|(_, arg)| arg).collect();
+            let arg =
+                match (ty.element().filter(|_| packs && *mode == ParameterMode::Variadic), default)
+                {
+                    (_, Some(default)) if values.is_empty() => self.parameter_default(default)?,
+                    (Some(element), _) => {
+                        let values = values.into_iter().map(|value| {
+                            self.exprs.coerce(value, element, -1, CastContext::Implicit)
+                        });
+                        Expr::Array { elements: values.collect::<SqlResult<_>>()?, ty: *ty }
+                    }
+                    _ => values.pop().ok_or_else(|| overload::no_function(&name.name, &types))?,
+                };
+            let keeps_row_type = *ty == SqlType::Record && arg.ty().is_row();
+            all.push(if keeps_row_type {
+                arg
+            } else {
+                self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?
+            });
         }
         self.record_reference(name, def.oid);
         self.access.definitions.push(def.version);
@@ -157,7 +169,7 @@ impl Binder<'_> {
 
     /// Binds the stored default of a parameter in an empty scope. Subqueries and statement
     /// parameters are rejected.
-    fn parameter_default(&mut self, text: &str) -> SqlResult<Expr> {
+    pub(super) fn parameter_default(&mut self, text: &str) -> SqlResult<Expr> {
         let parsed = parse_expression(text)?;
         let edits = self.edits.take();
         let (scope, subqueries) = (Scope::default(), self.subqueries.len());
@@ -186,10 +198,10 @@ impl Binder<'_> {
         call: SqlCall,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let SqlCall { def, args } = call;
-        let Some(ty) = def.returns.ty else {
-            return Err(SqlError::unsupported(format_args!("a row of {} as a value", def.name)));
+        let Some(ty) = call.def.returns.ty.filter(|_| self.may_inline(&call.def)) else {
+            return self.user_call_value(call, at);
         };
+        let SqlCall { def, args } = call;
         let (mut bound, arguments) = self.per_row_function_query(&def)?;
         let value = single_value(&bound.plan).filter(|_| !def.returns.is_set);
         if let Some(mut value) = value.filter(|value| can_substitute(value, &arguments, &args)) {
@@ -297,7 +309,11 @@ impl Binder<'_> {
         &mut self,
         call: SqlCall,
         alias: Option<&TableAlias>,
+        with_ordinality: bool,
     ) -> SqlResult<(Logical, Scope)> {
+        if with_ordinality || !self.may_inline(&call.def) {
+            return self.user_call_rows(call, alias, with_ordinality);
+        }
         let SqlCall { def, args } = call;
         // An uncorrelated call produces all its rows before the statement has written any.
         let (mut bound, arguments) = match reads_outer_row(&args) {
@@ -348,14 +364,10 @@ impl Binder<'_> {
     ///
     /// Also returns the correlated parameters that represent the function's arguments. The value of
     /// each is a column whose index is the argument's position.
-    fn function_query(
+    pub(super) fn function_query(
         &mut self,
         def: &FunctionDef,
     ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
-        if self.function_stack.contains(&def.oid) {
-            let message = format!("function {}, which calls itself", def.signature());
-            return Err(SqlError::unsupported(message));
-        }
         if self.function_stack.len() >= CALL_DEPTH_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
         }
@@ -389,7 +401,7 @@ impl Binder<'_> {
         if def.is_strict && bound.is_ok() {
             // A strict function tests every argument for NULL, so each needs a parameter even if
             // the body does not use it.
-            (0..def.parameters.len()).for_each(|at| drop(self.correlated_param(0, at)));
+            (0..def.inputs().count()).for_each(|at| drop(self.correlated_param(0, at)));
         }
         let own = std::mem::replace(&mut self.outer, outer).pop();
         (self.ctes, self.siblings, self.first_sibling) = (ctes, siblings, first_sibling);
@@ -488,292 +500,64 @@ impl Binder<'_> {
         if overloads.is_empty() || name.schema.is_none() && is_built_in(&name.name) {
             return Ok(None);
         }
-        if with_ordinality {
-            return Err(SqlError::unsupported("WITH ORDINALITY of a function in SQL"));
-        }
-        Ok(Some(NamedCall { name, overloads, args }))
-    }
-
-    pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
-        match stmt {
-            FunctionStmt::Create(create) => self.create_function(create),
-            FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
-                let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
-                let cascade = *cascade;
-                let request =
-                    (!oids.is_empty()).then_some(DdlRequest::DropFunctions { oids, cascade });
-                let tag = match kind {
-                    RoutineKind::Function => "DROP FUNCTION",
-                    RoutineKind::Procedure => "DROP PROCEDURE",
-                    RoutineKind::Routine => "DROP ROUTINE",
-                };
-                Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
-            }
-            FunctionStmt::SetRoute { procedure, route_by } => {
-                self.set_route(procedure, route_by.as_ref())
-            }
-            FunctionStmt::OwnerTo { function, owner, kind } => {
-                let (oids, _) =
-                    self.functions_named(std::slice::from_ref(function), false, *kind)?;
-                let request = DdlRequest::AlterFunctionsOwner { oids, owner: self.role(owner)? };
-                let tag = match kind {
-                    RoutineKind::Function => "ALTER FUNCTION",
-                    RoutineKind::Procedure => "ALTER PROCEDURE",
-                    RoutineKind::Routine => "ALTER ROUTINE",
-                };
-                Ok(Ddl::new(tag, request))
-            }
-        }
-    }
-
-    fn create_function(&mut self, stmt: &CreateFunctionStmt) -> SqlResult<Ddl> {
-        let mut parameters: Vec<Parameter> = Vec::with_capacity(stmt.parameters.len());
-        for parameter in &stmt.parameters {
-            let ty = self.signature_type(&parameter.ty)?;
-            let default = match &parameter.default {
-                Some(range) => {
-                    let default = self.source.part(range.clone()).trim();
-                    let value = self.in_definition(|binder| binder.parameter_default(default))?;
-                    self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
-                    Some(self.stored_default(default, ty)?)
-                }
-                None if parameters.last().is_some_and(|before| before.default.is_some()) => {
-                    let message =
-                        "input parameters after one with a default value must also have defaults";
-                    return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
-                }
-                None => None,
-            };
-            let name = parameter.name.clone();
-            if !name.is_empty() && parameters.iter().any(|overloads| overloads.name == name) {
-                let message = format!("parameter name \"{name}\" used more than once");
-                return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
-            }
-            let mode = if stmt.is_procedure { parameter.mode } else { ParameterMode::In };
-            parameters.push(Parameter { name, ty, default, mode });
-        }
-        let returns = match stmt.is_procedure {
-            true => super::procedure::output_columns(&parameters),
-            false => self.return_type(stmt.returns.as_ref())?,
-        };
-        let (body, query) = match &stmt.text {
-            Some(FunctionText::String(symbol)) if stmt.is_plugin => {
-                (FunctionBody::Plugin, symbol.clone())
-            }
-            None if stmt.is_plugin => (FunctionBody::Plugin, stmt.name.name.clone()),
-            Some(FunctionText::String(query)) => (FunctionBody::Text, query.clone()),
-            Some(FunctionText::Query { text: range, body }) => {
-                let query = self.source.part(range.clone()).trim();
-                let select = if *body == FunctionBody::Return { "SELECT " } else { "" };
-                (*body, format!("{select}{query}"))
-            }
-            None => {
-                let message = "no function body specified";
-                return Err(SqlError::new(SqlState::InvalidFunctionDefinition, message));
-            }
-        };
-        let mut def = FunctionDef {
-            oid: 0,
-            schema: self.creation_schema(&stmt.name)?,
-            name: stmt.name.name.clone(),
-            owner: self.context.user,
-            version: CatalogVersion(0),
-            parameters,
-            returns,
-            volatility: stmt.volatility,
-            is_strict: stmt.is_strict,
-            body,
-            query,
-            is_procedure: stmt.is_procedure,
-            route_by: stmt.route_by.clone(),
-        };
-        if def.is_procedure {
-            if self.context.checks_function_bodies {
-                self.check_procedure(&def)?;
-            }
-            let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
-            return Ok(Ddl::new("CREATE PROCEDURE", request));
-        }
-        // As in PostgreSQL, the setting applies only to a body that is given as a string.
-        if self.context.checks_function_bodies || body != FunctionBody::Text {
-            self.in_definition(|binder| binder.check_function(&def))?;
-        }
-        if body != FunctionBody::Text {
-            def.query = self.stored_body(&def)?;
-        }
-        let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
-        Ok(Ddl::new("CREATE FUNCTION", request))
-    }
-
-    /// Validates a new function by binding its body and checking the result against the declared
-    /// return type.
-    fn check_function(&mut self, def: &FunctionDef) -> SqlResult<()> {
-        // Discard the recorded table accesses, because privileges are checked when the function is
-        // called. Setting `view_owner` suppresses error positions, which would refer to the body's
-        // text.
-        let access = std::mem::take(&mut self.access);
-        let owner = self.view_owner.replace(def.owner);
-        let subqueries = self.subqueries.len();
-        let checked = self.function_query(def).map(drop);
-        self.subqueries.truncate(subqueries);
-        (self.access, self.view_owner) = (access, owner);
-        checked.map_err(|error| {
-            if error.fields.undefined_function.as_ref() == Some(&def.name) {
-                return SqlError::unsupported("a function that calls itself");
-            }
-            error
-        })
-    }
-
-    /// Returns the text to store for the SQL-standard body of `def`, which has been validated.
-    /// Unlike those in a string, its names are resolved when the function is created.
-    fn stored_body(&self, def: &FunctionDef) -> SqlResult<String> {
-        let parsed = parse_cached(&def.query)?;
-        let Some(parsed) = parsed.as_deref() else { return Ok(def.query.clone()) };
-        let Stmt::Sql(statement) = &parsed.stmt else { return Ok(def.query.clone()) };
-        let Statement::Query(query) = &**statement else { return Ok(def.query.clone()) };
-        let source = parsed.source(&def.query);
-        let mut binder = self.for_stored_text(&source);
-        binder.function_stack.push(def.oid);
-        binder.outer.push(OuterScope::new(&parameter_scope(def)?));
-        binder.query(query)?;
-        Ok(binder.apply_edits(0..source.text().len()))
-    }
-
-    fn return_type(&mut self, stmt: Option<&ReturnsStmt>) -> SqlResult<FunctionReturn> {
-        match stmt {
-            None => {
-                let message = "function result type must be specified";
-                Err(SqlError::new(SqlState::InvalidFunctionDefinition, message))
-            }
-            Some(ReturnsStmt::Columns { is_set, columns }) => {
-                let mut typed = Vec::with_capacity(columns.len());
-                for (name, ty) in columns {
-                    typed.push((name.clone(), self.signature_type(ty)?));
-                }
-                Ok(FunctionReturn { is_set: *is_set, ty: None, columns: typed, relation: None })
-            }
-            Some(ReturnsStmt::Type { is_set, ty }) => {
-                if let Some(RowType { name, columns }) = self.row_type(ty)? {
-                    return Ok(FunctionReturn {
-                        is_set: *is_set,
-                        ty: None,
-                        columns,
-                        relation: Some(name),
-                    });
-                }
-                let ty = self.signature_type(ty)?;
-                Ok(FunctionReturn {
-                    is_set: *is_set,
-                    ty: Some(ty),
-                    columns: Vec::new(),
-                    relation: None,
-                })
-            }
-        }
-    }
-
-    /// Returns the row type of the table that `ty` names, or `None` if it does not name a table.
-    fn row_type(&mut self, ty: &ast::DataType) -> SqlResult<Option<RowType>> {
-        let ast::DataType::Custom(name, arguments) = ty else { return Ok(None) };
-        let name = object_name(name)?;
-        let Some(Relation::Table(table)) =
-            self.find_relation(&name).filter(|_| arguments.is_empty())
-        else {
-            return Ok(None);
-        };
-        let columns = table.columns.iter().filter(|column| !column.hidden);
-        let columns = columns.map(|column| (column.name.clone(), column.ty)).collect();
-        Ok(Some(RowType { name: stored_name::reference(table.id.0, &table.name), columns }))
-    }
-
-    fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
-        let named = self.resolve_type(type_name)?;
-        match named.ty {
-            _ if named.domain.is_some() => {
-                Err(SqlError::unsupported("a domain in a function signature"))
-            }
-            SqlType::Void => Err(SqlError::unsupported("a function that returns void")),
-            ty => Ok(ty),
-        }
-    }
-
-    /// Resolves function signatures, as in `DROP FUNCTION`. Returns the OIDs of the functions and
-    /// the notices for the client. With `if_exists`, a missing function yields a notice instead of
-    /// an error.
-    pub(super) fn functions_named(
-        &mut self,
-        functions: &[FunctionName],
-        if_exists: bool,
-        kind: RoutineKind,
-    ) -> SqlResult<(Vec<u32>, Vec<String>)> {
-        let noun = if kind == RoutineKind::Procedure { "procedure" } else { "function" };
-        let (mut oids, mut notices) = (Vec::new(), Vec::new());
-        for (name, types) in functions {
-            let mut overloads = self.sql_functions(name);
-            let mut display_name = name.name.clone();
-            if let Some(types) = types {
-                let mut expected = Vec::with_capacity(types.len());
-                for ty in types {
-                    expected.push(self.signature_type(ty)?);
-                }
-                // A procedure may also be named with the types of its output parameters.
-                let has_inputs = overloads.iter().any(|def| def.types() == expected);
-                overloads.retain(|def| match has_inputs {
-                    true => def.types() == expected,
-                    false => def.parameters.iter().map(|parameter| &parameter.ty).eq(&expected),
-                });
-                let types: Vec<&str> = expected.iter().map(|ty| ty.info().sql_name).collect();
-                display_name = format!("{}({})", name.name, types.join(","));
-            }
-            let is_other_kind =
-                |def: &FunctionDef| kind != RoutineKind::Routine && def.noun() != noun;
-            if types.is_some() && overloads.first().is_some_and(|def| is_other_kind(def)) {
-                let message = format!("{display_name} is not a {noun}");
-                return Err(SqlError::new(SqlState::WrongObjectType, message));
-            }
-            overloads.retain(|def| !is_other_kind(def));
-            match overloads.as_slice() {
-                [] if if_exists => {
-                    notices.push(format!("{noun} {display_name} does not exist, skipping"));
-                }
-                [] if types.is_none() => {
-                    let message = format!("could not find a {noun} named \"{display_name}\"");
-                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
-                }
-                [] => {
-                    let message = format!("{noun} {display_name} does not exist");
-                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
-                }
-                [one] => oids.push(one.oid),
-                [first, ..] if types.is_some() => oids.push(first.oid),
-                _ => {
-                    let message = format!("{noun} name \"{display_name}\" is not unique");
-                    return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
-                        "Specify the argument list to select the function unambiguously.",
-                    ));
-                }
-            }
-        }
-        Ok((oids, notices))
+        Ok(Some(NamedCall { name, overloads, args, with_ordinality }))
     }
 }
 
-/// Returns the parameter index for each of `count` arguments, of which the last ones are named by
-/// `names`. Returns `None` if the arguments do not fit the function's signature.
-fn argument_positions(def: &FunctionDef, count: usize, names: &[String]) -> Option<Vec<usize>> {
-    let positional = count.checked_sub(names.len())?;
-    let mut positions: Vec<usize> = (0..positional).collect();
-    for name in names {
-        let at = def.parameters.iter().position(|parameter| parameter.name == *name)?;
-        if positions.contains(&at) {
+/// A function that a call may refer to.
+struct Candidate {
+    def: Arc<FunctionDef>,
+    /// The position of each argument among the [call parameters](FunctionDef::call_parameters).
+    positions: Vec<usize>,
+    polymorphs: Polymorphs,
+    /// Whether the arguments for a variadic parameter are its elements.
+    packs: bool,
+}
+
+impl Candidate {
+    /// Matches arguments of `types` with the parameters of `def`. Also returns the type that each
+    /// argument must have. Returns `None` if they do not fit.
+    fn new(
+        def: &Arc<FunctionDef>,
+        types: &[SqlType],
+        notation: Notation<'_>,
+    ) -> Option<(Candidate, Vec<SqlType>)> {
+        let parameters = def.call_parameters();
+        let last = parameters.len().saturating_sub(1);
+        let is_variadic =
+            parameters.last().is_some_and(|last| last.mode == ParameterMode::Variadic);
+        let packs = is_variadic && !notation.is_variadic && notation.names.is_empty();
+        let positional = 0..types.len().checked_sub(notation.names.len())?;
+        let mut positions: Vec<usize> =
+            positional.map(|at| if packs { at.min(last) } else { at }).collect();
+        for name in notation.names {
+            let at = parameters.iter().position(|parameter| parameter.name == *name);
+            positions.push(at.filter(|at| !positions.contains(at))?);
+        }
+        if !(0..parameters.len())
+            .all(|at| positions.contains(&at) || parameters[at].default.is_some())
+        {
             return None;
         }
-        positions.push(at);
+        let declared = positions.iter().map(|at| match parameters.get(*at)?.ty {
+            SqlType::AnyArray if packs && *at == last => Some(SqlType::AnyElement),
+            SqlType::AnyCompatibleArray if packs && *at == last => Some(SqlType::AnyCompatible),
+            ty if packs && *at == last => ty.element(),
+            ty => Some(ty),
+        });
+        let declared: Vec<SqlType> = declared.collect::<Option<_>>()?;
+        let polymorphs = Polymorphs::deduce(&declared, types)?;
+        let expected =
+            declared.iter().map(|ty| polymorphs.resolve(*ty).unwrap_or(SqlType::Text)).collect();
+        Some((Candidate { def: def.clone(), positions, polymorphs, packs }, expected))
     }
-    let is_given = |at: usize| positions.contains(&at) || def.parameters[at].default.is_some();
-    let fits = count <= def.parameters.len() && (0..def.parameters.len()).all(is_given);
-    fits.then_some(positions)
+
+    /// Returns a number that is lower for the better of two candidates with the same argument
+    /// types.
+    fn rank(&self) -> u8 {
+        u8::from(self.packs)
+            + u8::from(self.def.inputs().any(|parameter| parameter.ty.is_polymorphic()))
+    }
 }
 
 fn is_undefined_name(error: &SqlError) -> bool {
@@ -792,7 +576,7 @@ fn placeholder_result(def: &FunctionDef) -> BoundQuery {
 }
 
 /// Returns whether any of `args` refers to a row of an enclosing query.
-fn reads_outer_row(args: &[Expr]) -> bool {
+pub(super) fn reads_outer_row(args: &[Expr]) -> bool {
     let mut is_correlated = false;
     for arg in args {
         arg.walk(&mut |part| {
@@ -804,7 +588,7 @@ fn reads_outer_row(args: &[Expr]) -> bool {
 
 /// Returns a scope with one column per function parameter. Unnamed parameters are called `$1`, `$2`
 /// and so on.
-fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
+pub(super) fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
     let column = |(at, parameter): (usize, &Parameter)| ScopeColumn {
         name: match parameter.name.as_str() {
             "" => format!("${}", at + 1),
@@ -816,7 +600,7 @@ fn parameter_scope(def: &FunctionDef) -> SqlResult<Scope> {
         qualified_only: false,
         required: None,
     };
-    let columns: Vec<ScopeColumn> = def.parameters.iter().enumerate().map(column).collect();
+    let columns: Vec<ScopeColumn> = def.inputs().enumerate().map(column).collect();
     let table = ScopeTable { name: def.name.clone(), ..ScopeTable::default() };
     let mut scope = Scope::default();
     scope.add(table, columns)?;
@@ -919,7 +703,7 @@ fn strict(value: Expr, args: &[Expr], ty: SqlType) -> Expr {
 }
 
 /// Returns the `42P13` error for a body that does not match the declared return type.
-fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
+pub(super) fn return_type_mismatch(def: &FunctionDef, detail: &str) -> SqlError {
     let declared = match def.returns.ty {
         Some(ty) => ty.info().sql_name,
         None => "record",

@@ -100,6 +100,7 @@ impl Binder<'_> {
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
         }
+        reject_user_code(&bound)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("generation expression is not immutable"));
         }
@@ -150,6 +151,7 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index expression", plural: "index expressions" };
         let bound = self.row_expression(expr, table, label)?;
+        reject_user_code(&bound)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
@@ -166,6 +168,7 @@ impl Binder<'_> {
         let bound = self.row_expression(expr, table, label)?;
         let bound = self.exprs.condition("WHERE", bound);
         let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
+        reject_user_code(&bound)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index predicate must be marked IMMUTABLE"));
         }
@@ -236,4 +239,15 @@ fn is_immutable(expr: &Expr) -> bool {
 
 fn not_immutable(message: &str) -> SqlError {
     SqlError::new(SqlState::InvalidObjectDefinition, message)
+}
+
+/// Rejects user code in an expression that the replicas must be able to evaluate by themselves.
+fn reject_user_code(expr: &Expr) -> SqlResult<()> {
+    match expr.calls_user_code() {
+        true => Err(SqlError::unsupported(
+            "a function that cannot be inlined, in an index or a generated column,",
+        )
+        .with_hint("Use an SQL function that consists of one expression, or a trigger.")),
+        false => Ok(()),
+    }
 }

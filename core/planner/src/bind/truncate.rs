@@ -30,6 +30,9 @@ impl Binder<'_> {
         for table in &tables {
             self.require(Requirement::Relation(table.id, Privileges::TRUNCATE));
         }
+        self.changes.extend(
+            tables.iter().map(|table| (table.clone(), super::foreign_key::DmlKind::Truncate)),
+        );
         let tables = children_first(tables);
         let name = |table: &TableRef| ObjectName {
             schema: table.schema.clone(),

@@ -200,6 +200,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         "text" => Some(SqlType::Text),
         "varchar" => Some(SqlType::Varchar),
         "void" => Some(SqlType::Void),
+        "refcursor" => Some(SqlType::Refcursor),
         "regclass" => Some(SqlType::Regclass),
         "regtype" => Some(SqlType::Regtype),
         "regproc" => Some(SqlType::Regproc),

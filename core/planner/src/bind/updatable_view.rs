@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::Expr;
 use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
@@ -111,6 +112,9 @@ impl Binder<'_> {
     }
 
     fn view_target(&mut self, view: &TableRef, action: &str) -> SqlResult<DmlTarget> {
+        if super::trigger::has_instead_trigger(view, action) {
+            return Ok(DmlTarget::from_table(view.clone()));
+        }
         let not_updatable = |reason: &str| {
             let message = format!("cannot {action} view \"{}\"", view.name);
             SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
@@ -193,10 +197,10 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
         if !target.is_view() {
-            let (plan, scope) = self.scan(Relation::Table(target.table.clone()), alias)?;
+            let (plan, scope) = self.base_rows(&target.table, alias)?;
             return Ok((plan, target.protect(scope)));
         }
-        let (mut plan, _) = self.scan(Relation::Table(target.table.clone()), None)?;
+        let (mut plan, _) = self.base_rows(&target.table, None)?;
         for layer in &target.views {
             let (Some(condition), Some(def)) = (&layer.condition, layer.view.view()) else {
                 continue;
@@ -219,6 +223,24 @@ impl Binder<'_> {
         let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
         target.apply_view_order(&mut scope);
         Ok((plan, target.protect(scope)))
+    }
+
+    /// Returns the rows of a table, or of a view whose triggers change it.
+    fn base_rows(
+        &mut self,
+        table: &TableRef,
+        alias: Option<&ast::TableAlias>,
+    ) -> SqlResult<(Logical, Scope)> {
+        let (plan, scope) = self.scan(Relation::Table(table.clone()), alias)?;
+        let Some(view) = table.view() else { return Ok((plan, scope)) };
+        // The rows must have the hidden key, like those of a table.
+        let input = Box::new(self.view_query(table, view)?.plan);
+        let mut visible =
+            input.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty));
+        let exprs = table.columns.iter().map(|column| {
+            (!column.hidden).then(|| visible.next()).flatten().unwrap_or(Expr::null(column.ty))
+        });
+        Ok((Logical::Project { exprs: exprs.collect(), input }, scope))
     }
 }
 

@@ -53,7 +53,11 @@ impl Binder<'_> {
         let DataType::Custom(name, arguments) = element else { return Err(error) };
         let name = object_name(name)?;
         let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
-            return Err(self.with_position(error, name.span));
+            return match self.row_type_named(&name)? {
+                Some(_) if is_array => Err(SqlError::unsupported("an array of a composite type")),
+                Some(ty) => Ok(ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None }),
+                None => Err(self.with_position(error, name.span)),
+            };
         };
         self.access.definitions.push(def.version);
         self.record_reference(&name, def.oid());
@@ -88,6 +92,7 @@ impl Binder<'_> {
                 true => Expr::null(SqlType::Text),
                 false => text(check.name),
             };
+            self.calls_user_code |= check.condition.calls_user_code();
             let args = vec![check.condition, text(check.domain.unwrap_or_default()), constraint];
             conditions.push(self.exprs.call(DOMAIN_CHECK, args)?);
         }
@@ -111,6 +116,28 @@ impl Binder<'_> {
             Some(schema) => catalog.user_type(schema, &name.name),
             None => self.schemas().find_map(|schema| catalog.user_type(schema, &name.name)),
         }
+    }
+
+    /// Returns the row type of the relation `name`, or `None` if there is no such relation.
+    fn row_type_named(&mut self, name: &QualifiedName) -> SqlResult<Option<SqlType>> {
+        use basalt_plan::catalog::Relation;
+        let Some(relation) = self.find_relation(name) else { return Ok(None) };
+        if self.edits.is_some() {
+            return Err(SqlError::unsupported("the row type of a table in a stored definition"));
+        }
+        let Relation::Table(table) = &relation else {
+            let fields = (0..).map_while(|at| relation.column(at));
+            let field = |(name, ty, ..): (&str, SqlType, _)| CompositeField {
+                name: name.to_owned(),
+                ty,
+                typmod: -1,
+            };
+            return Ok(Some(SqlType::Composite(
+                basalt_types::composite::CompositeType::anonymous(fields.map(field).collect())?,
+            )));
+        };
+        self.access.definitions.push(table.version);
+        Ok(Some(SqlType::Composite(table.row_type())))
     }
 
     /// Returns the schema-qualified name of a user-defined type, or `42704` if it does not exist.

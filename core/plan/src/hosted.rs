@@ -1,0 +1,156 @@
+//! Plans of statements that run user code, which are called *hosted*.
+//!
+//! A function or trigger runs statements of its own in the middle of its caller. A transaction's
+//! statements cannot overlap, though, because each may be retried or rerouted. A hosted statement
+//! is therefore divided into internal statements that run no user code, and a remainder that
+//! accesses no table. The remainder runs once, on the transaction's coordinator:
+//!
+//! ```text
+//!   UPDATE t SET n = f(n) WHERE k > 5           with a trigger on t
+//!
+//!   internal statement                          remainder
+//!   find and lock the rows with k > 5    ────►  per row: call f, fire BEFORE triggers, check the row
+//!   write the new rows                   ◄────
+//!   check the foreign keys               ────►  fire AFTER triggers
+//! ```
+//!
+//! Each internal statement goes through the engine like a client's, so it works wherever its rows
+//! are.
+
+use std::sync::Arc;
+
+use basalt_base::TableId;
+use basalt_expr::Expr;
+use basalt_types::composite::CompositeType;
+use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::trigger::TriggerDef;
+use basalt_types::{Datum, RowLayout};
+
+use crate::{Arbiter, ColumnsRead, Physical, Plan, Prepared, TableAccess};
+
+/// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
+pub const PART_PARAM: usize = 1 << 23;
+
+/// The parts and triggers of a hosted statement.
+#[derive(Debug, Default)]
+pub struct HostedPlan {
+    pub parts: Vec<Part>,
+    /// The relations that the statement changes, including through referential actions.
+    pub tables: Vec<Arc<ChangedTable>>,
+}
+
+/// A subtree of a hosted statement that runs as a statement of its own.
+#[derive(Debug)]
+pub struct Part {
+    pub statement: Arc<Prepared>,
+    /// The parameter of the hosted statement that supplies each parameter of `statement`.
+    pub arguments: Vec<usize>,
+    /// The CTEs of the hosted statement that the subtree reads, by parameter number.
+    pub inputs: Vec<usize>,
+    /// Whether the part runs for each scan, because it is correlated or volatile. Otherwise it runs
+    /// once, as early as possible, so that it does not see the changes that user code makes.
+    pub is_repeated: bool,
+}
+
+/// A table or view that a hosted statement changes.
+#[derive(Debug)]
+pub struct ChangedTable {
+    pub table: TableRef,
+    pub row_type: CompositeType,
+    /// The triggers that the statement can fire, in firing order.
+    pub triggers: Vec<BoundTrigger>,
+}
+
+#[derive(Debug)]
+pub struct BoundTrigger {
+    pub def: Arc<TriggerDef>,
+    /// The `WHEN` condition, over all columns of the old row followed by those of the new one.
+    pub condition: Option<Expr>,
+}
+
+/// An insert, update or delete of one row. The rows include hidden columns.
+#[derive(Clone, Debug)]
+pub struct RowChange {
+    pub old: Option<Arc<[Datum]>>,
+    pub new: Option<Arc<[Datum]>>,
+}
+
+/// An internal statement that takes part in changing rows.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Returns the rows of `source`, and locks the row of `table` that each has at column `offset`.
+    LockTargets { table: TableRef, source: Physical, offset: usize },
+    /// Writes rows whose own constraints were checked, and enforces their unique keys.
+    Write {
+        table: TableRef,
+        layout: Arc<RowLayout>,
+        changes: Vec<RowChange>,
+        on_conflict: ConflictAction,
+    },
+    /// Enforces the statement's foreign keys for `changes` that are already written, each with the
+    /// position of its table in the foreign key plan.
+    ///
+    /// With `action_of`, it instead finds and locks the children that the action of that foreign
+    /// key changes. It returns each child, followed by its new version unless it is to be deleted.
+    Enforce { changes: Vec<(usize, RowChange)>, action_of: Option<usize> },
+}
+
+/// The treatment of a new row that has the key of an existing one.
+#[derive(Clone, Copy, Debug)]
+pub enum ConflictAction {
+    Fail,
+    /// Returns the existing row instead of writing, if it conflicts in this key, or in any for
+    /// `None`.
+    Report(Option<Arbiter>),
+}
+
+impl Step {
+    pub fn source(&self) -> Option<&Physical> {
+        if let Step::LockTargets { source, .. } = self { Some(source) } else { None }
+    }
+
+    pub fn source_mut(&mut self) -> Option<&mut Physical> {
+        if let Step::LockTargets { source, .. } = self { Some(source) } else { None }
+    }
+}
+
+impl TableAccess {
+    /// Records a read of `table` and its global indexes, and also a write if `writes` is set.
+    pub fn add_with_indexes(&mut self, table: &TableDef, writes: bool) {
+        let ids: Vec<TableId> = table.index_tables().map(|hidden| hidden.id).collect();
+        for id in [table.id].into_iter().chain(ids) {
+            self.read_indirectly(id);
+            if writes {
+                self.write_indirectly(id);
+            }
+        }
+    }
+}
+
+impl Prepared {
+    /// Returns an internal statement of this one that has no parameters.
+    pub fn internal(&self, plan: Plan, access: TableAccess) -> Prepared {
+        let enforces_keys =
+            matches!(&plan, Plan::Step(step) if matches!(**step, Step::Enforce { .. }));
+        let mut internal = Prepared {
+            text: self.text.clone(),
+            declared_params: Vec::new(),
+            plan,
+            params: Vec::new(),
+            converts_params: false,
+            columns: None,
+            subqueries: Vec::new(),
+            foreign_keys: self.foreign_keys.clone().filter(|_| enforces_keys),
+            outer_params: 0,
+            access: TableAccess { is_internal: true, ..access },
+            catalog_version: self.catalog_version,
+            style: self.style.clone(),
+            search_path: self.search_path.clone(),
+            planned_bytes: Vec::new(),
+            analyze: None,
+            hosted: None,
+        };
+        internal.access.columns_read = ColumnsRead::for_statement(&internal);
+        internal
+    }
+}

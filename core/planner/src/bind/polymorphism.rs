@@ -1,0 +1,135 @@
+//! Polymorphic types in the signatures of user-defined functions (PostgreSQL manual, "Polymorphic
+//! Types").
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::{CastContext, cast};
+use basalt_types::composite::CompositeType;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::{SqlType, stored_name};
+
+use super::Binder;
+
+/// The types that one call gives to the polymorphic types.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Polymorphs {
+    element: Option<SqlType>,
+    range: Option<SqlType>,
+    compatible: Option<SqlType>,
+}
+
+impl Polymorphs {
+    /// Deduces the types from arguments of the types `given` for parameters of the types
+    /// `declared`. Returns `None` if the arguments contradict each other.
+    pub fn deduce(declared: &[SqlType], given: &[SqlType]) -> Option<Polymorphs> {
+        let mut found = Polymorphs::default();
+        for (declared, given) in
+            declared.iter().zip(given).filter(|(_, given)| **given != SqlType::Unknown)
+        {
+            let element = match declared {
+                SqlType::AnyElement | SqlType::AnyCompatible => *given,
+                SqlType::AnyArray | SqlType::AnyCompatibleArray => given.element()?,
+                SqlType::AnyNonArray => Some(*given).filter(|ty| ty.element().is_none())?,
+                SqlType::AnyEnum => Some(*given).filter(|ty| matches!(ty, SqlType::Enum(_)))?,
+                SqlType::AnyRange => found.range.insert(*given).subtype()?,
+                _ => continue,
+            };
+            if !is_compatible_family(*declared) {
+                (*found.element.get_or_insert(element) == element).then_some(())?;
+            } else if found
+                .compatible
+                .is_none_or(|known| cast::can_coerce(known, element, CastContext::Implicit))
+            {
+                found.compatible = Some(element);
+            }
+        }
+        Some(found)
+    }
+
+    /// Returns the actual type for `declared`, or `None` if no argument determines it.
+    pub fn resolve(&self, declared: SqlType) -> Option<SqlType> {
+        let compatible = self.compatible.unwrap_or(SqlType::Text);
+        match declared {
+            SqlType::AnyElement | SqlType::AnyNonArray | SqlType::AnyEnum => self.element,
+            SqlType::AnyArray => self.element?.array(),
+            SqlType::AnyRange => self.range,
+            SqlType::AnyCompatible => Some(compatible),
+            SqlType::AnyCompatibleArray => compatible.array(),
+            ty => Some(ty),
+        }
+    }
+}
+
+fn is_compatible_family(ty: SqlType) -> bool {
+    matches!(ty, SqlType::AnyCompatible | SqlType::AnyCompatibleArray)
+}
+
+/// Checks that the inputs of a new function determine each polymorphic type in its result.
+pub(super) fn check_result(def: &FunctionDef) -> SqlResult<()> {
+    let is_determined = |result: SqlType| {
+        let mut inputs = def.inputs().map(|input| input.ty).filter(|ty| ty.is_polymorphic());
+        inputs.any(|ty| {
+            if result == SqlType::AnyRange {
+                ty == result
+            } else {
+                is_compatible_family(ty) == is_compatible_family(result)
+            }
+        })
+    };
+    let Some(ty) = def.signature_types().find(|ty| ty.is_polymorphic() && !is_determined(*ty))
+    else {
+        return Ok(());
+    };
+    Err(SqlError::new(SqlState::InvalidFunctionDefinition, "cannot determine result data type")
+        .with_detail(format!(
+            "A result of type {} requires an input of a related polymorphic type.",
+            ty.info().name
+        )))
+}
+
+impl Binder<'_> {
+    /// Returns `def` with the types of one call: the actual ones for polymorphic types, and the
+    /// current columns for the row types of tables.
+    pub(super) fn specialize(
+        &mut self,
+        def: Arc<FunctionDef>,
+        polymorphs: &Polymorphs,
+    ) -> SqlResult<Arc<FunctionDef>> {
+        let varies = |ty: SqlType| ty.is_polymorphic() || matches!(ty, SqlType::Composite(_));
+        if def.returns.relation.is_none() && !def.signature_types().any(varies) {
+            return Ok(def);
+        }
+        let mut def = Arc::unwrap_or_clone(def);
+        if let Some(row) = self.returned_row_type(&def) {
+            def.returns.columns =
+                row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
+        }
+        let columns = def.returns.columns.iter_mut().map(|(_, ty)| ty);
+        for ty in
+            def.parameters.iter_mut().map(|of| &mut of.ty).chain(&mut def.returns.ty).chain(columns)
+        {
+            let message = "could not determine polymorphic type because input has type unknown";
+            *ty = match *ty {
+                SqlType::Composite(row) => {
+                    self.table_row_type(row.def().oid).map_or(*ty, SqlType::Composite)
+                }
+                ty => polymorphs
+                    .resolve(ty)
+                    .ok_or_else(|| SqlError::new(SqlState::DatatypeMismatch, message))?,
+            };
+        }
+        Ok(Arc::new(def))
+    }
+
+    /// Returns the row type of the table whose rows `def` returns, if it does.
+    pub(super) fn returned_row_type(&mut self, def: &FunctionDef) -> Option<CompositeType> {
+        self.table_row_type(stored_name::referenced_oids(def.returns.relation.as_ref()?).next()?)
+    }
+
+    fn table_row_type(&mut self, oid: u32) -> Option<CompositeType> {
+        let table = self.context.catalog.table(TableId(oid))?;
+        self.access.definitions.push(table.version);
+        Some(table.row_type())
+    }
+}

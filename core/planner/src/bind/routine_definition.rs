@@ -1,0 +1,451 @@
+//! `CREATE`, `ALTER` and `DROP` of functions and procedures.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{DdlRequest, ObjectName};
+use basalt_expr::CastContext;
+use basalt_parser::{
+    CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ParameterStmt, ReturnsStmt,
+    RoutineKind, RoutineOption, SetValue, Stmt, object_name, parse_cached,
+};
+use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_types::function_def::{
+    FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY, RoutineSetting,
+};
+use basalt_types::{SqlType, stored_name};
+use sqlparser::ast::{self, Statement};
+
+use super::Binder;
+use super::procedure::output_columns;
+use super::sql_function::parameter_scope;
+use super::subquery::OuterScope;
+
+impl Binder<'_> {
+    pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
+        match stmt {
+            FunctionStmt::Create(create) => self.create_function(create),
+            FunctionStmt::Drop { functions, if_exists, cascade, kind } => {
+                let (oids, notices) = self.functions_named(functions, *if_exists, *kind)?;
+                let cascade = *cascade;
+                let request =
+                    (!oids.is_empty()).then_some(DdlRequest::DropFunctions { oids, cascade });
+                let tag = match kind {
+                    RoutineKind::Function => "DROP FUNCTION",
+                    RoutineKind::Procedure => "DROP PROCEDURE",
+                    RoutineKind::Routine => "DROP ROUTINE",
+                };
+                Ok(Ddl { request, ..Ddl::no_op(tag, notices) })
+            }
+            FunctionStmt::Alter { function, options, kind } => {
+                let mut def = Arc::unwrap_or_clone(self.function_named(function, *kind)?);
+                options.iter().try_for_each(|option| self.apply_option(&mut def, option))?;
+                self.route(&def)?;
+                Ok(Ddl::new(alter_tag(*kind), DdlRequest::CreateFunction { def, or_replace: true }))
+            }
+            FunctionStmt::Move { function, schema, name, kind } => {
+                let def = self.function_named(function, *kind)?;
+                let (schema, name) =
+                    (schema.as_ref().unwrap_or(&def.schema), name.as_ref().unwrap_or(&def.name));
+                let to = ObjectName { schema: schema.clone(), name: name.clone() };
+                Ok(Ddl::new(alter_tag(*kind), DdlRequest::MoveFunction { oid: def.oid, to }))
+            }
+            FunctionStmt::OwnerTo { function, owner, kind } => {
+                let oids = vec![self.function_named(function, *kind)?.oid];
+                Ok(Ddl::new(
+                    alter_tag(*kind),
+                    DdlRequest::AlterFunctionsOwner { oids, owner: self.role(owner)? },
+                ))
+            }
+        }
+    }
+
+    fn function_named(
+        &mut self,
+        name: &FunctionName,
+        kind: RoutineKind,
+    ) -> SqlResult<Arc<FunctionDef>> {
+        let (oids, _) = self.functions_named(std::slice::from_ref(name), false, kind)?;
+        let found = self.sql_functions(&name.0).into_iter().find(|def| oids.contains(&def.oid));
+        found.ok_or_else(|| SqlError::internal("the function has disappeared"))
+    }
+
+    fn apply_option(&self, def: &mut FunctionDef, option: &RoutineOption) -> SqlResult<()> {
+        let (name, values) = match option {
+            RoutineOption::Volatility(_) | RoutineOption::Strict(_) | RoutineOption::Hint
+                if def.is_procedure =>
+            {
+                return Err(invalid_definition("invalid attribute in procedure definition"));
+            }
+            RoutineOption::SecurityDefiner(true) if def.body == FunctionBody::Plugin => {
+                return Err(SqlError::unsupported("SECURITY DEFINER for a plugin's procedure"));
+            }
+            RoutineOption::Set(name, SetValue::Values(values)) => (name, Some(values.clone())),
+            RoutineOption::Set(name, SetValue::Default) => (name, None),
+            RoutineOption::SetFromCurrent(name) if name == "search_path" => {
+                let path =
+                    self.context.search_path.iter().filter(|schema| !super::is_temporary(schema));
+                (name, Some(path.cloned().collect()))
+            }
+            RoutineOption::SetFromCurrent(name) => {
+                return Err(SqlError::unsupported(format_args!("SET {name} FROM CURRENT")));
+            }
+            other => {
+                match other {
+                    RoutineOption::Volatility(volatility) => def.volatility = *volatility,
+                    RoutineOption::Strict(is_strict) => def.is_strict = *is_strict,
+                    RoutineOption::SecurityDefiner(is_definer) => {
+                        def.is_security_definer = *is_definer
+                    }
+                    RoutineOption::ResetAll => (def.settings, def.route_by) = (Vec::new(), None),
+                    _ => {}
+                }
+                return Ok(());
+            }
+        };
+        if name == ROUTE_BY && def.is_procedure {
+            def.route_by = values.map(|values| values.concat());
+        } else if name == ROUTE_BY || def.body == FunctionBody::Plugin {
+            return Err(SqlError::unsupported(format_args!(
+                "setting \"{name}\" for this {}",
+                def.noun()
+            )));
+        } else {
+            def.settings.retain(|setting| setting.name != *name);
+            def.settings.extend(values.map(|values| RoutineSetting { name: name.clone(), values }));
+        }
+        Ok(())
+    }
+
+    /// Binds a `parameter` that follows the parameters `before`.
+    fn parameter(
+        &mut self,
+        parameter: &ParameterStmt,
+        before: &[Parameter],
+    ) -> SqlResult<Parameter> {
+        let ParameterStmt { name, mode, .. } = parameter;
+        let (ty, is_input) = (self.signature_type(&parameter.ty)?, *mode != ParameterMode::Out);
+        let default = match &parameter.default {
+            Some(_) if !is_input => {
+                return Err(invalid_definition("only input parameters can have default values"));
+            }
+            Some(_) if ty.is_polymorphic() => {
+                return Err(SqlError::unsupported("a default for a polymorphic parameter"));
+            }
+            Some(range) => {
+                let default = self.source.part(range.clone()).trim();
+                let value = self.in_definition(|binder| binder.parameter_default(default))?;
+                self.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
+                Some(self.stored_default(default, ty)?)
+            }
+            None if is_input && before.iter().any(|other| other.default.is_some()) => {
+                return Err(invalid_definition(
+                    "input parameters after one with a default value must also have defaults",
+                ));
+            }
+            None => None,
+        };
+        if is_input && before.iter().any(|other| other.mode == ParameterMode::Variadic) {
+            return Err(invalid_definition("VARIADIC parameter must be the last input parameter"));
+        }
+        let is_array =
+            ty.element().is_some() || matches!(ty, SqlType::AnyArray | SqlType::AnyCompatibleArray);
+        if *mode == ParameterMode::Variadic && !is_array {
+            return Err(invalid_definition("VARIADIC parameter must be an array"));
+        }
+        // An input and an output parameter may have the same name.
+        let clashes = |other: &Parameter| {
+            is_input && other.mode != ParameterMode::Out
+                || mode.is_output() && other.mode.is_output()
+        };
+        if !name.is_empty() && before.iter().any(|other| other.name == *name && clashes(other)) {
+            return Err(invalid_definition(format!(
+                "parameter name \"{name}\" used more than once"
+            )));
+        }
+        Ok(Parameter { name: name.clone(), ty, default, mode: *mode })
+    }
+
+    fn create_function(&mut self, stmt: &CreateFunctionStmt) -> SqlResult<Ddl> {
+        let mut parameters: Vec<Parameter> = Vec::with_capacity(stmt.parameters.len());
+        for parameter in &stmt.parameters {
+            parameters.push(self.parameter(parameter, &parameters)?);
+        }
+        let returns = match stmt.is_procedure {
+            true => output_columns(&parameters),
+            false => self.return_type(stmt.returns.as_ref(), &parameters)?,
+        };
+        let (body, query) = match &stmt.text {
+            Some(FunctionText::String(text)) => (stmt.language, text.clone()),
+            None if stmt.language == FunctionBody::Plugin => {
+                (stmt.language, stmt.name.name.clone())
+            }
+            Some(FunctionText::Query { text: range, body }) => {
+                let query = self.source.part(range.clone()).trim();
+                let select = if *body == FunctionBody::Return { "SELECT " } else { "" };
+                (*body, format!("{select}{query}"))
+            }
+            None => return Err(invalid_definition("no function body specified")),
+        };
+        let mut def = FunctionDef {
+            schema: self.creation_schema(&stmt.name)?,
+            name: stmt.name.name.clone(),
+            owner: self.context.user,
+            parameters,
+            returns,
+            body,
+            is_procedure: stmt.is_procedure,
+            ..FunctionDef::inline_block(query)
+        };
+        stmt.options.iter().try_for_each(|option| self.apply_option(&mut def, option))?;
+        check_pseudo_types(&def)?;
+        self.check_body(&mut def)?;
+        let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
+        Ok(Ddl::new(tag, DdlRequest::CreateFunction { def, or_replace: stmt.or_replace }))
+    }
+
+    /// Validates a body in SQL, and resolves the names in an SQL-standard one.
+    fn check_body(&mut self, def: &mut FunctionDef) -> SqlResult<()> {
+        let is_standard = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic);
+        let is_polymorphic = def.signature_types().any(SqlType::is_polymorphic);
+        if is_standard && is_polymorphic {
+            return Err(invalid_definition(
+                "SQL function with unquoted function body cannot have polymorphic arguments",
+            ));
+        }
+        // As in PostgreSQL, the setting applies only to a body that is given as a string.
+        if !self.context.checks_function_bodies && !is_standard {
+            return Ok(());
+        }
+        self.route(def)?;
+        if is_standard && !self.may_inline(def) {
+            self.check_statements(def)?;
+            def.query = self.stored_statements(def)?;
+        } else if is_standard {
+            self.in_definition(|binder| binder.check_function(def))?;
+            def.query = self.stored_body(def)?;
+        } else if def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty() {
+            match self.may_inline(def) {
+                true => self.in_definition(|binder| binder.check_function(def))?,
+                false => self.check_statements(def)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Validates a new function by binding its body and checking the result against the declared
+    /// return type.
+    fn check_function(&mut self, def: &FunctionDef) -> SqlResult<()> {
+        // Discard the recorded table accesses, because privileges are checked when the function is
+        // called. Setting `view_owner` suppresses error positions, which would refer to the body's
+        // text.
+        let access = std::mem::take(&mut self.access);
+        let owner = self.view_owner.replace(def.owner);
+        let subqueries = self.subqueries.len();
+        let checked = self.function_query(def).map(drop);
+        self.subqueries.truncate(subqueries);
+        (self.access, self.view_owner) = (access, owner);
+        checked
+    }
+
+    /// Returns the text to store for the SQL-standard body of `def`, which has been validated.
+    /// Unlike those in a string, its names are resolved when the function is created.
+    fn stored_body(&self, def: &FunctionDef) -> SqlResult<String> {
+        let parsed = parse_cached(&def.query)?;
+        let Some(parsed) = parsed.as_deref() else { return Ok(def.query.clone()) };
+        let Stmt::Sql(statement) = &parsed.stmt else { return Ok(def.query.clone()) };
+        let Statement::Query(query) = &**statement else { return Ok(def.query.clone()) };
+        let source = parsed.source(&def.query);
+        let mut binder = self.for_stored_text(&source);
+        binder.function_stack.push(def.oid);
+        binder.outer.push(OuterScope::new(&parameter_scope(def)?));
+        binder.query(query)?;
+        Ok(binder.apply_edits(0..source.text().len()))
+    }
+
+    fn return_type(
+        &mut self,
+        stmt: Option<&ReturnsStmt>,
+        parameters: &[Parameter],
+    ) -> SqlResult<FunctionReturn> {
+        let mut outputs = output_columns(parameters);
+        let (is_set, declared) = match stmt {
+            Some(ReturnsStmt::Columns(_)) if !outputs.columns.is_empty() => {
+                let message = "OUT and INOUT arguments aren't allowed in TABLE functions";
+                return Err(SqlError::new(SqlState::SyntaxError, message));
+            }
+            Some(ReturnsStmt::Columns(columns)) => {
+                for (name, ty) in columns {
+                    outputs.columns.push((name.clone(), self.signature_type(ty)?));
+                }
+                return Ok(FunctionReturn { is_set: true, ..outputs });
+            }
+            Some(ReturnsStmt::Type { is_set, ty }) => (*is_set, Some(self.signature_type(ty)?)),
+            None => (false, None),
+        };
+        let (ty, columns) = match (outputs.columns.as_slice(), declared) {
+            ([], None) => return Err(invalid_definition("function result type must be specified")),
+            ([], Some(ty)) => (ty, Vec::new()),
+            ([(_, ty)], _) => (*ty, Vec::new()),
+            _ => (SqlType::Record, outputs.columns),
+        };
+        if declared.is_some_and(|declared| declared != ty) {
+            let ty = ty.info().sql_name;
+            return Err(invalid_definition(format!(
+                "function result type must be {ty} because of OUT parameters"
+            )));
+        }
+        Ok(match ty {
+            SqlType::Composite(row)
+                if row.def().oid == row.def().relation_oid
+                    && !parameters.iter().any(|of| of.mode.is_output()) =>
+            {
+                let columns =
+                    row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
+                let relation = Some(stored_name::reference(row.def().oid, &row.def().name));
+                FunctionReturn { is_set, ty: None, columns, relation }
+            }
+            ty => FunctionReturn {
+                is_set,
+                ty: columns.is_empty().then_some(ty),
+                columns,
+                relation: None,
+            },
+        })
+    }
+
+    fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
+        if let ast::DataType::Custom(name, modifiers) = type_name {
+            if modifiers == &["%TYPE"] {
+                return self.column_type(name);
+            }
+            let name = object_name(name)?;
+            let is_pseudo = |ty: &SqlType| {
+                (ty.is_signature_only() || *ty == SqlType::Record) && ty.info().name == name.name
+            };
+            if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
+                return Ok(ty);
+            }
+        }
+        match self.resolve_type(type_name)? {
+            named if named.domain.is_some() => {
+                Err(SqlError::unsupported("a domain in a function signature"))
+            }
+            named => Ok(named.ty),
+        }
+    }
+
+    /// Resolves `table.column%TYPE`.
+    fn column_type(&mut self, name: &ast::ObjectName) -> SqlResult<SqlType> {
+        let [table @ .., column] = name.0.as_slice() else {
+            return Err(SqlError::internal("empty name"));
+        };
+        let (Some(column), false) = (column.as_ident(), table.is_empty()) else {
+            let message = format!("improper %TYPE reference (too few dotted names): {name}");
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        };
+        match self.relation(&object_name(&ast::ObjectName(table.to_vec()))?)? {
+            Relation::Table(table) => {
+                Ok(table.columns[usize::from(self.target_column(&table, column)?)].ty)
+            }
+            Relation::Virtual(_) => {
+                Err(SqlError::unsupported("%TYPE of a system catalog's column"))
+            }
+        }
+    }
+
+    /// Resolves function signatures, as in `DROP FUNCTION`. Returns the OIDs of the functions and
+    /// the notices for the client. With `if_exists`, a missing function yields a notice instead of
+    /// an error.
+    pub(super) fn functions_named(
+        &mut self,
+        functions: &[FunctionName],
+        if_exists: bool,
+        kind: RoutineKind,
+    ) -> SqlResult<(Vec<u32>, Vec<String>)> {
+        let noun = if kind == RoutineKind::Procedure { "procedure" } else { "function" };
+        let (mut oids, mut notices) = (Vec::new(), Vec::new());
+        for (name, types) in functions {
+            let mut overloads = self.sql_functions(name);
+            let mut display_name = name.name.clone();
+            if let Some(types) = types {
+                let mut expected = Vec::with_capacity(types.len());
+                for ty in types {
+                    expected.push(self.signature_type(ty)?);
+                }
+                // A procedure may also be named with the types of its output parameters.
+                let has_inputs = overloads.iter().any(|def| def.types() == expected);
+                overloads.retain(|def| match has_inputs {
+                    true => def.types() == expected,
+                    false => def.parameters.iter().map(|parameter| &parameter.ty).eq(&expected),
+                });
+                let types: Vec<&str> = expected.iter().map(|ty| ty.info().sql_name).collect();
+                display_name = format!("{}({})", name.name, types.join(","));
+            }
+            let is_other_kind =
+                |def: &FunctionDef| kind != RoutineKind::Routine && def.noun() != noun;
+            if types.is_some() && overloads.first().is_some_and(|def| is_other_kind(def)) {
+                let message = format!("{display_name} is not a {noun}");
+                return Err(SqlError::new(SqlState::WrongObjectType, message));
+            }
+            overloads.retain(|def| !is_other_kind(def));
+            match overloads.as_slice() {
+                [] if if_exists => {
+                    notices.push(format!("{noun} {display_name} does not exist, skipping"));
+                }
+                [] if types.is_none() => {
+                    let message = format!("could not find a {noun} named \"{display_name}\"");
+                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
+                }
+                [] => {
+                    let message = format!("{noun} {display_name} does not exist");
+                    return Err(SqlError::new(SqlState::UndefinedFunction, message));
+                }
+                [one] => oids.push(one.oid),
+                [first, ..] if types.is_some() => oids.push(first.oid),
+                _ => {
+                    let message = format!("{noun} name \"{display_name}\" is not unique");
+                    return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(
+                        "Specify the argument list to select the function unambiguously.",
+                    ));
+                }
+            }
+        }
+        Ok((oids, notices))
+    }
+}
+
+fn invalid_definition(message: impl Into<String>) -> SqlError {
+    SqlError::new(SqlState::InvalidFunctionDefinition, message)
+}
+
+fn alter_tag(kind: RoutineKind) -> &'static str {
+    match kind {
+        RoutineKind::Function => "ALTER FUNCTION",
+        RoutineKind::Procedure => "ALTER PROCEDURE",
+        RoutineKind::Routine => "ALTER ROUTINE",
+    }
+}
+
+/// Checks the rules for pseudo-types in the signature of `def`.
+fn check_pseudo_types(def: &FunctionDef) -> SqlResult<()> {
+    let is_sql = def.body != FunctionBody::Plpgsql;
+    let language = if is_sql { "SQL" } else { "PL/pgSQL" };
+    if def.is_trigger() && is_sql {
+        return Err(invalid_definition("SQL functions cannot return type trigger"));
+    }
+    if let Some(ty) = def
+        .parameters
+        .iter()
+        .map(|of| of.ty)
+        .find(|ty| matches!(ty, SqlType::Trigger | SqlType::Void))
+    {
+        let message = format!("{language} functions cannot accept type {}", ty.info().sql_name);
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+    }
+    if def.is_procedure && def.signature_types().any(SqlType::is_polymorphic) {
+        return Err(SqlError::unsupported("a polymorphic procedure"));
+    }
+    super::polymorphism::check_result(def)
+}

@@ -1,0 +1,326 @@
+//! Triggers: their definition, and the ones that a statement can fire.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::access::Requirement;
+use basalt_catalog::ddl::{DdlRequest, ObjectName, TableAlteration, TriggerChange};
+use basalt_expr::Expr;
+use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::{
+    CreateTriggerStmt, Source, TriggerStmt, fold, parse_expression, split_trigger_condition,
+};
+use basalt_plan::catalog::Relation;
+use basalt_plan::foreign_key::FkAction;
+use basalt_plan::hosted::{BoundTrigger, ChangedTable};
+use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
+use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
+use sqlparser::ast::Ident;
+
+use super::foreign_key::DmlKind;
+use super::insert::target_scope;
+use super::{Binder, ExprBinder};
+
+/// PostgreSQL's trigger functions, none of which is implemented.
+const BUILT_IN_FUNCTIONS: [&str; 3] = [
+    "suppress_redundant_updates_trigger",
+    "tsvector_update_trigger",
+    "tsvector_update_trigger_column",
+];
+
+impl Binder<'_> {
+    pub(super) fn trigger_statement(&mut self, stmt: &TriggerStmt) -> SqlResult<Ddl> {
+        let (tag, table, change) = match stmt {
+            TriggerStmt::Create(create) => {
+                let table = self.trigger_table(&create.table)?;
+                let def = self.trigger_definition(create, &table)?;
+                let change = TriggerChange::Create {
+                    def,
+                    or_replace: create.or_replace,
+                    version: table.version,
+                };
+                ("CREATE TRIGGER", table, change)
+            }
+            TriggerStmt::Drop { table, if_exists: true, .. }
+                if self.find_relation(table).is_none() =>
+            {
+                let notice = format!("relation \"{}\" does not exist, skipping", table.display());
+                return Ok(Ddl::skipped("DROP TRIGGER", notice));
+            }
+            TriggerStmt::Drop { name, table, if_exists } => {
+                let change = TriggerChange::Drop { name: name.clone(), if_exists: *if_exists };
+                ("DROP TRIGGER", self.trigger_table(table)?, change)
+            }
+            TriggerStmt::Rename { name, table, to } => {
+                let change = TriggerChange::Rename { name: name.clone(), to: to.clone() };
+                ("ALTER TRIGGER", self.trigger_table(table)?, change)
+            }
+        };
+        let table = ObjectName { schema: table.schema.clone(), name: table.name.clone() };
+        Ok(Ddl::new(tag, DdlRequest::Trigger { table, change }))
+    }
+
+    fn trigger_table(&mut self, name: &QualifiedName) -> SqlResult<TableRef> {
+        match self.relation(name).map_err(super::copy::without_position)? {
+            Relation::Table(table)
+                if table.kind == RelationKind::Table || table.view().is_some() =>
+            {
+                Ok(table)
+            }
+            Relation::Table(table) => {
+                let message = format!("relation \"{}\" cannot have triggers", table.name);
+                Err(SqlError::new(SqlState::WrongObjectType, message))
+            }
+            catalog => self.writable_table(catalog),
+        }
+    }
+
+    fn trigger_definition(
+        &mut self,
+        stmt: &CreateTriggerStmt,
+        table: &TableRef,
+    ) -> SqlResult<TriggerDef> {
+        let mut def = stmt.def.clone();
+        if stmt.or_replace && def.constraint.is_some() {
+            return Err(SqlError::unsupported("CREATE OR REPLACE CONSTRAINT TRIGGER"));
+        }
+        check_kind(&def, table, stmt.condition.is_some())?;
+        check_transition_tables(&def, table)?;
+        if let Some(range) = &stmt.condition {
+            let text = self.source.part(range.clone()).trim();
+            let source = Source::new(text);
+            let mut binder = self.for_stored_text(&source);
+            let condition =
+                binder.trigger_condition(table, text).map_err(super::copy::without_position)?;
+            check_condition(&def, table, &condition)?;
+            def.condition = Some(split_trigger_condition(&binder.apply_edits(0..text.len()))?);
+        }
+        for (at, name) in def.columns.iter().enumerate() {
+            self.target_column(table, &Ident::with_quote('"', name))?;
+            if def.columns[..at].contains(name) {
+                let message = format!("column \"{name}\" specified more than once");
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
+            }
+        }
+        let name = &stmt.function;
+        let Some(function) =
+            self.sql_functions(name).into_iter().find(|of| of.inputs().next().is_none())
+        else {
+            if BUILT_IN_FUNCTIONS.contains(&name.name.as_str()) {
+                return Err(SqlError::unsupported(format_args!("function {}()", name.name)));
+            }
+            let message = format!("function {}() does not exist", name.display());
+            return Err(SqlError::new(SqlState::UndefinedFunction, message));
+        };
+        if !function.is_trigger() {
+            let message = format!("function {} must return type trigger", name.display());
+            return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
+        }
+        self.require(Requirement::Execute(function.oid));
+        Ok(TriggerDef { function: function.oid, ..def })
+    }
+
+    /// Binds a `WHEN` condition over the old row of `table` followed by the new one.
+    fn trigger_condition(&mut self, table: &TableRef, text: &str) -> SqlResult<Expr> {
+        let mut scope = target_scope(table, "old")?;
+        scope.append(target_scope(table, "new")?)?;
+        let mut at = ExprBinder::new(&scope, "trigger WHEN conditions");
+        self.forbids_inlining = true;
+        let condition = self.expr(&parse_expression(text)?, &mut at)?;
+        if at.reject_marks().is_err() || !self.subqueries.is_empty() {
+            let message = "cannot use subquery in trigger WHEN condition";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        if !self.param_types()?.is_empty() {
+            return Err(SqlError::new(SqlState::UndefinedParameter, "there is no parameter $1"));
+        }
+        self.exprs.condition("WHEN", condition)
+    }
+
+    /// Returns the tables that the statement changes, each with the triggers that it can fire, or
+    /// `None` if the statement runs no user code. `keys` are its foreign keys.
+    pub fn changed_tables(
+        &mut self,
+        keys: Option<&ForeignKeyPlan>,
+    ) -> SqlResult<Option<Vec<Arc<ChangedTable>>>> {
+        let changes = std::mem::take(&mut self.changes);
+        let fires = |table: &TableRef, def: &TriggerDef| {
+            let mut kinds = changes.iter().filter(|(changed, _)| changed.id == table.id);
+            def.firing.is_enabled() && kinds.any(|(_, kind)| def.events.contains(&event_of(kind)))
+        };
+        let mut is_hosted = self.calls_user_code || keys.is_some_and(has_user_defaults);
+        for (table, kind) in &changes {
+            is_hosted |= table.view().is_some()
+                || table.constraints.triggers.iter().any(|def| fires(table, def));
+            let has_checks = matches!(kind, DmlKind::Insert | DmlKind::Update(_));
+            is_hosted |= has_checks
+                && RowCheckStep::for_table(table)?
+                    .iter()
+                    .any(|check| check.condition.calls_user_code());
+        }
+        let mut tables: Vec<Arc<ChangedTable>> = Vec::new();
+        for (table, _) in changes.iter().filter(|_| is_hosted) {
+            if tables.iter().all(|known| known.table.id != table.id) {
+                let triggers = table.constraints.triggers.iter().filter(|def| fires(table, def));
+                let triggers =
+                    triggers.map(|def| self.bound_trigger(table, def)).collect::<SqlResult<_>>()?;
+                tables.push(Arc::new(ChangedTable {
+                    table: table.clone(),
+                    row_type: table.row_type(),
+                    triggers,
+                }));
+            }
+        }
+        Ok(is_hosted.then_some(tables))
+    }
+
+    fn bound_trigger(&self, table: &TableRef, def: &TriggerDef) -> SqlResult<BoundTrigger> {
+        let condition = def.condition.as_ref().map(|when| {
+            let text = when.text();
+            let source = Source::new(&text);
+            let bound =
+                Binder::new(self.context, &source, Vec::new()).trigger_condition(table, &text);
+            bound.map(Expr::fold).map_err(super::copy::without_position)
+        });
+        Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })
+    }
+}
+
+fn event_of(kind: &DmlKind) -> TriggerEvent {
+    match kind {
+        DmlKind::Insert => TriggerEvent::Insert,
+        DmlKind::Update(_) => TriggerEvent::Update,
+        DmlKind::Delete => TriggerEvent::Delete,
+        DmlKind::Truncate => TriggerEvent::Truncate,
+    }
+}
+
+/// Returns whether a `SET DEFAULT` action calls user code.
+fn has_user_defaults(plan: &ForeignKeyPlan) -> bool {
+    let mut actions = plan.keys.iter().flat_map(|key| [&key.on_delete, &key.on_update]);
+    actions.any(|action| match action {
+        FkAction::Set(values) => values.iter().any(|(_, value)| value.calls_user_code()),
+        _ => false,
+    })
+}
+
+fn has_row_trigger(table: &TableDef, timing: TriggerTiming, event: TriggerEvent) -> bool {
+    let mut triggers = table.constraints.triggers.iter();
+    triggers.any(|def| def.is_per_row && def.timing == timing && def.events.contains(&event))
+}
+
+/// Returns whether an update of `table` may change columns that it does not assign.
+pub(super) fn may_change_any_column(table: &TableDef) -> bool {
+    has_row_trigger(table, TriggerTiming::Before, TriggerEvent::Update)
+}
+
+/// Returns whether a trigger takes the place of `action`, such as `insert into`, on `view`.
+pub(super) fn has_instead_trigger(view: &TableDef, action: &str) -> bool {
+    let mut events = TriggerEvent::ALL
+        .into_iter()
+        .filter(|event| action.to_uppercase().starts_with(event.keyword()));
+    events.any(|event| has_row_trigger(view, TriggerTiming::InsteadOf, event))
+}
+
+/// Binds `ENABLE` or `DISABLE TRIGGER`. Foreign keys have no triggers, so `ALL` is the same as
+/// `USER`.
+pub(super) fn set_firing(name: &Ident, firing: TriggerFiring) -> TableAlteration {
+    let is_all = name.quote_style.is_none() && matches!(fold(name).as_str(), "all" | "user");
+    TableAlteration::SetTriggerFiring { name: (!is_all).then(|| fold(name)), firing }
+}
+
+/// Checks that the timing, level and events of `def` fit each other and `table`.
+fn check_kind(def: &TriggerDef, table: &TableDef, has_condition: bool) -> SqlResult<()> {
+    let (is_instead, truncates) =
+        (def.timing == TriggerTiming::InsteadOf, def.events.contains(&TriggerEvent::Truncate));
+    let wrong_object = |kind, detail| {
+        Err(SqlError::new(SqlState::WrongObjectType, format!("\"{}\" is a {kind}", table.name))
+            .with_detail(detail))
+    };
+    let message = match table.view() {
+        None if is_instead => {
+            return wrong_object("table", "Tables cannot have INSTEAD OF triggers.");
+        }
+        Some(_) if def.is_per_row && !is_instead => {
+            return wrong_object("view", "Views cannot have row-level BEFORE or AFTER triggers.");
+        }
+        Some(_) if truncates => {
+            return wrong_object("view", "Views cannot have TRUNCATE triggers.");
+        }
+        _ if def.is_per_row && truncates => "TRUNCATE FOR EACH ROW triggers are not supported",
+        _ if is_instead && !def.is_per_row => "INSTEAD OF triggers must be FOR EACH ROW",
+        _ if is_instead && has_condition => "INSTEAD OF triggers cannot have WHEN conditions",
+        _ if is_instead && !def.columns.is_empty() => {
+            "INSTEAD OF triggers cannot have column lists"
+        }
+        _ => return Ok(()),
+    };
+    Err(SqlError::new(SqlState::FeatureNotSupported, message))
+}
+
+fn check_transition_tables(def: &TriggerDef, table: &TableDef) -> SqlResult<()> {
+    use SqlState::{FeatureNotSupported, InvalidObjectDefinition};
+    let (state, message) = match (&def.old_table, &def.new_table, def.events.as_slice()) {
+        (None, None, _) => return Ok(()),
+        _ if table.view().is_some() => {
+            return Err(SqlError::new(
+                SqlState::WrongObjectType,
+                format!("\"{}\" is a view", table.name),
+            )
+            .with_detail("Triggers on views cannot have transition tables."));
+        }
+        _ if def.timing != TriggerTiming::After => (
+            InvalidObjectDefinition,
+            "transition table name can only be specified for an AFTER trigger",
+        ),
+        (.., [.., TriggerEvent::Truncate]) => {
+            (FeatureNotSupported, "TRUNCATE triggers with transition tables are not supported")
+        }
+        (.., [_, _, ..]) => (
+            FeatureNotSupported,
+            "transition tables cannot be specified for triggers with more than one event",
+        ),
+        _ if !def.columns.is_empty() => (
+            FeatureNotSupported,
+            "transition tables cannot be specified for triggers with column lists",
+        ),
+        (_, Some(_), [TriggerEvent::Delete]) => (
+            InvalidObjectDefinition,
+            "NEW TABLE can only be specified for an INSERT or UPDATE trigger",
+        ),
+        (Some(_), _, [TriggerEvent::Insert]) => (
+            InvalidObjectDefinition,
+            "OLD TABLE can only be specified for a DELETE or UPDATE trigger",
+        ),
+        (old, new, _) if old == new => {
+            (InvalidObjectDefinition, "OLD TABLE name and NEW TABLE name cannot be the same")
+        }
+        _ => return Ok(()),
+    };
+    Err(SqlError::new(state, message))
+}
+
+/// Checks that the `WHEN` condition of `def` uses only values that exist when it is evaluated.
+fn check_condition(def: &TriggerDef, table: &TableDef, condition: &Expr) -> SqlResult<()> {
+    for index in condition.columns() {
+        let new = index.checked_sub(table.columns.len()).map(|at| &table.columns[at]);
+        let message = match new {
+            _ if !def.is_per_row => {
+                "statement trigger's WHEN condition cannot reference column values"
+            }
+            None if def.events.contains(&TriggerEvent::Insert) => {
+                "INSERT trigger's WHEN condition cannot reference OLD values"
+            }
+            Some(_) if def.events.contains(&TriggerEvent::Delete) => {
+                "DELETE trigger's WHEN condition cannot reference NEW values"
+            }
+            Some(column) if column.generated.is_some() && def.timing == TriggerTiming::Before => {
+                "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
+            }
+            _ => continue,
+        };
+        return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
+    }
+    Ok(())
+}

@@ -1,0 +1,229 @@
+//! Calls of user-defined functions that are not inlined. A statement with such a call is
+//! [hosted](basalt_plan::hosted).
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::function::UserBody;
+use basalt_expr::{Expr, user_function};
+use basalt_parser::{Stmt, fold, parse_cached, split_statements};
+use basalt_plan::logical::{ProjectSet, SetExpansion};
+use basalt_plan::{Logical, ResultColumn};
+use basalt_types::composite::{CompositeField, CompositeType};
+use basalt_types::function_def::{FunctionBody, FunctionDef, FunctionVolatility};
+use basalt_types::{SqlType, quote_identifier};
+use sqlparser::ast::{Query, Statement, TableAlias};
+
+use super::query::{BoundQuery, as_dml};
+use super::sql_function::{SqlCall, reads_outer_row};
+use super::subquery::Correlation;
+use super::{Binder, ExprBinder, Scope};
+
+impl Binder<'_> {
+    /// Returns whether the calls of `def` can be replaced with its body.
+    pub(super) fn may_inline(&self, def: &FunctionDef) -> bool {
+        let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
+        let is_simple = !self.forbids_inlining
+            && !matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql)
+            && !def.is_procedure
+            && !def.is_security_definer
+            && def.settings.is_empty()
+            && def.returns.ty.is_none_or(is_plain)
+            && def.inputs().all(|input| input.ty != SqlType::Record)
+            // The body may return such an argument as its only column.
+            && (def.returns.relation.is_none() || def.inputs().all(|input| !input.ty.is_row()))
+            && !self.function_stack.contains(&def.oid);
+        is_simple && !mentions_itself(def) && is_one_query(&def.query)
+    }
+
+    /// Returns the type of the result of `def`, or of each of its rows.
+    fn result_type(&mut self, def: &FunctionDef) -> SqlResult<SqlType> {
+        if let Some(row) = self.returned_row_type(def) {
+            return Ok(SqlType::Composite(row));
+        }
+        match (def.returns.ty, def.returns.columns.as_slice()) {
+            (Some(SqlType::Trigger), _) => {
+                let message = "trigger functions can only be called as triggers";
+                Err(SqlError::new(SqlState::FeatureNotSupported, message))
+            }
+            (Some(ty), _) | (None, &[(_, ty)]) => Ok(ty),
+            (None, columns) => {
+                let field = |(name, ty): &(String, SqlType)| CompositeField {
+                    name: name.clone(),
+                    ty: *ty,
+                    typmod: -1,
+                };
+                CompositeType::anonymous(columns.iter().map(field).collect())
+                    .map(SqlType::Composite)
+            }
+        }
+    }
+
+    fn user_call(&mut self, call: SqlCall, row: SqlType) -> Expr {
+        let SqlCall { def, args } = call;
+        let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
+        self.calls_user_code = true;
+        user_function::call(def.oid, name, args, UserBody { row, is_set: def.returns.is_set })
+    }
+
+    /// Binds `pg_trigger_depth()`. Only the host of the triggers knows the answer, so it counts as
+    /// user code, with the OID 0.
+    pub(super) fn trigger_depth(&mut self) -> Expr {
+        self.calls_user_code = true;
+        let body = UserBody { row: SqlType::Int4, is_set: false };
+        user_function::call(0, "pg_trigger_depth".into(), Vec::new(), body)
+    }
+
+    /// Binds a call within the clause `at`.
+    pub(super) fn user_call_value(
+        &mut self,
+        call: SqlCall,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let (ty, is_set) = (self.result_type(&call.def)?, call.def.returns.is_set);
+        let is_fixed = call.def.volatility != FunctionVolatility::Volatile
+            && call.args.iter().all(|arg| !arg.reads_columns() && !arg.is_volatile())
+            && !reads_outer_row(&call.args);
+        let value = self.user_call(call, ty);
+        if is_set {
+            return self.expansion_in_expr(at, |_| Ok(SetExpansion { array: value, ty }));
+        }
+        let is_condition = at.clause == "WHERE" || at.clause.starts_with("JOIN");
+        if !is_fixed || !is_condition || self.in_branch {
+            return Ok(value);
+        }
+        // As a subquery, the call runs once, and an index can look up its result.
+        let columns = vec![ResultColumn { name: String::new(), ty, typmod: -1, origin: None }];
+        let plan = Logical::Project { input: Box::new(Logical::one_row()), exprs: vec![value] };
+        let correlation = Correlation { arguments: Vec::new(), is_correlated: false };
+        self.bound_scalar_subquery(BoundQuery { plan, columns }, correlation, at)
+    }
+
+    /// Binds a call in `FROM`. Returns the plan of its rows, and a scope with its columns.
+    pub(super) fn user_call_rows(
+        &mut self,
+        call: SqlCall,
+        alias: Option<&TableAlias>,
+        with_ordinality: bool,
+    ) -> SqlResult<(Logical, Scope)> {
+        let def = call.def.clone();
+        let declared = self.result_type(&def)?;
+        let ty = self.with_column_definitions(declared, alias)?;
+        let value = self.user_call(call, ty);
+        let mut plan = match def.returns.is_set {
+            true => elements_of(value, ty),
+            false => Logical::Project { input: Box::new(Logical::one_row()), exprs: vec![value] },
+        };
+        match (&mut plan, with_ordinality) {
+            (Logical::ProjectSet(set), true) => set.with_ordinality = true,
+            (Logical::Project { exprs, .. }, true) => {
+                exprs.push(Expr::constant(basalt_types::Datum::Int8(1), SqlType::Int8))
+            }
+            _ => {}
+        }
+        let outputs = def.parameters.iter().filter(|of| of.mode.is_output()).map(|of| &of.name);
+        let own = outputs
+            .chain(def.table_columns().iter().map(|(name, _)| name))
+            .find(|name| !name.is_empty());
+        let name = own
+            .cloned()
+            .or(alias.map(|alias| fold(&alias.name)))
+            .unwrap_or_else(|| def.name.clone());
+        let bound = self.expand_rows(plan, &name)?;
+        let (plan, mut scope) = self.aliased(bound, &def.name, alias)?;
+        scope
+            .tables
+            .iter_mut()
+            .for_each(|table| table.is_scalar = !ty.is_row() && !with_ordinality);
+        Ok((plan, scope))
+    }
+
+    /// Returns the type of a function's rows in `FROM`, which `alias` must define if it is
+    /// `record`.
+    fn with_column_definitions(
+        &mut self,
+        declared: SqlType,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<SqlType> {
+        let mut fields = Vec::new();
+        for column in alias.iter().flat_map(|alias| &alias.columns) {
+            let Some(ty) = &column.data_type else { continue };
+            let resolved = self.resolve_type(ty)?;
+            fields.push(CompositeField {
+                name: fold(&column.name),
+                ty: resolved.ty,
+                typmod: resolved.typmod,
+            });
+        }
+        let message = match (declared, fields.is_empty()) {
+            (SqlType::Record, false) => {
+                return CompositeType::anonymous(fields).map(SqlType::Composite);
+            }
+            (SqlType::Record, true) => {
+                "a column definition list is required for functions returning \"record\""
+            }
+            (_, true) => return Ok(declared),
+            (SqlType::Composite(row), _) if row.is_anonymous() => {
+                "a column definition list is redundant for a function with OUT parameters"
+            }
+            (SqlType::Composite(_), _) => {
+                "a column definition list is redundant for a function returning a named composite type"
+            }
+            _ => "a column definition list is only allowed for functions returning \"record\"",
+        };
+        Err(SqlError::new(SqlState::SyntaxError, message))
+    }
+
+    /// Replaces the first column of `plan` with its fields, or calls it `name` if it has none. A
+    /// second column is the ordinality.
+    pub(super) fn expand_rows(&mut self, plan: Logical, name: &str) -> SqlResult<BoundQuery> {
+        let types = plan.types();
+        let mut named = match Expr::column(0, types[0]) {
+            row if matches!(types[0], SqlType::Composite(_)) => self.exprs.fields(&row)?,
+            value => vec![(name.to_owned(), value)],
+        };
+        named.extend(types.get(1).map(|ty| ("ordinality".to_owned(), Expr::column(1, *ty))));
+        let column = |(name, value): &(String, Expr)| ResultColumn {
+            name: name.clone(),
+            ty: value.ty(),
+            typmod: value.typmod(),
+            origin: None,
+        };
+        let columns = named.iter().map(column).collect();
+        let exprs = named.into_iter().map(|(_, value)| value).collect();
+        Ok(BoundQuery { plan: Logical::Project { input: Box::new(plan), exprs }, columns })
+    }
+}
+
+/// Returns a plan with one row per element of `array`. The elements have the type `ty`.
+pub(super) fn elements_of(array: Expr, ty: SqlType) -> Logical {
+    let (input, sets) = (Box::new(Logical::one_row()), vec![SetExpansion { array, ty }]);
+    Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
+}
+
+/// Returns whether the body of `def` seems to call `def` itself.
+fn mentions_itself(def: &FunctionDef) -> bool {
+    let body = def.query.to_lowercase();
+    body.match_indices(&def.name.to_lowercase()).any(|(at, name)| {
+        let is_continued = body[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
+        !is_continued
+            && body[at + name.len()..].trim_start_matches('"').trim_start().starts_with('(')
+    }) && !super::function::is_built_in(&def.name)
+}
+
+/// Returns whether `text` has no more than one statement, which is a query that writes nothing. An
+/// invalid text counts as one, so that inlining reports its error.
+fn is_one_query(text: &str) -> bool {
+    if split_statements(text).is_ok_and(|all| all.count() > 1) {
+        return false;
+    }
+    let writes = |query: &Query| {
+        let mut ctes = query.with.iter().flat_map(|with| &with.cte_tables);
+        as_dml(query).is_some() || ctes.any(|cte| as_dml(&cte.query).is_some())
+    };
+    match parse_cached(text).ok().flatten().as_deref().map(|parsed| &parsed.stmt) {
+        Some(Stmt::Sql(statement)) => {
+            matches!(&**statement, Statement::Query(query) if !writes(query))
+        }
+        Some(_) => false,
+        None => true,
+    }
+}

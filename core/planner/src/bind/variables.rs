@@ -1,0 +1,202 @@
+//! The names that a routine declares for the parameters of a statement: its variables and its
+//! transition tables.
+
+use std::borrow::Cow;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CastContext, Expr};
+use basalt_parser::{VariableConflict, Variables, fold, object_name};
+use basalt_types::SqlType;
+use basalt_types::composite::{CompositeField, CompositeType};
+use sqlparser::ast::{self, Ident};
+use sqlparser::tokenizer::Span;
+
+use super::query::BoundQuery;
+use super::{Binder, ExprBinder};
+
+impl Binder<'_> {
+    /// Returns whether the text that is being bound is part of a routine. The text of a view or of
+    /// an inlined function was written without its variables.
+    pub(super) fn sees_variables(&self) -> bool {
+        !self.variables.scope.is_empty()
+            && self.view_owner.is_none()
+            && self.function_stack.is_empty()
+    }
+
+    /// Binds a name as a column or as a variable of the enclosing routine.
+    pub(super) fn column_or_variable(
+        &mut self,
+        parts: &[Ident],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let Some(position) = self.variable_position(parts) else { return self.column(parts, at) };
+        if self.variables.conflict != VariableConflict::UseVariable {
+            // Without its variables, the binder cannot take `r.a` for a field of the variable `r`.
+            let names = std::mem::take(&mut self.variables.names);
+            let column = self.column(parts, at);
+            self.variables.names = names;
+            match column {
+                Err(error)
+                    if matches!(
+                        error.state,
+                        SqlState::UndefinedColumn | SqlState::UndefinedTable
+                    ) => {}
+                Ok(_) if self.variables.conflict == VariableConflict::Error => {
+                    let message = format!(
+                        "column reference \"{}\" is ambiguous",
+                        self.variables.names[position]
+                    );
+                    return Err(self
+                        .error_at(SqlState::AmbiguousColumn, message, parts[0].span)
+                        .with_detail(
+                            "It could refer to either a PL/pgSQL variable or a table column.",
+                        ));
+                }
+                column => return column,
+            }
+        }
+        self.variable(position)
+    }
+
+    fn variable_position(&self, parts: &[Ident]) -> Option<usize> {
+        if !self.sees_variables() {
+            return None;
+        }
+        let name = parts.iter().map(fold).collect::<Vec<String>>().join(".");
+        let own = name.strip_prefix(&self.variables.scope).and_then(|rest| rest.strip_prefix('.'));
+        self.variables.names.iter().position(|known| *known == name || Some(known.as_str()) == own)
+    }
+
+    fn variable(&mut self, position: usize) -> SqlResult<Expr> {
+        self.param(&format!("${}", position + 1), Span::empty())
+    }
+
+    /// Returns the rows of the transition table `name`, or `None` if there is no such table.
+    pub(super) fn transition_table(&mut self, name: &str) -> SqlResult<Option<BoundQuery>> {
+        let position = |name: String| self.variables.names.iter().position(|known| *known == name);
+        let (true, [Some(ty), Some(rows)]) =
+            (self.sees_variables(), Variables::table_parameters(name).map(position))
+        else {
+            return Ok(None);
+        };
+        let (ty, rows) = (self.variable(ty)?.ty(), self.variable(rows)?);
+        let rows = self.exprs.coerce(rows, SqlType::TextArray, -1, CastContext::Implicit)?;
+        self.expand_rows(super::user_call::elements_of(rows, ty), name).map(Some)
+    }
+
+    /// Gives the anonymous `record` a composite type with `fields`, so that a routine can store it
+    /// in a variable and use its fields. Outside a routine or a `WHEN` condition, returns it as it
+    /// is.
+    pub(super) fn typed_record(
+        &mut self,
+        record: Expr,
+        fields: Vec<(String, SqlType)>,
+    ) -> SqlResult<Expr> {
+        if !self.sees_variables() && !self.forbids_inlining {
+            return Ok(record);
+        }
+        let field = |(name, ty)| CompositeField {
+            name,
+            ty: if ty == SqlType::Unknown { SqlType::Text } else { ty },
+            typmod: -1,
+        };
+        let ty = CompositeType::anonymous(fields.into_iter().map(field).collect())?;
+        self.exprs.coerce(record, SqlType::Composite(ty), -1, CastContext::Implicit)
+    }
+
+    /// Returns a reference to each field of `name.*`, where `name` is a table or a composite value.
+    pub(super) fn star_fields(
+        &mut self,
+        name: &ast::ObjectName,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Vec<ast::Expr>> {
+        let parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+        let table = parts.last().and_then(|last| at.scope.table(None, &fold(last)));
+        let names: Vec<String> = match table {
+            Some(table) => at
+                .scope
+                .expand_star(table)
+                .into_iter()
+                .map(|index| at.scope.columns[index].name.clone())
+                .collect(),
+            None => {
+                let row = self.column_or_variable(&parts, at)?;
+                if !matches!(row.ty(), SqlType::Composite(_)) {
+                    let message = format!("type {} is not composite", row.ty().info().sql_name);
+                    return Err(SqlError::new(SqlState::WrongObjectType, message));
+                }
+                self.exprs.fields(&row)?.into_iter().map(|(name, _)| name).collect()
+            }
+        };
+        let field = |name| {
+            ast::Expr::CompoundIdentifier([&parts[..], &[Ident::with_quote('"', name)]].concat())
+        };
+        Ok(names.into_iter().map(field).collect())
+    }
+
+    /// Returns `values` with each `name.*` replaced by its fields, or `None` if it has no such
+    /// item.
+    pub(super) fn expand_stars(
+        &mut self,
+        values: &[ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Vec<ast::Expr>>> {
+        if !values.iter().any(|value| matches!(value, ast::Expr::QualifiedWildcard(..))) {
+            return Ok(None);
+        }
+        let mut expanded = Vec::new();
+        for value in values {
+            match value {
+                ast::Expr::QualifiedWildcard(name, _) => {
+                    expanded.extend(self.star_fields(name, at)?)
+                }
+                value => expanded.push(value.clone()),
+            }
+        }
+        Ok(Some(expanded))
+    }
+
+    /// Returns the fields of two operands if both are row constructors.
+    pub(super) fn row_operands<'e>(
+        &mut self,
+        left: &'e ast::Expr,
+        right: &'e ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<[Cow<'e, [ast::Expr]>; 2]>> {
+        let mut fields = |side: &'e ast::Expr| match side {
+            ast::Expr::Function(call)
+                if object_name(&call.name).is_ok_and(|of| of.name == "row") =>
+            {
+                self.row_call_fields(call, at)
+                    .map(|all| (!all.is_empty()).then_some(Cow::Owned(all)))
+            }
+            _ => Ok(super::expr::row_fields(side).map(Cow::Borrowed)),
+        };
+        let Some(left) = fields(left)? else { return Ok(None) };
+        Ok(fields(right)?.map(|right| [left, right]))
+    }
+
+    /// Returns the fields of `ROW(…)`, with each `name.*` expanded.
+    pub(super) fn row_call_fields(
+        &mut self,
+        call: &ast::Function,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Vec<ast::Expr>> {
+        let given = super::arguments::Arguments::from_call(&call.args)?.exprs;
+        let ast::FunctionArguments::List(list) = &call.args else { return Ok(Vec::new()) };
+        let mut fields = Vec::with_capacity(given.len());
+        for (argument, value) in list.args.iter().zip(given) {
+            match argument {
+                ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(name)) => {
+                    if self.edits.is_some() && !self.forbids_inlining {
+                        return Err(SqlError::unsupported("ROW(table.*) in a stored definition")
+                            .with_hint("Use the table name without .* instead."));
+                    }
+                    fields.extend(self.star_fields(name, at)?);
+                }
+                _ => fields.push(value.into_owned()),
+            }
+        }
+        Ok(fields)
+    }
+}

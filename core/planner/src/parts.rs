@@ -1,0 +1,249 @@
+//! The division of a [hosted](basalt_plan::hosted) statement into parts.
+//!
+//! Every largest subtree that reads tables or has side effects, and calls no user code, becomes a
+//! statement of its own. A scan of its rows takes its place:
+//!
+//! ```text
+//!   Project f(a)                       Project f(a)
+//!   └── Scan t, b = 1 AND g(c)         └── Filter g(c)
+//!                                          └── part 0         part 0:  Scan t, b = 1
+//! ```
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use basalt_expr::Expr;
+use basalt_plan::catalog::{Catalog, Relation};
+use basalt_plan::hosted::{PART_PARAM, Part, Step};
+use basalt_plan::logical::{CteScan, Scan, WORKING_TABLE};
+use basalt_plan::{Logical, Plan, PointPlan, Prepared, RowLock, TableAccess, lower};
+use basalt_types::SqlType;
+use basalt_types::schema::TableRef;
+
+/// The rows that a DML statement changes, as part of the rows of its source.
+#[derive(Clone)]
+pub struct Targets {
+    pub table: TableRef,
+    /// The position of the table's first column.
+    pub offset: usize,
+    pub mode: RowLock,
+}
+
+/// A subtree that has been taken out of the plan.
+struct Subtree {
+    plan: Logical,
+    targets: Option<Targets>,
+    /// Whether it yields the statement's source rows themselves.
+    is_source: bool,
+}
+
+/// The parts of one statement so far.
+#[derive(Default)]
+pub struct Parts(RefCell<Vec<Subtree>>);
+
+impl Parts {
+    /// Replaces the parts of the optimized `plan` with scans. The rows of `targets` are locked as
+    /// they are read, so that they stay current until they are written.
+    pub fn extract(&self, plan: &mut Logical, targets: Option<&Targets>) {
+        self.extract_from(plan, targets, true);
+    }
+
+    fn extract_from(&self, plan: &mut Logical, targets: Option<&Targets>, is_source: bool) {
+        if has_expr(plan, Expr::calls_user_code) {
+            lift_calls(plan);
+            return plan
+                .inputs_mut()
+                .into_iter()
+                .for_each(|input| self.extract_from(input, targets, false));
+        }
+        if scans_of(plan).is_empty() && !has_expr(plan, Expr::has_side_effects) {
+            return;
+        }
+        let mut all = self.0.borrow_mut();
+        let columns = plan.types().into_iter().map(|ty| ("?column?".to_owned(), ty)).collect();
+        let scan = CteScan {
+            param: PART_PARAM + all.len(),
+            name: format!("part {}", all.len() + 1),
+            columns,
+        };
+        all.push(Subtree {
+            plan: std::mem::replace(plan, Logical::CteScan(scan)),
+            targets: targets.cloned(),
+            is_source,
+        });
+    }
+
+    /// Plans the parts of `hosted`, whose correlated parameters start at `first_outer_param`.
+    pub fn finish(
+        &self,
+        hosted: &Prepared,
+        first_outer_param: usize,
+        catalog: &dyn Catalog,
+    ) -> Vec<Part> {
+        let plan = |mut subtree: Subtree| {
+            let (mut inputs, mut bound) = (Vec::new(), Vec::new());
+            collect_ctes(&mut subtree.plan, &mut inputs, &mut bound);
+            let (arguments, params) = renumber_params(&mut subtree.plan, &bound);
+            let access = subtree.access(&hosted.access, catalog);
+            let is_repeated = access.is_volatile
+                || arguments.iter().any(|param| *param >= first_outer_param)
+                || inputs.iter().any(|param| *param >= WORKING_TABLE);
+            let plan = subtree.lower(&access, params.len());
+            let statement =
+                Prepared { params, outer_params: bound.len(), ..hosted.internal(plan, access) };
+            Part { statement: Arc::new(statement), arguments, inputs, is_repeated }
+        };
+        self.0.take().into_iter().map(plan).collect()
+    }
+}
+
+impl Subtree {
+    /// Returns the accesses of the subtree, which is part of a statement with the accesses `whole`.
+    fn access(&mut self, whole: &TableAccess, catalog: &dyn Catalog) -> TableAccess {
+        let (scans, has_side_effects) =
+            (scans_of(&mut self.plan), has_expr(&mut self.plan, Expr::has_side_effects));
+        let skips_locked = scans.iter().any(|scan| scan.skips_locked);
+        let mut access = TableAccess {
+            uses_sequences: whole.uses_sequences && has_side_effects,
+            may_wait: whole.may_wait && has_side_effects,
+            has_lasting_effects: whole.has_lasting_effects && has_side_effects,
+            notifies: whole.notifies && has_side_effects,
+            sees_own_writes: self.plan.sees_own_writes(),
+            is_volatile: self.plan.is_volatile(),
+            reads_sequence: whole.reads_sequence,
+            locks_rows: whole.locks_rows,
+            fails_if_locked: whole.fails_if_locked,
+            skips_locked,
+            skip_locked_mode: whole.skip_locked_mode.filter(|_| skips_locked),
+            ..TableAccess::default()
+        };
+        for scan in &scans {
+            access.read(scan.relation.id());
+            catalog
+                .table(scan.relation.id())
+                .iter()
+                .for_each(|table| access.add_with_indexes(table, false));
+        }
+        match self.targets.as_ref().filter(|targets| access.reads.contains(&targets.table.id)) {
+            Some(targets) if self.is_source => access.locks_targets = Some(targets.mode),
+            // User code has yet to choose among these rows, so all of them are locked.
+            Some(targets) if !skips_locked => {
+                access.locks_rows = access.locks_rows.max(Some(targets.mode))
+            }
+            _ => {}
+        }
+        access
+    }
+
+    fn lower(self, access: &TableAccess, param_count: usize) -> Plan {
+        let source = lower(self.plan);
+        if let Some(Targets { table, offset, .. }) =
+            self.targets.filter(|_| access.locks_targets.is_some())
+        {
+            return Plan::Step(Box::new(Step::LockTargets { table, source, offset }));
+        }
+        match PointPlan::from_physical(&source, param_count) {
+            Some(point) if !access.locks_any_rows() => Plan::Point(point),
+            _ => Plan::Query(source),
+        }
+    }
+}
+
+fn has_expr(plan: &mut Logical, is_wanted: fn(&Expr) -> bool) -> bool {
+    let mut is_found = false;
+    plan.rewrite_exprs(&mut |expr| is_found = is_found || is_wanted(expr));
+    is_found
+}
+
+fn scans_of(plan: &mut Logical) -> Vec<Scan> {
+    match plan {
+        Logical::Scan(scan) => vec![scan.clone()],
+        plan => plan.inputs_mut().into_iter().flat_map(scans_of).collect(),
+    }
+}
+
+/// Rewrites the root of `plan` so that more of it can become a part.
+fn lift_calls(plan: &mut Logical) {
+    *plan = match std::mem::replace(plan, Logical::one_row()) {
+        Logical::Scan(scan) => filter_above(scan),
+        Logical::Limit { input, limit, offset }
+            if !limit.iter().chain(&offset).any(Expr::calls_user_code) =>
+        {
+            match *input {
+                Logical::Project { input, exprs } => Logical::Project {
+                    input: Box::new(Logical::Limit { input, limit, offset }),
+                    exprs,
+                },
+                other => Logical::Limit { input: Box::new(other), limit, offset },
+            }
+        }
+        other => other,
+    };
+}
+
+/// Moves the conditions of `scan` that call user code into a filter above it.
+fn filter_above(mut scan: Scan) -> Logical {
+    let mut conditions: Vec<Expr> =
+        scan.conditions.extract_if(.., |condition| condition.calls_user_code()).collect();
+    let column = |relation: &Relation, (at, column): (usize, &usize)| {
+        Expr::column(at, relation.column(*column).map_or(SqlType::Unknown, |found| found.1))
+    };
+    let exprs = scan.columns.iter().enumerate().map(|pair| column(&scan.relation, pair)).collect();
+    for condition in &mut conditions {
+        condition.rewrite(&mut |part| {
+            if let Expr::Column { index, .. } = part {
+                let known = scan.columns.iter().position(|column| column == index);
+                scan.columns.extend(known.is_none().then_some(*index));
+                *index = known.unwrap_or(scan.columns.len() - 1);
+            }
+        });
+    }
+    Logical::Project {
+        input: Box::new(Logical::Filter { input: Box::new(Logical::Scan(scan)), conditions }),
+        exprs,
+    }
+}
+
+/// Collects the CTEs that `plan` reads and does not define into `inputs`, and the correlated
+/// parameters that it sets into `bound`.
+fn collect_ctes(plan: &mut Logical, inputs: &mut Vec<usize>, bound: &mut Vec<usize>) {
+    plan.inputs_mut().into_iter().for_each(|input| collect_ctes(input, inputs, bound));
+    let arguments = match plan {
+        Logical::CteScan(scan) => return inputs.push(scan.param),
+        Logical::RecursiveCte(recursion) => {
+            return inputs.retain(|param| *param != recursion.param);
+        }
+        Logical::Join(join) => &join.arguments,
+        Logical::Mark(mark) => &mark.arguments,
+        _ => return,
+    };
+    for argument in arguments {
+        if let Expr::Param { index, .. } = argument.param {
+            bound.push(index);
+        }
+    }
+}
+
+/// Numbers the parameters that `plan` takes from outside from 0, followed by the `bound` ones.
+/// Returns the former numbers and the types of those from outside.
+fn renumber_params(plan: &mut Logical, bound: &[usize]) -> (Vec<usize>, Vec<SqlType>) {
+    let (mut free, mut types) = (Vec::new(), Vec::new());
+    plan.rewrite_exprs(&mut |expr| {
+        expr.walk(&mut |part| match part {
+            Expr::Param { index, ty } if !bound.contains(index) && !free.contains(index) => {
+                free.push(*index);
+                types.push(*ty);
+            }
+            _ => {}
+        });
+    });
+    plan.rewrite_exprs(&mut |expr| {
+        expr.rewrite(&mut |part| {
+            if let Expr::Param { index, .. } = part {
+                *index =
+                    free.iter().chain(bound).position(|known| known == index).unwrap_or(*index);
+            }
+        });
+    });
+    (free, types)
+}
