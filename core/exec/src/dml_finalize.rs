@@ -38,6 +38,14 @@ impl<'p> DmlFinisher<'p> {
         DmlFinisher { enforcer, deferred_checks: Vec::new(), changes, writes, locks }
     }
 
+    /// Prepares to collect the locks and deferred checks of `enforcer`.
+    pub fn of_enforcer(enforcer: FkEnforcer<'p>) -> DmlFinisher<'p> {
+        DmlFinisher {
+            enforcer: Some(enforcer),
+            ..DmlFinisher::new(None, Vec::new(), ConstraintModes::default())
+        }
+    }
+
     /// Frees about `count` buffered row changes, so that an ended statement can be dropped
     /// gradually without stalling the event loop. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {

@@ -17,6 +17,8 @@
 //! If the rows are remote, each of these steps first announces its reads for all queued rows, so
 //! the number of round trips depends on the depth of a cascade and not on its width.
 
+mod written;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::{Poll, ready};
@@ -87,6 +89,16 @@ impl ConstraintModes {
         named.retain(|(known, _)| !names.contains(known));
         named.extend(names.into_iter().map(|name| (name, mode)));
         ConstraintModes { named, ..self }
+    }
+
+    /// Returns whether the constraint `name` of `table`, declared with `deferral`, waits for the
+    /// commit.
+    pub fn is_deferred(&self, table: &TableDef, name: &str, deferral: Deferral) -> bool {
+        match self.mode_for(table, name) {
+            ConstraintMode::Immediate => false,
+            ConstraintMode::AsDeclared => deferral == Deferral::InitiallyDeferred,
+            ConstraintMode::Deferred => deferral != Deferral::NotDeferrable,
+        }
     }
 
     fn mode_for(&self, table: &TableDef, name: &str) -> ConstraintMode {
@@ -201,6 +213,15 @@ pub struct FkEnforcer<'p> {
     no_action_checks: VecDeque<(usize, RowLocation)>,
     writes: Vec<RowWrite>,
     locks: ConstraintLocks,
+    /// The changes to check, if earlier statements have written them.
+    written: Option<WrittenChanges<'p>>,
+}
+
+/// The input and output of a [`Step::Enforce`](basalt_plan::hosted::Step::Enforce).
+struct WrittenChanges<'p> {
+    remaining: std::slice::Iter<'p, (usize, basalt_plan::hosted::RowChange)>,
+    action_of: Option<usize>,
+    reported: Vec<Row>,
 }
 
 impl FkEnforcer<'_> {
@@ -282,6 +303,7 @@ impl<'p> FkEnforcer<'p> {
             no_action_checks: VecDeque::new(),
             writes: Vec::new(),
             locks: ConstraintLocks::new(),
+            written: None,
         }
     }
 
@@ -294,6 +316,8 @@ impl<'p> FkEnforcer<'p> {
             }
             if let Some(search) = self.search.take() {
                 ready!(self.continue_search(search, context)?);
+            } else if let Some((table, change)) = self.next_written() {
+                self.check_written(*table, change, context)?;
             } else if let Some((table, location)) = self.next_unannounced(context) {
                 self.announce_stored(table, &location, context);
             } else if let Some((table, location)) = self.next_changed() {
@@ -331,12 +355,7 @@ impl<'p> FkEnforcer<'p> {
         error: SqlError,
     ) -> SqlResult<()> {
         let FkConstraint { name, child, deferral, .. } = &self.plan.keys[at];
-        let is_deferred = match self.modes.mode_for(&self.plan.tables[*child].table, name) {
-            ConstraintMode::Immediate => false,
-            ConstraintMode::AsDeclared => *deferral == Deferral::InitiallyDeferred,
-            ConstraintMode::Deferred => *deferral != Deferral::NotDeferrable,
-        };
-        if !is_deferred {
+        if !self.modes.is_deferred(&self.plan.tables[*child].table, name, *deferral) {
             return Err(error);
         }
         let (references, location) = (self.plan.clone(), location.clone());
@@ -501,7 +520,9 @@ impl<'p> FkEnforcer<'p> {
         for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.parent == table) {
             let values = key_values(row, &key.referenced);
             let new_values = new_values.map(|new_values| key_values(new_values, &key.referenced));
-            if new_values.as_ref() == Some(&values) {
+            if new_values.as_ref() == Some(&values)
+                || !self.needs_children(at, new_values.is_none())
+            {
                 continue;
             }
             let bytes = self.types[at].encode(Side::Parent, &values, &context.eval)?;
@@ -646,6 +667,7 @@ impl<'p> FkEnforcer<'p> {
     ) -> SqlResult<()> {
         let key = &self.plan.keys[at];
         let action = if removed.new_values.is_some() { &key.on_update } else { &key.on_delete };
+        let action = if self.only_checks(action) { &FkAction::NoAction } else { action };
         self.announce_stored(key.child, &location, context);
         let mut new = row.clone();
         match (action, &removed.new_values) {
@@ -658,6 +680,9 @@ impl<'p> FkEnforcer<'p> {
             (FkAction::Restrict, _) => {
                 self.note_child(key, &location, context);
                 return Err(self.still_referenced(key, &row));
+            }
+            (FkAction::Cascade, None) if self.written.is_some() => {
+                return self.report_action(key.child, &location, row, context);
             }
             (FkAction::Cascade, None) => {
                 self.changes[key.child].delete(location.clone(), &row, context)?;
@@ -690,6 +715,9 @@ impl<'p> FkEnforcer<'p> {
                     return Ok(());
                 }
             }
+        }
+        if self.written.is_some() {
+            return self.report_action(key.child, &location, [row, new].concat(), context);
         }
         let changes = &mut self.changes[key.child];
         let new_location = changes.update(location.clone(), &row, new, context)?;

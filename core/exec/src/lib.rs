@@ -30,6 +30,7 @@
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
 //! | [`spool`] | buffers for results of any size |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
+//! | [`hosted`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global unique indexes, and their maintenance |
 //! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
 //! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
@@ -66,6 +67,7 @@ mod foreign_key_values;
 pub mod global_index;
 mod hash_table;
 mod host;
+pub mod hosted;
 mod join;
 pub mod key_encoding;
 mod lazy_cte;
@@ -87,6 +89,7 @@ mod skip_locked;
 mod sort;
 mod spill_file;
 pub mod spool;
+mod step;
 pub mod storage_reader;
 mod subquery;
 pub mod table_rewrite;
@@ -279,6 +282,7 @@ enum MainExec<'p> {
     Dml(Box<DmlExec<'p>>),
     /// DML that the owners of the target rows execute.
     RemoteDml(Box<GatherExec<'p>>),
+    Step(Box<step::StepExec<'p>>),
 }
 
 /// An executing subquery or CTE.
@@ -545,6 +549,12 @@ impl<'p> Execution<'p> {
                 Plan::Session(SessionStmt::SetConstraints { .. }) => {
                     return Poll::Ready(Ok(CommandTag::SetConstraints));
                 }
+                Plan::Step(plan) => {
+                    let modes = self.constraint_modes.clone();
+                    work.insert(MainExec::Step(Box::new(step::StepExec::new(
+                        plan, prepared, modes,
+                    )?)))
+                }
                 _ if prepared.access.writes_at_owners => {
                     let gather = GatherExec::new(FragmentRef::Dml(prepared));
                     work.insert(MainExec::RemoteDml(Box::new(gather)))
@@ -575,6 +585,7 @@ impl<'p> Execution<'p> {
                 CommandTag::Select(*rows)
             }
             MainExec::Dml(change) => ready!(change.advance(&context, sink))?,
+            MainExec::Step(step) => CommandTag::Select(ready!(step.advance(&context, sink))?),
             MainExec::RemoteDml(gather) => {
                 while let Some(batch) = ready!(gather.next(&context))? {
                     batch.iter().try_for_each(|row| sink.row(row))?;
@@ -586,8 +597,10 @@ impl<'p> Execution<'p> {
                 }
             }
         };
-        if let Some(MainExec::Dml(change)) = self.work.take() {
-            self.changes.push(change.into_write_set());
+        match self.work.take() {
+            Some(MainExec::Dml(change)) => self.changes.push(change.into_write_set()),
+            Some(MainExec::Step(step)) => self.finisher = step.into_finisher(),
+            _ => {}
         }
         Poll::Ready(Ok(tag))
     }

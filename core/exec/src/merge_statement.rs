@@ -10,7 +10,7 @@ use crate::write_set::{RowLocation, WriteSet};
 
 /// The action that a MERGE takes for one row.
 pub struct MergeStep<'p> {
-    action: &'p MergeAction,
+    pub action: &'p MergeAction,
     /// The row to insert, if it was evaluated in advance.
     inserted: Option<Row>,
 }

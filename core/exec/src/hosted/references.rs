@@ -1,0 +1,111 @@
+//! Foreign keys in a hosted statement.
+//!
+//! Referential actions are applied in rounds. Each round finds the children of the parents that the
+//! previous one has removed, one foreign key at a time, and changes them like any other rows, with
+//! their triggers. All keys are checked when nothing changes anymore.
+
+use std::sync::Arc;
+
+use basalt_base::SqlResult;
+use basalt_plan::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
+use basalt_plan::hosted::{RowChange, Step};
+use basalt_plan::{Plan, RowLock, TableAccess};
+use basalt_types::trigger::TriggerEvent;
+
+use super::runner::Runner;
+use super::triggers::StatementEvents;
+use crate::operator::Row;
+
+impl Runner<'_> {
+    /// Applies the referential actions for the changes in `events`, which are written, and checks
+    /// the foreign keys.
+    pub(super) fn enforce_foreign_keys(&self, events: &mut StatementEvents) -> SqlResult<()> {
+        let Some(plan) = &self.statement.prepared.foreign_keys else { return Ok(()) };
+        // The number of changes of each group that a round has covered.
+        let (mut covered, mut all): (Vec<usize>, Vec<(usize, RowChange)>) =
+            (Vec::new(), Vec::new());
+        loop {
+            let first = all.len();
+            covered.resize(events.groups.len(), 0);
+            for (group, covered) in events.groups.iter().zip(&mut covered) {
+                let table =
+                    plan.tables.iter().position(|related| related.table.id == group.table.table.id);
+                let changes = &group.changes[std::mem::replace(covered, group.changes.len())..];
+                all.extend(changes.iter().filter_map(|change| Some((table?, change.clone()))));
+            }
+            if all.len() == first {
+                break;
+            }
+            for at in 0..plan.keys.len() {
+                self.apply_actions(plan, at, &all[first..], events)?;
+            }
+        }
+        if all.is_empty() || basalt_runtime::canary!(TriggersSkipForeignKeys) {
+            return Ok(());
+        }
+        self.enforce(plan, all, None).map(drop)
+    }
+
+    /// Applies the actions of the foreign key at index `at` to the children of the parents in
+    /// `changes`.
+    fn apply_actions(
+        &self,
+        plan: &ForeignKeyPlan,
+        at: usize,
+        changes: &[(usize, RowChange)],
+        events: &mut StatementEvents,
+    ) -> SqlResult<()> {
+        let key = &plan.keys[at];
+        let (mut parents, mut kinds) = (Vec::new(), Vec::new());
+        for (table, change) in changes.iter().filter(|(table, _)| *table == key.parent) {
+            let Some(event) = action_event(key, change) else { continue };
+            parents.push((*table, change.clone()));
+            kinds.extend(Some(event).filter(|event| !kinds.contains(event)));
+        }
+        if parents.is_empty() {
+            return Ok(());
+        }
+        let FkTable { table, layout, checks } = &plan.tables[key.child];
+        let mut children = self.enforce(plan, parents, Some(at))?;
+        // As in PostgreSQL, the child's `BEFORE` triggers and checks run as its owner.
+        self.statement.host.as_owner(table.owner, &mut || {
+            let mut writer = self.writer(events, table, layout, checks)?;
+            kinds.iter().try_for_each(|event| writer.begin_with(*event, key.columns.clone()))?;
+            for mut old in children.drain(..) {
+                let new = Some(old.split_off(table.columns.len())).filter(|new| !new.is_empty());
+                writer.change(Some(&old), new)?;
+            }
+            writer.end();
+            Ok(())
+        })?;
+        self.statement.host.flush()
+    }
+
+    fn enforce(
+        &self,
+        plan: &ForeignKeyPlan,
+        changes: Vec<(usize, RowChange)>,
+        action_of: Option<usize>,
+    ) -> SqlResult<Vec<Row>> {
+        let locks_targets = action_of.map(|_| RowLock::NoKeyUpdate);
+        let mut access = TableAccess { locks_targets, ..TableAccess::default() };
+        plan.tables.iter().for_each(|related| access.add_with_indexes(&related.table, false));
+        let step = Plan::Step(Box::new(Step::Enforce { changes, action_of }));
+        self.fetch(&Arc::new(self.statement.prepared.internal(step, access)), &[])
+    }
+}
+
+/// Returns the kind of change that `key` makes to the children of a parent that has had `change`.
+fn action_event(key: &FkConstraint, change: &RowChange) -> Option<TriggerEvent> {
+    let old = change.old.as_ref()?;
+    let columns = || key.referenced.iter().map(|column| usize::from(*column));
+    let is_kept = change.new.as_ref().is_some_and(|new| columns().all(|at| old[at] == new[at]));
+    match (&change.new, &key.on_delete, &key.on_update) {
+        _ if is_kept || columns().any(|at| old[at].is_null()) => None,
+        (None, FkAction::Cascade, _) => Some(TriggerEvent::Delete),
+        (None, FkAction::Set(_), _) | (Some(_), _, FkAction::Cascade | FkAction::Set(_)) => {
+            Some(TriggerEvent::Update)
+        }
+        _ => None,
+    }
+}
