@@ -1,0 +1,95 @@
+//! The services that a program needs in addition to running statements.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_exec::{Host, Memory};
+use basalt_parser::Fetch;
+use basalt_plan::Prepared;
+use basalt_types::{Datum, TextContext};
+
+use crate::trace::Trace;
+
+/// The database as a PL/pgSQL routine sees it. A transaction is always in progress.
+pub trait RoutineHost: Host {
+    /// Returns the current role.
+    fn user(&self) -> UserId;
+
+    /// Evaluates a query that [is an expression](Prepared::is_expression).
+    fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum>;
+
+    /// Returns the settings for converting between values and text.
+    fn text_context(&self) -> TextContext<'_>;
+
+    /// Returns the value of a setting, or `None` if it does not exist.
+    fn setting(&self, name: &str) -> Option<String>;
+
+    /// Returns a new account for buffered rows.
+    fn memory(&self) -> Memory;
+
+    /// Queues a message for the client.
+    fn notice(&mut self, severity: &'static str, message: SqlError);
+
+    /// Returns the innermost running routine, which a routine replaces while it runs.
+    fn trace(&mut self) -> &mut Option<Rc<Trace>>;
+
+    /// Sets a savepoint for a block with exception handlers.
+    fn begin_subtransaction(&mut self) -> SqlResult<()>;
+
+    /// Releases the latest savepoint.
+    fn commit_subtransaction(&mut self);
+
+    /// Rolls back to the latest savepoint and releases it.
+    ///
+    /// # Errors
+    /// Fails after a conflict or an interrupt, which no handler may catch.
+    fn roll_back_subtransaction(&mut self) -> SqlResult<()>;
+
+    /// Commits or rolls back the transaction, and begins another.
+    ///
+    /// # Errors
+    /// `2D000` if the transaction belongs to a caller or has a savepoint.
+    fn restart_transaction(&mut self, commits: bool) -> SqlResult<()>;
+
+    /// Registers a cursor in the session, and returns its name.
+    ///
+    /// # Errors
+    /// `42P03` if the name is in use.
+    fn open_cursor(&mut self, cursor: OpenCursor) -> SqlResult<Arc<str>>;
+
+    /// Moves one of the session's cursors.
+    ///
+    /// # Errors
+    /// `34000` if it does not exist, or `55000` if it cannot move backward.
+    fn fetch_cursor(&mut self, name: &str, fetch: Fetch) -> SqlResult<Fetched>;
+
+    /// Closes one of the session's cursors.
+    ///
+    /// # Errors
+    /// `34000` if it does not exist.
+    fn close_cursor(&mut self, name: &str) -> SqlResult<()>;
+}
+
+/// A cursor whose query has run.
+pub struct OpenCursor {
+    /// The name, or `None` to generate one.
+    pub name: Option<Arc<str>>,
+    pub query: Arc<Prepared>,
+    pub rows: Vec<Vec<Datum>>,
+    /// The reservation for `rows`.
+    pub memory: Memory,
+    /// `SCROLL`, `NO SCROLL`, or `None` for neither.
+    pub scroll: Option<bool>,
+    /// Whether a loop reads the cursor, which must then outlast a `COMMIT` in that loop.
+    pub is_pinned: bool,
+}
+
+/// The result of moving a cursor.
+pub struct Fetched {
+    pub query: Arc<Prepared>,
+    /// The number of rows passed.
+    pub count: u64,
+    /// The first of them.
+    pub row: Option<Vec<Datum>>,
+}

@@ -1,0 +1,267 @@
+//! Casts, and assignments to variables, their fields and their elements.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::{CastContext, cast, step_budget};
+use basalt_types::composite::{CompositeField, CompositeType};
+use basalt_types::{Array, Datum, SqlType, text_format, typmod};
+
+use super::Interpreter;
+use crate::ast::{Selector, Slot, Subscript, Target, TypeSpec};
+use crate::value::{Type, Value};
+
+impl Interpreter<'_> {
+    /// Determines the type of a variable whose block is being entered, and sets it to NULL.
+    pub(super) fn reset_variable(&mut self, slot: Slot) -> SqlResult<()> {
+        self.types[slot] = match &self.program.variables[slot].ty {
+            TypeSpec::Known(ty) => (*ty).into(),
+            TypeSpec::SameAs(other, None) => self.types[*other].clone(),
+            TypeSpec::SameAs(other, Some(name)) => {
+                let found = self.values[*other].position_of(name);
+                let (row, at) = found.ok_or_else(|| self.missing_field(*other, name))?;
+                field_type(&row.def().fields[at])
+            }
+            TypeSpec::Query(sql) => {
+                let prepared = self.bind(sql, None)?.plan.prepared.clone();
+                let column = prepared.columns.iter().flatten().next();
+                let (ty, typmod) = column.map_or((SqlType::Text, -1), |of| (of.ty, of.typmod));
+                let is_domain = prepared.checks_domain();
+                Type { ty, typmod, domain: is_domain.then_some(prepared) }
+            }
+        };
+        self.values[slot] = Value::null(self.types[slot].ty);
+        Ok(())
+    }
+
+    /// Converts `value` with an assignment cast if there is one, and otherwise through its text.
+    pub(super) fn cast(&mut self, value: Value, to: &Type) -> SqlResult<Value> {
+        let datum = match (value, to.ty) {
+            (value, SqlType::Unknown) => return value.expanded(),
+            (value, ty) if value.is_null() && to.domain.is_none() => return Ok(Value::null(ty)),
+            (value, SqlType::Record) if value.ty().is_row() => return value.expanded(),
+            (value, SqlType::Composite(row)) if value.ty().is_row() => {
+                return self.cast_row(value, row);
+            }
+            (Value::Plain(from, datum), ty) if from == ty || datum.is_null() => datum,
+            (value, ty) => self.convert(&value, ty)?,
+        };
+        let datum =
+            if to.typmod < 0 { datum } else { typmod::apply(to.ty, to.typmod, datum, false)? };
+        match &to.domain {
+            Some(check) => Ok(Value::Plain(to.ty, self.evaluate_prepared(check, &[datum])?)),
+            None => Value::Plain(to.ty, datum).expanded(),
+        }
+    }
+
+    fn convert(&mut self, value: &Value, to: SqlType) -> SqlResult<Datum> {
+        let (from, datum) = (value.ty(), value.to_datum());
+        step_budget::check_size(&datum)?;
+        if to.is_oid_alias() {
+            // The name of the object is in the catalog.
+            let prepared =
+                self.host.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;
+            return self.evaluate_prepared(&prepared, &[datum]);
+        }
+        let context = self.host.text_context();
+        if cast::can_coerce(from, to, CastContext::Assignment) {
+            return cast::convert(datum, from, to, &context);
+        }
+        text_format::parse_in(
+            to,
+            -1,
+            &text_format::to_string_in(from, &datum, context.style),
+            &context,
+        )
+    }
+
+    /// Converts a row field by field. Surplus fields are dropped, and missing ones become NULL.
+    fn cast_row(&mut self, value: Value, to: CompositeType) -> SqlResult<Value> {
+        let (from, fields) = match value.expanded()? {
+            Value::Row(from, fields) if !from.is_identical(to) => (from, fields),
+            same => return Ok(same),
+        };
+        let mut given = from.def().fields.iter().zip(fields);
+        let mut converted = Vec::with_capacity(to.def().fields.len());
+        for field in &to.def().fields {
+            let value = given.next().map(|(of, datum)| Value::Plain(of.ty, datum));
+            let value = value.unwrap_or(Value::null(field.ty));
+            converted.push(self.cast(value, &field_type(field))?.to_datum());
+        }
+        Ok(Value::Row(to, converted))
+    }
+
+    /// Returns the text of `value` as the client would see it, or `None` for NULL.
+    pub(super) fn output(&self, value: &Value) -> SqlResult<Option<String>> {
+        let (datum, style) = (value.to_datum(), self.host.text_context().style);
+        step_budget::check_size(&datum)?;
+        Ok((!datum.is_null()).then(|| text_format::to_string_in(value.ty(), &datum, style)))
+    }
+
+    pub(super) fn assign_variable(&mut self, slot: Slot, value: Value) -> SqlResult<()> {
+        let (ty, variable) = (self.types[slot].clone(), &self.program.variables[slot]);
+        if ty.ty == SqlType::Record && !value.is_null() && !value.ty().is_row() {
+            let message = "input of anonymous composite types is not implemented";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        let value = self.cast(value, &ty)?;
+        if value.is_null() && variable.is_not_null {
+            let name = &variable.name;
+            let message =
+                format!("null value cannot be assigned to variable \"{name}\" declared NOT NULL");
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        }
+        self.values[slot] = value;
+        Ok(())
+    }
+
+    pub(super) fn assign(&mut self, target: &Target, value: Value) -> SqlResult<()> {
+        let Target { slot, path } = target;
+        let current = &self.values[*slot];
+        if let Some(Selector::Field(name)) = path.first() {
+            let (row, at) =
+                current.position_of(name).ok_or_else(|| self.missing_field(*slot, name))?;
+            // The common case of `NEW.column := …` does not copy the row.
+            if let (Value::Row(..), [_]) = (current, path.as_slice()) {
+                let datum = self.cast(value, &field_type(&row.def().fields[at]))?.to_datum();
+                if let Value::Row(_, fields) = &mut self.values[*slot] {
+                    fields[at] = datum;
+                }
+                return Ok(());
+            }
+        }
+        let value =
+            if path.is_empty() { value } else { self.replace_part(current.clone(), path, value)? };
+        self.assign_variable(*slot, value)
+    }
+
+    /// Assigns the columns of a row to `targets`, or the whole row if that is one row variable. A
+    /// missing row counts as a row of NULLs.
+    pub(super) fn assign_row(
+        &mut self,
+        targets: &[Target],
+        ty: CompositeType,
+        row: Option<Vec<Datum>>,
+    ) -> SqlResult<()> {
+        if let [Target { slot, path }] = targets
+            && path.is_empty()
+            && self.types[*slot].ty.is_row()
+        {
+            return self.assign_variable(
+                *slot,
+                row.map_or_else(|| Value::nulls(ty), |row| Value::Row(ty, row)),
+            );
+        }
+        let mut columns = ty.def().fields.iter().zip(row.into_iter().flatten());
+        for target in targets {
+            let column = columns.next().map(|(field, datum)| Value::Plain(field.ty, datum));
+            self.assign(target, column.unwrap_or(Value::null(SqlType::Text)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns `whole` with the part at `path` replaced by `value`.
+    fn replace_part(&mut self, whole: Value, path: &[Selector], value: Value) -> SqlResult<Value> {
+        let name = match path {
+            [] => return Ok(value),
+            [Selector::Field(name), ..] => name,
+            [Selector::Subscripts(subscripts)] => {
+                return self.replace_elements(&whole, subscripts, value);
+            }
+            [Selector::Subscripts(_), ..] => return Err(SqlError::unsupported("an array of rows")),
+        };
+        let whole = whole.expanded()?;
+        let (Some((row, at)), Some(part)) = (whole.position_of(name), whole.field(name)) else {
+            let ty = whole.ty().info().sql_name;
+            let message = format!(
+                "cannot assign to field \"{name}\" because there is no such column in data type {ty}"
+            );
+            return Err(SqlError::new(SqlState::UndefinedColumn, message));
+        };
+        let part = self.replace_part(part, &path[1..], value)?;
+        let mut fields = match whole {
+            Value::Row(_, fields) => fields,
+            Value::Plain(..) => vec![Datum::Null; row.def().fields.len()],
+        };
+        fields[at] = self.cast(part, &field_type(&row.def().fields[at]))?.to_datum();
+        Ok(Value::Row(row, fields))
+    }
+
+    fn replace_elements(
+        &mut self,
+        whole: &Value,
+        subscripts: &[Subscript],
+        value: Value,
+    ) -> SqlResult<Value> {
+        let ty = whole.ty();
+        if ty == SqlType::Jsonb {
+            return self.replace_json_member(whole.to_datum(), subscripts, value);
+        }
+        let Some(element) = ty.element() else {
+            let ty = ty.info().sql_name;
+            let message =
+                format!("cannot subscript type {ty} because it does not support subscripting");
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+        };
+        let (is_slice, mut bounds) = (subscripts.iter().any(|of| of.is_slice), Vec::new());
+        for subscript in subscripts {
+            let mut bound = |sql: &Option<_>| {
+                let value = sql.as_ref().map(|sql| self.integer(sql)).transpose()?;
+                let message = "array subscript in assignment must not be null";
+                let missing = || SqlError::new(SqlState::NullValueNotAllowed, message);
+                value.map(|value| value.ok_or_else(missing)).transpose()
+            };
+            let lower = if subscript.is_slice { bound(&subscript.lower)? } else { Some(1) };
+            bounds.push((lower, bound(&subscript.upper)?));
+        }
+        let array = match whole {
+            Value::Plain(_, Datum::Array(array)) => array.clone(),
+            _ => Array::from(Vec::new()),
+        };
+        let changed =
+            match self.cast(value, &if is_slice { ty } else { element }.into())?.to_datum() {
+                Datum::Array(values) => array.with_slice(&bounds, &values)?,
+                _ if is_slice => return Ok(whole.clone()),
+                datum => {
+                    let indexes: Vec<i32> = bounds.iter().filter_map(|(_, index)| *index).collect();
+                    array.with_element(&indexes, datum)?
+                }
+            };
+        let changed = Datum::Array(changed);
+        step_budget::check_size(&changed)?;
+        Ok(Value::Plain(ty, changed))
+    }
+
+    /// Returns the `jsonb` value `whole` with the member at `subscripts` replaced by `value`.
+    /// Missing containers on the way are created.
+    fn replace_json_member(
+        &mut self,
+        whole: Datum,
+        subscripts: &[Subscript],
+        value: Value,
+    ) -> SqlResult<Value> {
+        let [first, rest @ ..] = subscripts else {
+            return self.cast(value, &SqlType::Jsonb.into());
+        };
+        let Some(key) = first.upper.as_ref().filter(|_| !first.is_slice) else {
+            let message = "jsonb subscript does not support slices";
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+        };
+        let key = self.evaluate(key)?;
+        let empty = if key.ty().info().category == 'N' { "[]" } else { "{}" };
+        let whole = if whole.is_null() { Datum::text(empty) } else { whole };
+        let Some(key) = self.output(&key)?.map(Datum::text) else {
+            let message = "jsonb subscript in assignment must not be null";
+            return Err(SqlError::new(SqlState::NullValueNotAllowed, message));
+        };
+        let types = [SqlType::Jsonb, SqlType::Text, SqlType::Jsonb];
+        let get = self.host.prepare("SELECT $1 #> ARRAY[$2]", &types[..2])?;
+        let member = self.evaluate_prepared(&get, &[whole.clone(), key.clone()])?;
+        let member = self.replace_json_member(member, rest, value)?.to_datum();
+        let set = "SELECT pg_catalog.jsonb_set($1, ARRAY[$2], coalesce($3, 'null'))";
+        let set = self.host.prepare(set, &types)?;
+        Ok(Value::Plain(SqlType::Jsonb, self.evaluate_prepared(&set, &[whole, key, member])?))
+    }
+}
+
+fn field_type(field: &CompositeField) -> Type {
+    Type { ty: field.ty, typmod: field.typmod, domain: None }
+}

@@ -1,0 +1,251 @@
+//! The interpreter, which walks a program's statements with one value per variable.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `plans` | planning embedded SQL, and evaluating expressions |
+//! | `assign` | casts, and assignments to variables and their parts |
+//! | `control` | blocks, exception handlers, branches and loops |
+//! | `sql` | SQL statements, `EXECUTE`, `CALL` and cursors |
+//! | `results` | `RETURN` in all its forms |
+//! | `errors` | `RAISE`, `ASSERT` and `GET DIAGNOSTICS` |
+
+mod assign;
+mod control;
+mod errors;
+mod plans;
+mod results;
+mod sql;
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::Memory;
+use basalt_exec::hosted::{TransitionTable, TriggerCall};
+use basalt_types::composite::CompositeType;
+use basalt_types::{Datum, SqlType};
+
+use crate::ast::{LabelId, Program, Slot, TypeSpec};
+use crate::host::RoutineHost;
+use crate::trace::{Location, Trace};
+use crate::value::{Type, Value};
+
+/// The inputs of a call of a function or procedure.
+pub struct FunctionCall<'a> {
+    /// The values of the input parameters.
+    pub arguments: &'a [Datum],
+    /// The types of `arguments`, which are never polymorphic.
+    pub types: &'a [SqlType],
+    /// The type of the result, or of each row of a set. It is a composite type if there are several
+    /// output parameters.
+    pub result: SqlType,
+}
+
+/// The result of a function.
+pub enum Returned {
+    Value(Datum),
+    /// The rows of a set-returning function, and the reservation for them.
+    Set(Vec<Datum>, Memory),
+}
+
+/// The way in which a statement has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flow {
+    Next,
+    Exit(LabelId),
+    Continue(LabelId),
+    Return,
+}
+
+/// The state of one call.
+struct Interpreter<'a> {
+    program: &'a Program,
+    host: &'a mut dyn RoutineHost,
+    trace: Rc<Trace>,
+    /// The declared type of each variable, as of the last entry into its block.
+    types: Vec<Type>,
+    /// The value of each variable. Rows are expanded.
+    values: Vec<Value>,
+    result_type: SqlType,
+    /// The value of `RETURN`.
+    returned: Option<Value>,
+    /// The rows of `RETURN NEXT` and `RETURN QUERY`.
+    set: Option<(Vec<Datum>, Memory)>,
+    row_count: u64,
+    /// The error whose handler is running.
+    handled: Option<SqlError>,
+    transition_tables: &'a [TransitionTable],
+    row_type: Option<CompositeType>,
+}
+
+impl Program {
+    /// Runs a function.
+    ///
+    /// # Errors
+    /// Any error that the function does not handle, with the call stack as its context.
+    pub fn call_function(
+        &self,
+        host: &mut dyn RoutineHost,
+        call: &FunctionCall<'_>,
+    ) -> SqlResult<Returned> {
+        Interpreter::run(self, host, call.result, |interpreter| {
+            interpreter.set_parameters(call)?;
+            interpreter.run_body()?;
+            interpreter.function_result()
+        })
+    }
+
+    /// Runs a procedure or `DO` block, and returns the values of its output parameters.
+    ///
+    /// # Errors
+    /// As [`Program::call_function`].
+    pub fn call_procedure(
+        &self,
+        host: &mut dyn RoutineHost,
+        call: &FunctionCall<'_>,
+    ) -> SqlResult<Vec<Datum>> {
+        Interpreter::run(self, host, SqlType::Void, |interpreter| {
+            interpreter.set_parameters(call)?;
+            interpreter.run_body()?;
+            Ok(self.outputs.iter().map(|slot| interpreter.values[*slot].to_datum()).collect())
+        })
+    }
+
+    /// Runs a trigger function. Returns the visible columns of the row that it returned, or `None`
+    /// for NULL.
+    ///
+    /// # Errors
+    /// As [`Program::call_function`].
+    pub fn call_trigger(
+        &self,
+        host: &mut dyn RoutineHost,
+        call: &TriggerCall<'_>,
+    ) -> SqlResult<Option<Vec<Datum>>> {
+        let Some(first) = self.trigger else {
+            return Err(SqlError::internal("the function of a trigger does not return trigger"));
+        };
+        Interpreter::run(self, host, SqlType::Trigger, |interpreter| {
+            interpreter.set_trigger_variables(first, call);
+            interpreter.run_body()?;
+            interpreter.trigger_result(call.row_type)
+        })
+    }
+}
+
+impl<'a> Interpreter<'a> {
+    /// Calls `body` with the state for a new call of `program`, which is on the call stack
+    /// meanwhile.
+    fn run<T>(
+        program: &'a Program,
+        host: &'a mut dyn RoutineHost,
+        result_type: SqlType,
+        body: impl FnOnce(&mut Interpreter<'a>) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let trace = Rc::new(Trace {
+            routine: program.name.clone(),
+            location: Cell::new(Location::During(
+                0,
+                "while storing call arguments into local variables",
+            )),
+            sql: Default::default(),
+            caller: host.trace().take(),
+        });
+        *host.trace() = Some(trace.clone());
+        let known = program.variables.iter().map(|variable| match variable.ty {
+            TypeSpec::Known(ty) => ty,
+            _ => SqlType::Unknown,
+        });
+        let mut interpreter = Interpreter {
+            program,
+            host,
+            trace,
+            types: known.clone().map(Type::from).collect(),
+            values: known.map(Value::null).collect(),
+            result_type,
+            returned: None,
+            set: None,
+            row_count: 0,
+            handled: None,
+            transition_tables: &[],
+            row_type: None,
+        };
+        interpreter.set_found(false);
+        let result = body(&mut interpreter).map_err(|error| interpreter.trace.locate(error));
+        interpreter.host.trace().clone_from(&interpreter.trace.caller);
+        result
+    }
+
+    fn set_parameters(&mut self, call: &FunctionCall<'_>) -> SqlResult<()> {
+        let program = self.program;
+        let output_types: Vec<SqlType> = match (program.outputs.len(), call.result) {
+            (2.., SqlType::Composite(row)) => {
+                row.def().fields.iter().map(|field| field.ty).collect()
+            }
+            (_, SqlType::Void) => Vec::new(),
+            (_, ty) => vec![ty],
+        };
+        let outputs = program.outputs.iter().zip(output_types);
+        for (slot, ty) in outputs.chain(program.result.iter().zip([call.result])) {
+            (self.types[*slot], self.values[*slot]) = (ty.into(), Value::null(ty));
+        }
+        for ((slot, ty), argument) in program.inputs.iter().zip(call.types).zip(call.arguments) {
+            if self.types[*slot].ty != SqlType::Record {
+                self.types[*slot] = (*ty).into();
+            }
+            self.values[*slot] = Value::Plain(*ty, argument.clone()).expanded()?;
+        }
+        Ok(())
+    }
+
+    fn set_trigger_variables(&mut self, first: Slot, call: &'a TriggerCall<'a>) {
+        let TriggerCall { table, trigger, event, row_type, .. } = *call;
+        for (slot, row) in (first..).zip([&call.new, &call.old]) {
+            self.values[slot] = match row {
+                Some(fields) => Value::Row(row_type, fields.clone()),
+                None => Value::null(SqlType::Composite(row_type)),
+            };
+        }
+        let arguments = trigger.arguments.iter().map(|argument| Datum::text(argument.as_str()));
+        let table_name = Datum::text(table.name.as_str());
+        let scalars = [
+            Datum::text(trigger.name.as_str()),
+            Datum::text(trigger.timing.keywords()),
+            Datum::text(if trigger.is_per_row { "ROW" } else { "STATEMENT" }),
+            Datum::text(event.keyword()),
+            Datum::Oid(table.id.0),
+            table_name.clone(),
+            table_name,
+            Datum::text(table.schema.as_str()),
+            Datum::Int4(trigger.arguments.len() as i32),
+            if trigger.arguments.is_empty() {
+                Datum::Null
+            } else {
+                Datum::Array(arguments.collect())
+            },
+        ];
+        for (slot, datum) in (first + 2..).zip(scalars) {
+            self.values[slot] = Value::Plain(self.types[slot].ty, datum);
+        }
+        (self.transition_tables, self.row_type) = (call.transition_tables, Some(row_type));
+    }
+
+    fn run_body(&mut self) -> SqlResult<()> {
+        let program = self.program;
+        let has_returned = self.block(&program.body)? == Flow::Return;
+        let is_optional = program.options.returns_set
+            || program.options.is_sql
+            || !program.outputs.is_empty()
+            || self.result_type == SqlType::Void;
+        if has_returned || is_optional {
+            return Ok(());
+        }
+        self.trace.location.set(Location::During(0, ""));
+        let kind = if program.trigger.is_some() { "trigger procedure" } else { "function" };
+        let message = format!("control reached end of {kind} without RETURN");
+        Err(SqlError::new(SqlState::FunctionExecutedNoReturnStatement, message))
+    }
+
+    fn set_found(&mut self, found: bool) {
+        self.values[self.program.found] = Value::Plain(SqlType::Bool, Datum::Bool(found));
+    }
+}

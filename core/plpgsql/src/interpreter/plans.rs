@@ -1,0 +1,350 @@
+//! Planning of embedded SQL, and evaluation of expressions.
+//!
+//! Each statement keeps its last plan. The plan is replaced when the catalog, the role or the
+//! search path changes, or when a record that it refers to has other fields.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_exec::RowSink;
+use basalt_parser::Variables;
+use basalt_plan::{Plan, Prepared};
+use basalt_types::composite::CompositeType;
+use basalt_types::{Datum, SqlType};
+
+use super::Interpreter;
+use crate::ast::{CachedPlan, Reference, Sql};
+use crate::value::Value;
+
+/// The number of uses after which a plan is requested again, because its tables may have grown.
+const USES_MAX: u32 = 256;
+
+/// A statement that is ready to run.
+pub struct Bound {
+    pub plan: Rc<CachedPlan>,
+    pub params: Vec<Datum>,
+}
+
+/// A sink that keeps the first row and counts all.
+#[derive(Default)]
+pub struct FirstRow {
+    pub row: Option<Vec<Datum>>,
+    pub count: u64,
+}
+
+impl RowSink for FirstRow {
+    fn row(&mut self, values: &[Datum]) -> SqlResult<()> {
+        self.row.get_or_insert_with(|| values.to_vec());
+        self.count += 1;
+        Ok(())
+    }
+
+    fn restart(&mut self) {
+        *self = FirstRow::default();
+    }
+}
+
+impl Interpreter<'_> {
+    /// Returns the value of `reference`, or `None` if its variable has no such field.
+    fn referenced(&self, reference: &Reference) -> Option<(SqlType, Datum)> {
+        let value = &self.values[reference.slot];
+        match &reference.field {
+            None => Some((value.ty(), value.to_datum())),
+            Some(name) => value.field(name).map(|field| (field.ty(), field.to_datum())),
+        }
+    }
+
+    /// Returns the error for using the field `name` of the variable in `slot`, which has none.
+    pub(super) fn missing_field(&self, slot: usize, name: &str) -> SqlError {
+        let record = &self.program.variables[slot].name;
+        if self.values[slot].ty() == SqlType::Record {
+            let message = format!("record \"{record}\" is not assigned yet");
+            return SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_detail("The tuple structure of a not-yet-assigned record is indeterminate.");
+        }
+        SqlError::new(
+            SqlState::UndefinedColumn,
+            format!("record \"{record}\" has no field \"{name}\""),
+        )
+    }
+
+    /// Plans `sql` unless its plan is current, and collects its parameters. With `rows_needed`, the
+    /// statement may stop after that many rows.
+    pub(super) fn bind(&mut self, sql: &Sql, rows_needed: Option<u64>) -> SqlResult<Bound> {
+        let cached = sql.plan.borrow().clone();
+        let (mut params, mut is_same) = (Vec::with_capacity(sql.references.len()), true);
+        for (at, reference) in sql.references.iter().enumerate() {
+            let (ty, datum) = self.referenced(reference).unzip();
+            is_same &= cached.as_ref().is_some_and(|plan| is_identical(plan.types[at], ty));
+            params.extend(datum);
+        }
+        // A generated query has no source, and may use `$1` for its own purposes.
+        let text = if sql.source.is_empty() { "" } else { &sql.text };
+        let tables = self.add_transition_tables(text, &mut params);
+        let is_current = |plan: &Rc<CachedPlan>| {
+            is_same
+                && plan.uses.replace(plan.uses.get() + 1) < USES_MAX
+                && plan.tables == tables
+                && plan.user == self.host.user()
+                && self.host.is_current(&plan.prepared)
+        };
+        let plan = match cached.filter(is_current) {
+            Some(plan) => plan,
+            None => {
+                let plan = Rc::new(self.plan(sql, tables, rows_needed)?);
+                sql.plan.replace(Some(plan.clone()));
+                plan
+            }
+        };
+        params.truncate(plan.prepared.params.len());
+        Ok(Bound { plan, params })
+    }
+
+    /// Returns the transition tables that `text` may mention, and appends their parameters.
+    fn add_transition_tables(
+        &self,
+        text: &str,
+        params: &mut Vec<Datum>,
+    ) -> Vec<(String, CompositeType)> {
+        let Some(row_type) = self.row_type.filter(|_| !self.transition_tables.is_empty()) else {
+            return Vec::new();
+        };
+        let (text, mut tables) = (text.to_lowercase(), Vec::new());
+        for table in self.transition_tables {
+            if text.contains(&table.name.to_lowercase()) {
+                params.extend([Datum::Null, table.rows.clone()]);
+                tables.push((table.name.clone(), row_type));
+            }
+        }
+        tables
+    }
+
+    fn plan(
+        &mut self,
+        sql: &Sql,
+        tables: Vec<(String, CompositeType)>,
+        rows_needed: Option<u64>,
+    ) -> SqlResult<CachedPlan> {
+        let type_of = |reference| self.referenced(reference).map(|(ty, _)| ty);
+        let types: Vec<Option<SqlType>> = sql.references.iter().map(type_of).collect();
+        let resolved = sql.references.iter().zip(&types);
+        let named = resolved.filter_map(|(reference, ty)| Some((reference.name.clone(), (*ty)?)));
+        let named: Vec<(String, SqlType)> = named.collect();
+        let planned = self.prepare_with(&sql.text, &named, &tables);
+        let mut prepared = planned.map_err(|error| self.explain_missing_field(sql, error))?;
+        // A lookup by key is faster without a limit.
+        if let (Some(at), Some(count), Plan::Query(_)) = (sql.limit_at, rows_needed, &prepared.plan)
+            && prepared.sole_expression().is_none()
+        {
+            let (before, after) = sql.text.split_at(at);
+            let limited = format!("{before} LIMIT {count} {after}");
+            prepared = self.prepare_with(&limited, &named, &tables).unwrap_or(prepared);
+        }
+        Ok(self.cached(prepared, types, tables))
+    }
+
+    fn cached(
+        &self,
+        prepared: Arc<Prepared>,
+        types: Vec<Option<SqlType>>,
+        tables: Vec<(String, CompositeType)>,
+    ) -> CachedPlan {
+        let (user, is_expression) = (self.host.user(), prepared.is_expression());
+        let (row_type, uses) = (Cell::new(None), Cell::new(0));
+        CachedPlan { prepared, user, types, tables, is_expression, row_type, uses }
+    }
+
+    /// Plans `text` with one parameter for each of the variables `named`, followed by two for each
+    /// of the transition `tables`.
+    fn prepare_with(
+        &mut self,
+        text: &str,
+        named: &[(String, SqlType)],
+        tables: &[(String, CompositeType)],
+    ) -> SqlResult<Arc<Prepared>> {
+        let (mut names, mut types): (Vec<String>, Vec<SqlType>) = named.iter().cloned().unzip();
+        for (name, row_type) in tables {
+            names.extend(Variables::table_parameters(name));
+            types.extend([SqlType::Composite(*row_type), SqlType::TextArray]);
+        }
+        let variables =
+            Variables { scope: "$".into(), names, conflict: self.program.options.conflict };
+        match self.host.prepare(&variables.declare_in(text), &types) {
+            // A statement without a query may mention a name that happens to be a variable's.
+            Err(error) if error == Variables::not_allowed() => self.host.prepare(text, &[]),
+            planned => planned,
+        }
+    }
+
+    /// Plans a statement of `EXECUTE`, whose parameters are numbered.
+    pub(super) fn bind_dynamic(&mut self, text: &str, using: &[Value]) -> SqlResult<Bound> {
+        let mut params: Vec<Datum> = using.iter().map(Value::to_datum).collect();
+        let tables = self.add_transition_tables(text, &mut params);
+        let prepared = if tables.is_empty() {
+            self.host.prepare(text, &using.iter().map(Value::ty).collect::<Vec<_>>())?
+        } else {
+            let named = (1..).zip(using).map(|(number, value)| (format!("${number}"), value.ty()));
+            self.prepare_with(text, &named.collect::<Vec<_>>(), &tables)?
+        };
+        if prepared.params.len() > params.len() {
+            let message = format!("there is no parameter ${}", prepared.params.len());
+            return Err(SqlError::new(SqlState::UndefinedParameter, message));
+        }
+        params.truncate(prepared.params.len());
+        Ok(Bound { plan: Rc::new(self.cached(prepared, Vec::new(), tables)), params })
+    }
+
+    /// Replaces the binder's `error` about a name in `sql` if that name was meant to be a variable.
+    fn explain_missing_field(&self, sql: &Sql, error: SqlError) -> SqlError {
+        if let Some(number) =
+            error.message.strip_prefix("column \"$").and_then(|rest| rest.split_once('"'))
+        {
+            let message = format!("there is no parameter ${}", number.0);
+            return SqlError::new(SqlState::UndefinedParameter, message);
+        }
+        for reference in sql.references.iter().filter(|known| self.referenced(known).is_none()) {
+            let (Some((record, field)), true) =
+                (reference.name.rsplit_once('.'), self.values[reference.slot].ty().is_row())
+            else {
+                continue;
+            };
+            let record = record.rsplit('.').next().unwrap_or(record);
+            let is_meant = match error.state {
+                SqlState::UndefinedTable => error.message.ends_with(&format!("table \"{record}\"")),
+                SqlState::UndefinedColumn => {
+                    error.message.contains(&format!("\"{field}\" not found"))
+                }
+                _ => false,
+            };
+            if is_meant {
+                return self.missing_field(reference.slot, field);
+            }
+        }
+        error
+    }
+
+    /// Runs `body`, during which error reports quote `source`.
+    pub(super) fn quoting<T>(
+        &mut self,
+        kind: &'static str,
+        source: &Rc<str>,
+        body: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        self.trace.sql.replace(Some((kind, source.clone())));
+        let result = body(self).map_err(|error| {
+            // As in PostgreSQL, an error with a position does not repeat the statement.
+            if error.fields.position.is_some() { error } else { self.trace.locate(error) }
+        });
+        self.trace.sql.replace(None);
+        result
+    }
+
+    /// Evaluates an expression.
+    pub(super) fn evaluate(&mut self, sql: &Sql) -> SqlResult<Value> {
+        if let (true, [Reference { slot, field, .. }]) = (sql.is_reference, &sql.references[..]) {
+            let variable = &self.values[*slot];
+            let value =
+                field.as_ref().map_or_else(|| Some(variable.clone()), |name| variable.field(name));
+            if let Some(value) = value {
+                return Ok(value);
+            }
+        }
+        let bound = self.quoting(sql.kind, &sql.source, |this| this.bind(sql, None))?;
+        let Bound { plan, params } = &bound;
+        let columns = plan.prepared.columns.as_deref().unwrap_or_default();
+        let subject = if sql.kind == "SQL expression" { "query" } else { "assignment source" };
+        let [column] = columns else {
+            let message = format!("{subject} returned {} columns", columns.len());
+            return Err(SqlError::new(SqlState::SyntaxError, message));
+        };
+        if plan.is_expression {
+            return Ok(Value::Plain(column.ty, self.host.evaluate(&plan.prepared, params)?));
+        }
+        let mut first = FirstRow::default();
+        self.quoting(sql.kind, &sql.source, |this| this.execute(&bound, &mut first))?;
+        if first.count > 1 {
+            let message = "query returned more than one row";
+            return Err(SqlError::new(SqlState::CardinalityViolation, message));
+        }
+        Ok(Value::Plain(column.ty, first.row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null)))
+    }
+
+    /// Evaluates an expression and casts it to `ty`.
+    pub(super) fn evaluate_as(&mut self, sql: &Sql, ty: SqlType) -> SqlResult<Datum> {
+        let value = self.evaluate(sql)?;
+        Ok(self.cast(value, &ty.into())?.to_datum())
+    }
+
+    pub(super) fn holds(&mut self, condition: &Sql) -> SqlResult<bool> {
+        Ok(self.evaluate_as(condition, SqlType::Bool)? == Datum::Bool(true))
+    }
+
+    /// Evaluates an expression as an `integer`. Returns `None` for NULL.
+    pub(super) fn integer(&mut self, sql: &Sql) -> SqlResult<Option<i32>> {
+        Ok(if let Datum::Int4(value) = self.evaluate_as(sql, SqlType::Int4)? {
+            Some(value)
+        } else {
+            None
+        })
+    }
+
+    /// Runs a query with one row and column that the interpreter has generated.
+    pub(super) fn evaluate_prepared(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+    ) -> SqlResult<Datum> {
+        if prepared.is_expression() {
+            return self.host.evaluate(prepared, params);
+        }
+        let mut first = FirstRow::default();
+        self.host.execute(prepared, params, &mut first)?;
+        Ok(first.row.and_then(|mut row| row.pop()).unwrap_or(Datum::Null))
+    }
+
+    /// Runs a statement, and returns the number of rows that it returned or changed.
+    pub(super) fn execute(&mut self, bound: &Bound, rows: &mut dyn RowSink) -> SqlResult<u64> {
+        let Bound { plan, params } = bound;
+        if plan.is_expression {
+            return rows.row(&[self.host.evaluate(&plan.prepared, params)?]).map(|()| 1);
+        }
+        if self.program.options.is_read_only
+            && let Some(command) = volatile_command(&plan.prepared)
+        {
+            let message = format!("{command} is not allowed in a non-volatile function");
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
+        self.host.execute(&plan.prepared, params, rows)
+    }
+}
+
+/// Returns whether two types are equal, including the fields of composite types.
+fn is_identical(a: Option<SqlType>, b: Option<SqlType>) -> bool {
+    match (a, b) {
+        (Some(SqlType::Composite(a)), Some(SqlType::Composite(b))) => a.is_identical(b),
+        _ => a == b,
+    }
+}
+
+/// Returns the name of a statement that only a volatile routine may run.
+pub fn volatile_command(prepared: &Prepared) -> Option<String> {
+    let access = &prepared.access;
+    Some(match &prepared.plan {
+        Plan::Query(_) | Plan::Point(_) | Plan::Explain(_) if access.locks_any_rows() => {
+            format!("SELECT {}", access.row_lock_mode()?.clause())
+        }
+        Plan::Query(_) | Plan::Point(_) | Plan::Explain(_) if access.writes.is_empty() => {
+            return None;
+        }
+        Plan::Query(_) => "SELECT".to_owned(),
+        Plan::Insert(_) => "INSERT".to_owned(),
+        Plan::Update(_) => "UPDATE".to_owned(),
+        Plan::Delete(_) => "DELETE".to_owned(),
+        Plan::Merge(_) => "MERGE".to_owned(),
+        Plan::Call(_) => "CALL".to_owned(),
+        Plan::Ddl(ddl, _) => ddl.tag.to_owned(),
+        _ => prepared.text.split_whitespace().next()?.to_uppercase(),
+    })
+}

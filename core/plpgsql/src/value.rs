@@ -1,0 +1,93 @@
+//! The values and types of variables.
+
+use std::sync::Arc;
+
+use basalt_base::SqlResult;
+use basalt_plan::Prepared;
+use basalt_types::composite::CompositeType;
+use basalt_types::{Datum, SqlType};
+
+/// The declared type of a variable, field or result.
+#[derive(Clone, Debug)]
+pub struct Type {
+    /// `Record` accepts a row of any type, and `Unknown` accepts any value.
+    pub ty: SqlType,
+    pub typmod: i32,
+    /// The cast that checks the constraints, if the type is a domain.
+    pub domain: Option<Arc<Prepared>>,
+}
+
+impl From<SqlType> for Type {
+    fn from(ty: SqlType) -> Type {
+        Type { ty, typmod: -1, domain: None }
+    }
+}
+
+/// A value with its type.
+#[derive(Clone, Debug)]
+pub enum Value {
+    /// A scalar, an array, a NULL of any type, or a row in its text form.
+    Plain(SqlType, Datum),
+    /// A row whose fields can be accessed without parsing.
+    Row(CompositeType, Vec<Datum>),
+}
+
+impl Value {
+    pub fn text(text: impl Into<Arc<str>>) -> Value {
+        Value::Plain(SqlType::Text, Datum::text(text))
+    }
+
+    pub fn null(ty: SqlType) -> Value {
+        Value::Plain(ty, Datum::Null)
+    }
+
+    /// Returns a row of NULLs, as opposed to a NULL row.
+    pub fn nulls(ty: CompositeType) -> Value {
+        Value::Row(ty, vec![Datum::Null; ty.def().fields.len()])
+    }
+
+    pub fn ty(&self) -> SqlType {
+        match self {
+            Value::Plain(ty, _) => *ty,
+            Value::Row(ty, _) => SqlType::Composite(*ty),
+        }
+    }
+
+    pub fn is_null(&self) -> bool {
+        matches!(self, Value::Plain(_, Datum::Null))
+    }
+
+    /// Returns the value as statements take it.
+    pub fn to_datum(&self) -> Datum {
+        match self {
+            Value::Plain(_, datum) => datum.clone(),
+            Value::Row(ty, fields) => ty.encode(fields),
+        }
+    }
+
+    /// Returns the value with its fields split, if it is a row that is not NULL. The fields of a
+    /// `record` whose type is unknown become text.
+    pub fn expanded(self) -> SqlResult<Value> {
+        let (ty, text) = match &self {
+            Value::Plain(SqlType::Composite(ty), Datum::Text(text)) => (*ty, text),
+            Value::Plain(SqlType::Record, Datum::Text(text)) => {
+                (CompositeType::untyped(text)?, text)
+            }
+            _ => return Ok(self),
+        };
+        Ok(Value::Row(ty, ty.decode(text)?))
+    }
+
+    /// Returns the position of the field `name` in a value that has a composite type.
+    pub fn position_of(&self, name: &str) -> Option<(CompositeType, usize)> {
+        let SqlType::Composite(ty) = self.ty() else { return None };
+        Some((ty, ty.def().fields.iter().position(|field| field.name == name)?))
+    }
+
+    /// Returns the field `name` of an expanded row. All fields of a NULL row are NULL.
+    pub fn field(&self, name: &str) -> Option<Value> {
+        let (ty, at) = self.position_of(name)?;
+        let datum = if let Value::Row(_, fields) = self { fields[at].clone() } else { Datum::Null };
+        Some(Value::Plain(ty.def().fields[at].ty, datum))
+    }
+}
