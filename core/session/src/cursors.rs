@@ -13,11 +13,12 @@
 //! A cursor is closed at the end of its transaction, unless it was declared `WITH HOLD` and the
 //! transaction commits. `WHERE CURRENT OF` is not supported.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::RowSink;
+use basalt_exec::{Memory, RowSink};
 use basalt_parser::{CursorOptions, Fetch};
 use basalt_pgwire::{Encoding, Format};
 use basalt_plan::{Prepared, ResultColumn};
@@ -55,7 +56,7 @@ pub(super) struct Cursor {
     /// The text of the `DECLARE` statement.
     text: Arc<str>,
     options: CursorOptions,
-    rows: SpooledRows,
+    rows: CursorRows,
     /// The 1-based current row: 0 before the first row, and the row count plus one after the last.
     position: usize,
     /// Whether the transaction that declared the cursor has committed.
@@ -64,25 +65,149 @@ pub(super) struct Cursor {
     savepoints: usize,
     /// The creation time, in microseconds since 2000-01-01.
     created_at: i64,
+    /// The position in the order in which the session's cursors were opened.
+    serial: u64,
+    /// Whether a loop in a routine reads the cursor, and will close it.
+    is_pinned: bool,
+}
+
+#[derive(Debug)]
+enum CursorRows {
+    Spooled(SpooledRows),
+    /// The rows of a cursor that a routine has opened, and their reservation.
+    Values {
+        rows: Vec<Vec<Datum>>,
+        _memory: Memory,
+    },
+}
+
+impl CursorRows {
+    fn count(&self) -> u64 {
+        match self {
+            CursorRows::Spooled(rows) => rows.count(),
+            CursorRows::Values { rows, .. } => rows.len() as u64,
+        }
+    }
+
+    async fn row(&mut self, number: usize, columns: &[ResultColumn]) -> SqlResult<Vec<Datum>> {
+        match self {
+            CursorRows::Spooled(rows) => rows.row(number as u64, columns).await,
+            CursorRows::Values { rows, .. } => Ok(rows[number - 1].clone()),
+        }
+    }
+}
+
+/// A cursor whose query a routine has run.
+pub struct RoutineCursor {
+    pub query: Arc<Prepared>,
+    pub rows: Vec<Vec<Datum>>,
+    /// The reservation for `rows`.
+    pub memory: Memory,
+    pub scroll: Option<bool>,
+    /// Whether the cursor outlasts its transaction, because a loop reads it and will close it.
+    pub is_pinned: bool,
+    /// The creation time, in microseconds since 2000-01-01.
+    pub created_at: i64,
 }
 
 /// The cursors of a session, by name.
 #[derive(Debug, Default)]
-pub(super) struct Cursors {
+pub struct Cursors {
     by_name: BTreeMap<String, Cursor>,
+    /// The number of active savepoints in the transaction block.
+    savepoints: usize,
+    /// The numbers of cursors that have been opened, and of the names that were generated for them.
+    opened: u64,
+    unnamed: u64,
+}
+
+/// The maximum number of cursors in a session beyond which routines cannot open more.
+const ROUTINE_CURSORS_MAX: usize = 10_000;
+
+fn duplicate(name: &str, problem: &str) -> SqlError {
+    SqlError::new(SqlState::DuplicateCursor, format!("cursor \"{name}\" {problem}"))
+}
+
+/// Moves the cursor `name` among `cursors`. Returns the number of rows passed, and the first of
+/// them.
+///
+/// # Errors
+/// `34000` if it does not exist, or `55000` if it cannot move backward.
+pub async fn fetch_first(
+    cursors: &RefCell<Cursors>,
+    name: &str,
+    fetch: Fetch,
+) -> SqlResult<(u64, Option<Vec<Datum>>)> {
+    let (name, mut cursor) =
+        cursors.borrow_mut().by_name.remove_entry(name).ok_or_else(|| no_cursor(name))?;
+    let fetched = async {
+        let Some((first, last)) = cursor.advance(fetch)? else { return Ok((0, None)) };
+        let row =
+            cursor.rows.row(first, cursor.prepared.columns.as_deref().unwrap_or_default()).await?;
+        Ok((first.abs_diff(last) as u64 + 1, Some(row)))
+    }
+    .await;
+    cursors.borrow_mut().by_name.insert(name, cursor);
+    fetched
 }
 
 /// Returns the error (SQLSTATE 34000) for a cursor that does not exist.
-pub(super) fn no_cursor(name: &str) -> SqlError {
+pub fn no_cursor(name: &str) -> SqlError {
     SqlError::new(SqlState::InvalidCursorName, format!("cursor \"{name}\" does not exist"))
 }
 
 impl Cursors {
-    /// Returns the cursor's result columns and whether it was declared `BINARY`.
-    pub fn shape(&self, name: &str) -> SqlResult<(&[ResultColumn], bool)> {
-        let cursor = self.by_name.get(name).ok_or_else(|| no_cursor(name))?;
-        let columns = cursor.prepared.columns.as_deref().unwrap_or_default();
-        Ok((columns, cursor.options.is_binary))
+    /// Adds a cursor under `name`, or under a generated name for `None`. Returns the name.
+    ///
+    /// # Errors
+    /// `42P03` if the name is in use, or `54000` if there are too many cursors.
+    pub fn open(&mut self, name: Option<&str>, cursor: RoutineCursor) -> SqlResult<String> {
+        let name = match name {
+            Some(name) if self.contains(name) => return Err(duplicate(name, "already in use")),
+            Some(name) => name.to_owned(),
+            None => self.generate_name(),
+        };
+        if self.by_name.len() >= ROUTINE_CURSORS_MAX {
+            return Err(crate::portal::too_many("cursors", ROUTINE_CURSORS_MAX));
+        }
+        let RoutineCursor { query, rows, memory, scroll, is_pinned, created_at } = cursor;
+        let cursor = Cursor {
+            text: query.text.clone(),
+            prepared: query,
+            options: CursorOptions { scroll, is_binary: false, with_hold: false },
+            rows: CursorRows::Values { rows, _memory: memory },
+            position: 0,
+            is_committed: false,
+            savepoints: self.savepoints,
+            created_at,
+            serial: self.opened,
+            is_pinned,
+        };
+        self.opened += 1;
+        self.by_name.insert(name.clone(), cursor);
+        Ok(name)
+    }
+
+    fn generate_name(&mut self) -> String {
+        loop {
+            self.unnamed += 1;
+            let name = format!("<unnamed portal {}>", self.unnamed);
+            if !self.contains(&name) {
+                return name;
+            }
+        }
+    }
+
+    /// Returns the position of the next cursor that a routine opens.
+    pub fn mark(&self) -> u64 {
+        self.opened
+    }
+
+    /// Closes the cursors that routines have opened since `mark`.
+    pub fn close_since(&mut self, mark: u64) {
+        if mark < self.opened {
+            self.by_name.retain(|_, cursor| cursor.serial < mark);
+        }
     }
 
     /// Returns the cursor's query and result format.
@@ -113,19 +238,24 @@ impl Cursors {
 
     /// Handles a commit: keeps the `WITH HOLD` cursors and closes all others.
     pub fn commit(&mut self) {
-        self.by_name.retain(|_, cursor| cursor.options.with_hold);
+        self.savepoints = 0;
+        self.by_name.retain(|_, cursor| cursor.options.with_hold || cursor.is_pinned);
         self.by_name.values_mut().for_each(|cursor| cursor.is_committed = true);
     }
 
     /// Closes the current transaction's cursors that were declared with at least `savepoints`
     /// active savepoints. Pass 0 for a full rollback.
     pub fn roll_back(&mut self, savepoints: usize) {
-        self.by_name.retain(|_, cursor| cursor.is_committed || cursor.savepoints < savepoints);
+        self.savepoints = savepoints;
+        self.by_name.retain(|_, cursor| {
+            cursor.is_committed || cursor.is_pinned || cursor.savepoints < savepoints
+        });
     }
 
-    /// Handles `RELEASE SAVEPOINT`, which leaves `savepoints` savepoints. Cursors declared after
-    /// the released ones stay open.
-    pub fn release(&mut self, savepoints: usize) {
+    /// Handles `SAVEPOINT` or `RELEASE SAVEPOINT`, which leaves `savepoints` savepoints. Cursors
+    /// declared after the released ones stay open.
+    pub fn set_savepoints(&mut self, savepoints: usize) {
+        self.savepoints = savepoints;
         for cursor in self.by_name.values_mut() {
             cursor.savepoints = cursor.savepoints.min(savepoints);
         }
@@ -208,12 +338,11 @@ impl<E: Engine> Session<E> {
         declared: &Prepared,
         params: &[Datum],
     ) -> SqlResult<Tag> {
-        if self.cursors.contains(name) || self.portals.get_mut(name).is_ok() {
-            let message = format!("cursor \"{name}\" already exists");
-            return Err(SqlError::new(SqlState::DuplicateCursor, message));
+        if self.cursors().contains(name) || self.portals.get_mut(name).is_ok() {
+            return Err(duplicate(name, "already exists"));
         }
         let limit = self.client.sessions.limits.portals;
-        if self.cursors.by_name.len() >= limit {
+        if self.cursors().by_name.len() >= limit {
             return Err(crate::portal::too_many("cursors", limit));
         }
         let prepared = self.plan(query, &declared.declared_params).await?;
@@ -236,13 +365,16 @@ impl<E: Engine> Session<E> {
             prepared,
             text: declared.text.clone(),
             options,
-            rows,
+            rows: CursorRows::Spooled(rows),
             position: 0,
             is_committed,
             savepoints: self.savepoint_count(),
             created_at: self.engine.wall(),
+            serial: self.cursors().opened,
+            is_pinned: false,
         };
-        self.cursors.by_name.insert(name.to_owned(), cursor);
+        self.cursors().opened += 1;
+        self.cursors().by_name.insert(name.to_owned(), cursor);
         Ok(Tag { command: "DECLARE CURSOR", rows: None })
     }
 
@@ -256,13 +388,13 @@ impl<E: Engine> Session<E> {
         moves: bool,
         formats: &ResultFormats,
     ) -> SqlResult<Tag> {
-        if let (false, Fetch::Forward(count @ 0..), true) =
-            (self.cursors.contains(name), fetch, moves)
+        let is_cursor = self.cursors().contains(name);
+        if let (false, Fetch::Forward(count @ 0..), true) = (is_cursor, fetch, moves)
             && self.portals.get_mut(name).is_ok()
         {
             return self.move_portal(name, usize::try_from(count).unwrap_or(usize::MAX)).await;
         }
-        let mut cursor = self.cursors.by_name.remove(name).ok_or_else(|| no_cursor(name))?;
+        let mut cursor = self.cursors().by_name.remove(name).ok_or_else(|| no_cursor(name))?;
         let passed = cursor.advance(fetch);
         let sent = match &passed {
             Ok(Some((first, last))) if !moves => {
@@ -270,7 +402,7 @@ impl<E: Engine> Session<E> {
             }
             _ => Ok(()),
         };
-        self.cursors.by_name.insert(name.to_owned(), cursor);
+        self.cursors().by_name.insert(name.to_owned(), cursor);
         sent?;
         let count = passed?.map_or(0, |(first, last)| first.abs_diff(last) + 1);
         Ok(Tag { command: if moves { "MOVE" } else { "FETCH" }, rows: Some(count as u64) })
@@ -321,7 +453,7 @@ impl<E: Engine> Session<E> {
                 RowWriter::new(&mut out.bytes, columns, presentation, limit, &out.memory);
             let (end, mut bytes) = (count.min(sent + CHUNK_ROWS), 0);
             while sent < end && bytes < CHUNK_BYTES {
-                let values = cursor.rows.row(number(sent) as u64, columns).await?;
+                let values = cursor.rows.row(number(sent), columns).await?;
                 rows.row(&values)?;
                 bytes += values.iter().map(Datum::memory_bytes).sum::<usize>();
                 sent += 1;
@@ -372,16 +504,19 @@ mod tests {
             search_path: Arc::new([]),
             planned_bytes: vec![],
             analyze: None,
+            hosted: None,
         };
         Cursor {
             prepared: Arc::new(prepared),
             text: "".into(),
             options: CursorOptions { scroll, is_binary: false, with_hold: false },
-            rows,
+            rows: CursorRows::Spooled(rows),
             position: 0,
             is_committed: false,
             savepoints: 0,
             created_at: 0,
+            serial: 0,
+            is_pinned: false,
         }
     }
 

@@ -19,8 +19,11 @@ use basalt_base::{
 };
 use basalt_catalog::access::Required;
 use basalt_cluster::draft::Draft;
-use basalt_exec::{CommandTag, ConstraintMode, ConstraintModes, DeferredFkCheck, RowSink};
+use basalt_exec::{
+    CommandTag, ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, RowSink,
+};
 use basalt_expr::SessionValues;
+use basalt_parser::identifiers::QualifiedName;
 use basalt_pgwire::CancelKey;
 use basalt_pgwire::scram::Verifier;
 use basalt_plan::Prepared;
@@ -35,6 +38,7 @@ use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
 use crate::message_loop::DATABASE;
 use crate::output_queue::CommitBarrier;
+use crate::routines::{DeferredTriggers, SessionRoutines};
 
 /// The database operations that a session needs.
 pub trait Engine: 'static {
@@ -362,13 +366,19 @@ pub struct Transaction {
     pub draft: RefCell<Option<Box<Draft>>>,
     pub followers: RefCell<TransactionFollowers>,
     pub routines: Cell<RoutineState>,
+    pub deferred_triggers: RefCell<DeferredTriggers>,
 }
 
 /// The state that the procedures running in a transaction share.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RoutineState {
-    /// The number of procedure calls in progress.
+    /// The number of calls in progress of procedures in SQL or in plugins.
     pub depth: u32,
+    /// The number of other routines around the latest of those calls, and how many are triggers.
+    pub outer_calls: u32,
+    pub outer_triggers: u32,
+    /// Whether all deferred triggers are due.
+    pub is_committing: bool,
     /// Whether the transaction is read-only, even for code that runs with other settings.
     pub is_read_only: bool,
     /// Whether a statement may have had an effect that a rollback does not undo.
@@ -393,8 +403,8 @@ struct ParticipantState {
     /// The number of the first statement attempt that the participant responded to. Its leader uses
     /// this to detect transaction state that was lost and recreated by a later request.
     first_answered: Option<u64>,
-    /// The numbers of the statements that the participant executed, each with whether it may have
-    /// written.
+    /// The numbers of the statements that the participant executed, each with whether it or an
+    /// earlier one may have written.
     statements: Vec<(u64, bool)>,
     /// Whether the replica set joined before the current statement. Maintained only at READ
     /// COMMITTED.
@@ -403,7 +413,7 @@ struct ParticipantState {
 
 impl ParticipantState {
     fn has_written(&self) -> bool {
-        self.statements.iter().any(|(_, wrote)| *wrote)
+        self.statements.last().is_some_and(|(_, wrote)| *wrote)
     }
 }
 
@@ -435,6 +445,7 @@ impl Transaction {
             draft: RefCell::default(),
             followers: RefCell::default(),
             routines: Cell::default(),
+            deferred_triggers: RefCell::default(),
         }
     }
 
@@ -630,7 +641,9 @@ impl Transaction {
     pub fn record_execution(&self, group: GroupId, wrote: bool) {
         self.record_response(group);
         let number = self.completed_statements.get() + 1;
-        self.participants.borrow_mut().entry(group).or_default().statements.push((number, wrote));
+        let mut parts = self.participants.borrow_mut();
+        let part = parts.entry(group).or_default();
+        part.statements.push((number, wrote || part.has_written()));
     }
 
     /// Records that the current statement succeeded on all its participants.
@@ -657,8 +670,10 @@ impl Transaction {
         self.completed_statements.set(done);
         self.draft.borrow_mut().iter_mut().for_each(|draft| draft.roll_back_to(done));
         for part in self.participants.borrow_mut().values_mut() {
-            part.statements.retain(|(number, _)| *number <= done);
+            part.statements
+                .truncate(part.statements.partition_point(|(number, _)| *number <= done));
         }
+        self.deferred_triggers.borrow_mut().roll_back_to(done);
         self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
         self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
         self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);
@@ -768,8 +783,15 @@ impl Transaction {
         )
     }
 
-    /// Records the constraint modes set by the last completed statement, a `SET CONSTRAINTS`.
-    pub fn set_constraint_modes(&self, modes: ConstraintModes) {
+    /// Records that the last completed statement was a `SET CONSTRAINTS` of `names`, or of all
+    /// constraints if there are none.
+    pub fn set_constraints(&self, names: &[QualifiedName], is_deferred: bool) {
+        let name = |name: &QualifiedName| ConstraintName {
+            schema: name.schema.clone(),
+            name: name.name.clone(),
+        };
+        let mode = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
+        let modes = self.constraint_modes().set(names.iter().map(name).collect(), mode);
         self.constraint_modes.borrow_mut().push((self.completed_statements.get(), modes));
     }
 
@@ -807,6 +829,7 @@ pub struct SessionContext {
     /// The sequence values for `currval` and `lastval`.
     pub sequences: Rc<RefCell<SessionSequences>>,
     pub reads: Rc<SessionReads>,
+    pub routines: Rc<SessionRoutines>,
     /// Whether the session is on another instance, which must be told of any changes to this copy.
     pub is_remote: bool,
     /// The current multi-statement transaction, or `None` if each statement commits by itself.
@@ -827,6 +850,7 @@ impl SessionContext {
             channels: Rc::default(),
             sequences: Rc::default(),
             reads: Rc::default(),
+            routines: Rc::default(),
             is_remote: false,
             transaction: None,
         }
@@ -909,7 +933,7 @@ impl From<CommandTag> for Tag {
 /// A notice or warning sent to the client in addition to a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// `WARNING`, `NOTICE` or `INFO`.
+    /// `WARNING`, `NOTICE`, `INFO`, `LOG` or `DEBUG`.
     pub severity: &'static str,
     pub message: SqlError,
 }

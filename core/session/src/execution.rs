@@ -142,12 +142,17 @@ async fn run_into<E: Engine>(
     outcome.result = outcome.result.map_err(|error| {
         engine.redact(context.user, context.transaction.as_deref(), required, error)
     });
-    apply_outcome(client, outcome, mark)
+    let result = apply_outcome(client, outcome, mark);
+    if result.is_err() {
+        context.routines.notices.take().iter().for_each(|notice| client.notice(notice));
+    }
+    result
 }
 
 /// Returns whether `prepared` is a query that neither writes nor locks rows.
 fn is_plain_query(prepared: &Prepared) -> bool {
     matches!(prepared.plan, Plan::Query(_) | Plan::Point(_))
+        && prepared.hosted.is_none()
         && prepared.access.writes.is_empty()
         && !prepared.access.locks_any_rows()
 }

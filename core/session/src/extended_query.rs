@@ -96,8 +96,8 @@ impl<E: Engine> Session<E> {
                 backend::parameter_description(&mut self.client.out.bytes, oids)?;
                 self.describe_rows(prepared.as_ref(), &ResultFormats::default())
             }
-            Target::Portal(name) if self.cursors.contains(name) => {
-                let (prepared, format) = self.cursors.query(name)?;
+            Target::Portal(name) if self.cursors().contains(name) => {
+                let (prepared, format) = self.cursors().query(name)?;
                 self.describe_rows(Some(&prepared), &ResultFormats::all(format))
             }
             Target::Portal(name) => {

@@ -76,7 +76,7 @@ impl<E: Engine> Session<E> {
         let listed = self.settings.borrow().search_path().into_iter();
         let listed = listed.map(|name| if name == "$user" { user.to_owned() } else { name });
         let listed = listed.filter(|name| !name.starts_with(TEMPORARY_PREFIX));
-        self.temporary.schema().map(str::to_owned).into_iter().chain(listed).collect()
+        self.temporary().schema().map(str::to_owned).into_iter().chain(listed).collect()
     }
 
     /// Executes generated SQL in the client's transaction as `owner`, or as the current user for

@@ -32,6 +32,7 @@
 //! | `identity` | the session user and the current user |
 //! | `copy`, [`listen_notify`], `temporary_tables` | `COPY`, notifications and temporary tables |
 //! | [`functions`], [`sequences`] | SQL functions that access session state |
+//! | [`routines`] | the state that functions, procedures and triggers use |
 //! | [`session_changes`] | the changes that a forwarded statement makes to its session |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
@@ -51,7 +52,7 @@
 mod activity;
 mod client_stream;
 mod copy;
-mod cursors;
+pub mod cursors;
 pub mod engine;
 mod execution;
 mod exported_snapshot;
@@ -72,6 +73,7 @@ mod portal;
 mod prepare_cursor;
 mod query_text;
 pub mod result_rows;
+pub mod routines;
 pub mod sequences;
 pub mod session_changes;
 pub mod sessions;
@@ -79,7 +81,7 @@ pub mod settings;
 mod simple_query;
 mod spooled_rows;
 mod statement_metadata;
-mod temporary_tables;
+pub mod temporary_tables;
 #[cfg(test)]
 mod tests;
 mod transaction_block;
@@ -102,4 +104,6 @@ pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
-pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};
+pub use utility::{
+    check_changes_view, check_follower_snapshot, check_read_only, create_extension, write_command,
+};

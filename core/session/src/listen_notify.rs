@@ -150,7 +150,8 @@ impl Channels {
         self.permit.borrow().is_some()
     }
 
-    fn apply(&self, action: ChannelAction) {
+    /// Applies a committed `LISTEN` or `UNLISTEN`.
+    pub fn apply(&self, action: ChannelAction) {
         let listens = &mut *self.listens.borrow_mut();
         match action {
             ChannelAction::Listen(channel) => {

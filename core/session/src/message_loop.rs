@@ -8,7 +8,7 @@
 //! Usually there is only one statement and the `Sync` has already arrived when it runs, in which
 //! case no implicit block is needed. Portals are closed when their transaction ends.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -50,8 +50,6 @@ pub(super) struct Session<E> {
     reported_settings_version: u64,
     pub(super) statements: Statements,
     pub(super) portals: Portals,
-    pub(super) cursors: Cursors,
-    pub(super) temporary: TempTables,
     share: TurnQuota,
     /// The defaults from `ALTER ROLE … SET`, until they are applied.
     role_settings: Vec<(String, String)>,
@@ -91,6 +89,7 @@ impl<E: Engine> Session<E> {
             channels: client.shared.channels.clone(),
             sequences: Rc::default(),
             reads: client.shared.reads.clone(),
+            routines: Rc::default(),
             is_remote: false,
             transaction: None,
         };
@@ -104,8 +103,6 @@ impl<E: Engine> Session<E> {
             reported_settings_version: 0,
             statements: Statements::default(),
             portals: Portals::default(),
-            cursors: Cursors::default(),
-            temporary: TempTables::default(),
             share: TurnQuota::default(),
             role_settings: credentials.settings,
             startup_settings: startup.settings,
@@ -143,6 +140,14 @@ impl<E: Engine> Session<E> {
         backend::backend_key_data(&mut self.client.out.bytes, key.pid, &key.secret);
         self.ready();
         true
+    }
+
+    pub(super) fn cursors(&self) -> RefMut<'_, Cursors> {
+        self.context.routines.cursors.borrow_mut()
+    }
+
+    pub(super) fn temporary(&self) -> RefMut<'_, TempTables> {
+        self.context.routines.temporary.borrow_mut()
     }
 
     fn set_startup(&self, name: &str, value: &str) -> SqlResult<Option<SqlError>> {
@@ -244,7 +249,7 @@ impl<E: Engine> Session<E> {
         }
         if self.block.is_none() {
             self.portals.clear();
-            self.temporary.end_transaction(true);
+            self.temporary().end_transaction(true);
             self.run_temp_table_actions().await;
         }
         self.release_transaction_locks().await;
@@ -343,7 +348,7 @@ impl<E: Engine> Session<E> {
         check_populated(prepared)?;
         if prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
             let statements = self.statements.rows();
-            let cursors = self.portals.rows().into_iter().chain(self.cursors.rows()).collect();
+            let cursors = self.portals.rows().into_iter().chain(self.cursors().rows()).collect();
             self.context.objects = Rc::new(SessionObjects { statements, cursors });
         }
         let is_temporary = prepared.access.changes_only_temporary_tables;

@@ -36,7 +36,7 @@ impl<E: Engine> Session<E> {
     ) -> SqlResult<Arc<Prepared>> {
         let prepared = self.plan(sql, types).await?;
         if temporary_tables::on_commit_action(&prepared).is_none()
-            || self.temporary.schema().is_some()
+            || self.temporary().schema().is_some()
         {
             return Ok(prepared);
         }

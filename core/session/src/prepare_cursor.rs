@@ -39,7 +39,7 @@ impl<E: Engine> Session<E> {
                 }
             }
             SessionStmt::Fetch { name, is_move: false, .. } => {
-                Some(self.cursors.shape(name)?.0.to_vec())
+                self.cursors().query(name)?.0.columns.clone()
             }
             SessionStmt::Declare { query, .. } => {
                 let query = text_range(prepared, query);
@@ -56,7 +56,7 @@ impl<E: Engine> Session<E> {
     pub(super) fn simple_query_formats(&self, plan: &Plan) -> ResultFormats {
         match plan {
             Plan::Session(SessionStmt::Fetch { name, .. })
-                if self.cursors.shape(name).is_ok_and(|(_, is_binary)| is_binary) =>
+                if self.cursors().query(name).is_ok_and(|(_, format)| format == Format::Binary) =>
             {
                 ResultFormats::all(Format::Binary)
             }

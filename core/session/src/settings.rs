@@ -16,6 +16,7 @@
 mod definitions;
 mod ignored;
 mod replicas;
+mod routines;
 mod value;
 
 use std::borrow::Cow;
@@ -33,6 +34,7 @@ use crate::follower_reads::{ReadPreference, Staleness};
 use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
+pub use routines::CallerSettings;
 
 /// The value of the `role` setting after `SET ROLE NONE`.
 pub const NO_ROLE: &str = "none";
@@ -62,6 +64,8 @@ pub struct Settings {
     /// Whether the settings belong to a statement that runs as the owner of an object, and so must
     /// not change its user.
     is_restricted: bool,
+    /// Whether a `SECURITY DEFINER` routine is running, which must not change its user either.
+    is_in_definer: bool,
     /// The values from the startup packet, keyed by index in the settings table.
     startup: BTreeMap<usize, String>,
     custom_startup: BTreeMap<String, String>,
@@ -155,6 +159,7 @@ impl Settings {
             is_login_superuser: login.superuser,
             superuser: login.superuser,
             is_restricted: false,
+            is_in_definer: false,
             startup: BTreeMap::new(),
             custom_startup: BTreeMap::new(),
             overrides: SettingOverrides::default(),
@@ -250,9 +255,13 @@ impl Settings {
     /// restricted.
     fn before_identity_change(&mut self, scope: SetScope, at: usize) -> SqlResult<()> {
         let name = SETTINGS[at].name;
-        if self.is_restricted && is_identity(name) {
-            let message =
-                format!("cannot set parameter \"{name}\" within security-restricted operation");
+        if self.has_fixed_user() && is_identity(name) {
+            let place = if self.is_in_definer {
+                "security-definer function"
+            } else {
+                "security-restricted operation"
+            };
+            let message = format!("cannot set parameter \"{name}\" within {place}");
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
         if name == SESSION_AUTHORIZATION {
@@ -652,7 +661,7 @@ fn split_values(setting: &Setting, text: &str) -> Vec<String> {
 }
 
 fn is_custom(name: &str) -> bool {
-    name.contains('.')
+    name.contains('.') && !name.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("plpgsql."))
 }
 
 fn unknown(name: &str) -> SqlError {

@@ -146,7 +146,7 @@ impl<E: Engine> Session<E> {
         tag: Tag,
     ) -> SqlResult<Tag> {
         self.queue_channel_actions(None).await?;
-        self.register_temp_table(prepared);
+        self.temporary().register(prepared, self.block.is_some());
         if let Plan::Ddl(Ddl { revoke: Some(revoke), .. }, _) = &prepared.plan {
             self.run_generated_sql_as(None, revoke).await?;
         }

@@ -27,7 +27,7 @@ use crate::result_rows::{ResultEncoding, ResultFormats, RowWriter};
 /// A session's temporary schema, and the temporary tables that need an action at the end of a
 /// transaction.
 #[derive(Debug, Default)]
-pub(super) struct TempTables {
+pub struct TempTables {
     /// The name of the session's temporary schema, once it has been assigned.
     schema: Option<String>,
     tables: Vec<TempTable>,
@@ -48,6 +48,32 @@ impl TempTables {
     /// Returns the name of the temporary schema, which comes first in the search path.
     pub fn schema(&self) -> Option<&str> {
         self.schema.as_deref()
+    }
+
+    /// Assigns the temporary schema of the session `pid`.
+    pub fn assign_schema(&mut self, pid: i32) {
+        self.schema = Some(format!("{TEMPORARY_PREFIX}{pid}"));
+    }
+
+    /// Registers the temporary table that a statement created, if any. `is_new` is whether its
+    /// transaction is still in progress.
+    pub fn register(&mut self, prepared: &Prepared, is_new: bool) {
+        let (Some(on_commit), Plan::Ddl(change, _)) = (on_commit_action(prepared), &prepared.plan)
+        else {
+            return;
+        };
+        if let Some(DdlRequest::CreateTable(create)) = &change.request
+            && on_commit != OnCommit::PreserveRows
+        {
+            let name =
+                format!("{}.{}", quote_identifier(&create.schema), quote_identifier(&create.name));
+            self.tables.push(TempTable { name, on_commit, is_new });
+        }
+    }
+
+    /// Removes and returns the statements that [`TempTables::end_transaction`] has queued.
+    pub fn take_actions(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.pending_statements)
     }
 
     /// Queues the `ON COMMIT` actions of the temporary tables at the end of a transaction, including
@@ -72,8 +98,28 @@ impl TempTables {
     }
 }
 
+/// Plans the statement `sql`, which maintains temporary tables, so that it runs no user code. It
+/// may have a superuser's privileges, and `ON COMMIT DELETE ROWS` fires no triggers in PostgreSQL.
+///
+/// # Errors
+/// Those of `prepare`, which plans a statement.
+pub fn plan_without_triggers(
+    sql: &str,
+    prepare: &mut dyn FnMut(&str) -> SqlResult<Arc<Prepared>>,
+) -> SqlResult<Arc<Prepared>> {
+    let prepared = prepare(sql)?;
+    if prepared.hosted.is_none() {
+        return Ok(prepared);
+    }
+    let truncate = prepare(&sql.replacen("DELETE FROM", "TRUNCATE", 1))?;
+    match truncate.plan {
+        Plan::Ddl(..) => Ok(Arc::new(Prepared { hosted: None, ..Prepared::clone(&truncate) })),
+        _ => Err(basalt_base::SqlError::internal("an internal statement calls user code")),
+    }
+}
+
 /// Returns the `ON COMMIT` action if the statement creates a temporary table, and `None` otherwise.
-pub(super) fn on_commit_action(prepared: &Prepared) -> Option<OnCommit> {
+pub fn on_commit_action(prepared: &Prepared) -> Option<OnCommit> {
     match &prepared.plan {
         Plan::Ddl(change, _) => change.temporary,
         _ => None,
@@ -84,7 +130,7 @@ impl<E: Engine> Session<E> {
     /// Assigns the session's temporary schema if it has none, after dropping any orphaned ones of
     /// this instance.
     pub(super) async fn ensure_temp_schema(&mut self) -> SqlResult<()> {
-        if self.temporary.schema.is_some() {
+        if self.temporary().schema.is_some() {
             return Ok(());
         }
         let all = "SELECT string_agg(nspname, ' ') FROM pg_catalog.pg_namespace";
@@ -100,29 +146,15 @@ impl<E: Engine> Session<E> {
                 }
             }
         }
-        let pid = self.context.values.backend_pid;
-        self.temporary.schema = Some(format!("{TEMPORARY_PREFIX}{pid}"));
+        self.temporary().assign_schema(self.context.values.backend_pid);
         self.apply_settings();
         Ok(())
     }
 
-    /// Registers the temporary table that a statement created, if any.
-    pub(super) fn register_temp_table(&mut self, prepared: &Prepared) {
-        let Some(on_commit) = on_commit_action(prepared) else { return };
-        let Plan::Ddl(change, _) = &prepared.plan else { return };
-        if let Some(DdlRequest::CreateTable(create)) = &change.request {
-            let (schema, name) = (quote_identifier(&create.schema), quote_identifier(&create.name));
-            let is_new = self.block.is_some();
-            if on_commit != OnCommit::PreserveRows {
-                let name = format!("{schema}.{name}");
-                self.temporary.tables.push(TempTable { name, on_commit, is_new });
-            }
-        }
-    }
-
     /// Runs the statements queued at the end of a transaction.
     pub(super) async fn run_temp_table_actions(&mut self) {
-        for sql in std::mem::take(&mut self.temporary.pending_statements) {
+        let actions = self.temporary().take_actions();
+        for sql in actions {
             // Ignore errors, because the table may already have been dropped.
             let _ = self.run_internal(&sql).await;
         }
@@ -130,7 +162,7 @@ impl<E: Engine> Session<E> {
 
     /// Drops the session's temporary schema and all its tables.
     pub(super) async fn drop_temp_schema(&mut self) {
-        if let Some(schema) = std::mem::take(&mut self.temporary).schema {
+        if let Some(schema) = self.context.routines.temporary.take().schema {
             // If this fails, a later session drops the orphaned schema.
             let _ = self.run_internal(&drop_schema(&schema)).await;
         }
@@ -138,7 +170,7 @@ impl<E: Engine> Session<E> {
 
     /// Drops the temporary schema as part of the client's transaction, which can roll it back.
     pub(super) async fn drop_temp_schema_in_transaction(&mut self) -> SqlResult<()> {
-        let Some(sql) = self.temporary.schema().map(drop_schema) else { return Ok(()) };
+        let Some(sql) = self.temporary().schema().map(drop_schema) else { return Ok(()) };
         let context = SessionContext {
             transaction: self.context.transaction.clone(),
             ..self.internal_context()
@@ -159,7 +191,8 @@ impl<E: Engine> Session<E> {
     /// its rows as `DataRow` messages. The client sees no output and cannot interrupt it.
     pub(super) async fn run_internal(&self, sql: &str) -> SqlResult<Vec<u8>> {
         let context = self.internal_context();
-        let prepared = self.engine.prepare(&context, sql, &[])?;
+        let prepared =
+            plan_without_triggers(sql, &mut |sql| self.engine.prepare(&context, sql, &[]))?;
         self.run_prepared_internal(&context, &prepared).await
     }
 

@@ -15,12 +15,11 @@
 //!
 //! The transaction's read set and writes are stored with the rows. See [`Transaction`].
 
-use basalt_parser::identifiers::QualifiedName;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_exec::{ConstraintMode, ConstraintName, Memory};
+use basalt_exec::Memory;
 use basalt_parser::{
     DiscardTarget, Isolation, Maintenance, SessionStmt, SetScope, Stmt, TransactionModes,
 };
@@ -168,9 +167,9 @@ impl<E: Engine> Session<E> {
     /// Rolls back and ends the current block.
     pub(super) fn roll_back(&mut self) {
         let Some(block) = self.take_block() else { return };
-        self.cursors.roll_back(0);
+        self.cursors().roll_back(0);
         self.engine.roll_back(&block.transaction);
-        self.temporary.end_transaction(false);
+        self.temporary().end_transaction(false);
         self.client.shared.status.set_transaction(None);
         self.client.sessions.counters.borrow_mut().transaction(false);
         self.settings.borrow_mut().roll_back(block.settings);
@@ -183,6 +182,7 @@ impl<E: Engine> Session<E> {
     }
 
     async fn commit(&mut self) -> SqlResult<Tag> {
+        self.fire_deferred_triggers(true).await.inspect_err(|_| self.roll_back())?;
         let Some(block) = self.take_block() else { return Ok(tag("COMMIT")) };
         let timeout = self.settings.borrow().timeouts().statement;
         let mut committed =
@@ -197,24 +197,24 @@ impl<E: Engine> Session<E> {
             committed = committed.and_then(|tag| applied.map(|()| tag));
         }
         let has_set = !self.settings.borrow().overrides().shares(&block.settings);
-        if (has_set || self.cursors.has_new_holdable())
+        if (has_set || self.cursors().has_new_holdable())
             && let Ok(tag) = committed
         {
             committed = self.wait_for_barriers().await.map(|()| tag);
         }
         self.client.shared.status.set_transaction(None);
-        self.temporary.end_transaction(committed.is_ok());
+        self.temporary().end_transaction(committed.is_ok());
         self.run_temp_table_actions().await;
         match committed {
             Ok(_) => {
                 if !basalt_runtime::canary!(KeepLocalSetting) {
                     self.settings.borrow_mut().end_transaction();
                 }
-                self.cursors.commit();
+                self.cursors().commit();
             }
             Err(_) => {
                 self.settings.borrow_mut().roll_back(block.settings);
-                self.cursors.roll_back(0);
+                self.cursors().roll_back(0);
             }
         }
         committed
@@ -333,6 +333,7 @@ impl<E: Engine> Session<E> {
                     channel_actions_len: actions,
                     locks,
                 });
+                self.cursors().set_savepoints(self.savepoint_count());
                 self.settings.borrow_mut().set_has_savepoint(true);
                 Ok(tag("SAVEPOINT"))
             }
@@ -340,7 +341,7 @@ impl<E: Engine> Session<E> {
                 let (block, at) = self.find_savepoint(savepoint, "RELEASE SAVEPOINT")?;
                 block.savepoints.truncate(at);
                 self.settings.borrow_mut().set_has_savepoint(at > 0);
-                self.cursors.release(at);
+                self.cursors().set_savepoints(at);
                 Ok(tag("RELEASE"))
             }
             SessionStmt::RollbackTo { savepoint } => {
@@ -363,7 +364,7 @@ impl<E: Engine> Session<E> {
                 self.engine.rollback_to_savepoint(&transaction);
                 self.context.transaction = Some(transaction);
                 self.settings.borrow_mut().rollback_to_savepoint(settings);
-                self.cursors.roll_back(at + 1);
+                self.cursors().roll_back(at + 1);
                 let pid = self.context.values.backend_pid;
                 self.engine
                     .release_locks(pid, LockReleaseScope::Transaction { after_mark: locks_mark })
@@ -391,8 +392,11 @@ impl<E: Engine> Session<E> {
                 let execution = execution(context, settings, &prepared, &[], formats);
                 let to = RowDestination::Reply;
                 let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
-                self.record_constraint_modes(names, *is_deferred);
-                Ok(tag)
+                self.context
+                    .transaction
+                    .iter()
+                    .for_each(|own| own.set_constraints(names, *is_deferred));
+                self.fire_deferred_triggers(false).await.map(|()| tag)
             }
             SessionStmt::SetTransaction { modes, session: false } if self.block.is_some() => {
                 self.set_modes(*modes)?;
@@ -415,18 +419,6 @@ impl<E: Engine> Session<E> {
             }
             _ => utility::run(self, stmt, prepared, formats),
         }
-    }
-
-    /// Records a successful `SET CONSTRAINTS` for the statements that this instance coordinates.
-    fn record_constraint_modes(&self, names: &[QualifiedName], is_deferred: bool) {
-        let Some(transaction) = &self.context.transaction else { return };
-        let name = |name: &QualifiedName| ConstraintName {
-            schema: name.schema.clone(),
-            name: name.name.clone(),
-        };
-        let mode = if is_deferred { ConstraintMode::Deferred } else { ConstraintMode::Immediate };
-        let modes = transaction.constraint_modes().set(names.iter().map(name).collect(), mode);
-        transaction.set_constraint_modes(modes);
     }
 
     fn begin(&mut self, modes: TransactionModes) -> SqlResult<()> {

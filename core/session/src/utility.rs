@@ -78,11 +78,11 @@ pub(super) fn run<E: Engine>(
         }
         SessionStmt::Close { name: None } => {
             session.portals.clear();
-            session.cursors.clear();
+            session.cursors().clear();
             done("CLOSE CURSOR ALL")
         }
         SessionStmt::Close { name: Some(name) } => {
-            if !session.cursors.remove(name) && !session.portals.remove(name) {
+            if !session.cursors().remove(name) && !session.portals.remove(name) {
                 return Err(no_cursor(name));
             }
             done("CLOSE CURSOR")
@@ -96,17 +96,7 @@ pub(super) fn run<E: Engine>(
         }),
         SessionStmt::DescribeDatabase { tag } => done(tag),
         SessionStmt::CreateExtension { name, if_not_exists } => {
-            if !EXTENSIONS.iter().any(|(known, _)| known == name) {
-                return Err(SqlError::unsupported(format_args!("extension \"{name}\"")));
-            }
-            let exists = |rest: &str| {
-                let message = format!("extension \"{name}\" already exists{rest}");
-                SqlError::new(SqlState::DuplicateObject, message)
-            };
-            if !if_not_exists {
-                return Err(exists(""));
-            }
-            session.client.notice(&Notice { severity: "NOTICE", message: exists(", skipping") });
+            session.client.notice(&create_extension(name, *if_not_exists)?);
             done("CREATE EXTENSION")
         }
         SessionStmt::SetConstraints { .. } => {
@@ -132,6 +122,27 @@ pub(super) fn run<E: Engine>(
         | SessionStmt::Release { .. } => {
             Err(SqlError::internal("unexpected blocking statement on the non-blocking path"))
         }
+    }
+}
+
+/// Executes `CREATE EXTENSION`, and returns its notice. All available extensions are built in.
+///
+/// # Errors
+/// `0A000` for any other extension, and `42710` without `if_not_exists`.
+pub fn create_extension(name: &str, if_not_exists: bool) -> SqlResult<Notice> {
+    if !EXTENSIONS.iter().any(|(known, _)| *known == name) {
+        return Err(SqlError::unsupported(format_args!("extension \"{name}\"")));
+    }
+    let exists = |rest: &str| {
+        SqlError::new(
+            SqlState::DuplicateObject,
+            format!("extension \"{name}\" already exists{rest}"),
+        )
+    };
+    if if_not_exists {
+        Ok(Notice { severity: "NOTICE", message: exists(", skipping") })
+    } else {
+        Err(exists(""))
     }
 }
 
@@ -172,6 +183,7 @@ pub fn write_command(plan: &Plan) -> Option<&'static str> {
         | Plan::Explain(_)
         | Plan::AlterSystem(_)
         | Plan::Call(_)
+        | Plan::Step(_)
         | Plan::Session(_) => return None,
     })
 }
@@ -267,7 +279,7 @@ fn discard<E: Engine>(session: &mut Session<E>, kind: DiscardTarget) -> &'static
     match kind {
         DiscardTarget::All => {
             session.portals.clear();
-            session.cursors.clear();
+            session.cursors().clear();
             session.statements.clear();
             session.settings.borrow_mut().discard();
             session.context.sequences.take();

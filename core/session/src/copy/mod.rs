@@ -39,13 +39,14 @@ use basalt_pgwire::backend::{self, CopyDirection};
 use basalt_pgwire::{Encoding, Format, Message};
 use basalt_plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
 use basalt_plan::{Plan, Prepared};
-use basalt_types::TextContext;
+use basalt_types::{Datum, TextContext};
 
 use super::engine::{Engine, Tag};
 use super::execution::{self, RowDestination};
 use crate::cursors::WireFormat;
 use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
+use crate::routines::CopyEvents;
 use crate::spooled_rows::SpooledRows;
 use input::{CopyBatch, CopyParser};
 use output::CopyWriter;
@@ -78,6 +79,7 @@ impl<E: Engine> Session<E> {
             Copy::In(copy) => self.copy_in(copy).await,
             Copy::Out(copy) => self.copy_out(copy).await,
         };
+        self.context.routines.copy.take();
         self.client.shared.status.set_copy_progress(None);
         Ok(Tag { command: "COPY", rows: Some(rows?) })
     }
@@ -95,6 +97,10 @@ impl<E: Engine> Session<E> {
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicit();
+        // With triggers, the batches count as one statement, which this one ends.
+        let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
+        let ending = self.plan(&ending, &[]).await.ok().filter(|ending| ending.hosted.is_some());
+        self.context.routines.copy.replace(ending.as_ref().map(|_| CopyEvents::default()));
         let format = wire_format(&copy.format);
         let (direction, columns) = (CopyDirection::In, copy.columns.len());
         backend::copy_response(&mut self.client.out.bytes, direction, format, columns)?;
@@ -149,6 +155,12 @@ impl<E: Engine> Session<E> {
                 }
             }
         }
+        if let Some(ending) = ending {
+            self.context.routines.copy.borrow_mut().iter_mut().for_each(|copy| copy.is_last = true);
+            let ending = self.revalidate(&ending).await.map_err(without_replan)?;
+            self.run_insert(&ending, &[]).await?;
+        }
+        self.queue_channel_actions(None).await?;
         Ok(loader.inserted)
     }
 
@@ -194,8 +206,12 @@ impl<E: Engine> Session<E> {
         let prepared = prepared.map_err(without_replan)?;
         loader.inserts.resize(loader.inserts.len().max(slot + 1), None);
         loader.inserts[slot] = Some(prepared.clone());
+        self.run_insert(&prepared, params).await
+    }
+
+    async fn run_insert(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
         let formats = ResultFormats::default();
-        let execution = execution(&self.context, &self.settings, &prepared, params, &formats);
+        let execution = execution(&self.context, &self.settings, prepared, params, &formats);
         let run =
             execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await;
         Ok(run.map_err(without_replan)?.rows.unwrap_or(0))
@@ -214,7 +230,9 @@ impl<E: Engine> Session<E> {
     ) -> SqlError {
         let violations =
             [SqlState::UniqueViolation, SqlState::NotNullViolation, SqlState::CheckViolation];
-        if !violations.contains(&error.state) {
+        // User code must not run twice for a row.
+        let is_hosted = loader.inserts.iter().flatten().any(|insert| insert.hosted.is_some());
+        if !violations.contains(&error.state) || is_hosted {
             return error;
         }
         while rows.len() > 1 {

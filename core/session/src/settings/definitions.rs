@@ -106,6 +106,8 @@ const ISOLATION: SettingKind =
 const LEVELS: SettingKind = SettingKind::Enum(&[
     "debug5", "debug4", "debug3", "debug2", "debug1", "log", "notice", "warning", "error",
 ]);
+const NO_EXTRA_CHECKS: SettingKind = SettingKind::Only { accepted: &["none"], canonical: "none" };
+
 /// Returns the index in [`SETTINGS`] of the setting with this exact name. Panics if there is none.
 pub fn position(name: &str) -> usize {
     SETTINGS.iter().position(|s| s.name == name).expect("the setting is in the table")
@@ -301,6 +303,21 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Enum(&["auto", "force_generic_plan", "force_custom_plan"]),
         "Not used: plans are generic.",
     ),
+    row("plpgsql.check_asserts", "on", SettingKind::Bool, "Whether ASSERT checks its condition."),
+    row("plpgsql.extra_errors", "none", NO_EXTRA_CHECKS, "There are no additional checks."),
+    row("plpgsql.extra_warnings", "none", NO_EXTRA_CHECKS, "There are no additional checks."),
+    row(
+        "plpgsql.print_strict_params",
+        "off",
+        SettingKind::Bool,
+        "Whether the errors of INTO STRICT show the parameters.",
+    ),
+    row(
+        "plpgsql.variable_conflict",
+        "error",
+        SettingKind::Only { accepted: &["error"], canonical: "error" },
+        "Ambiguous names are errors, except in routines with #variable_conflict.",
+    ),
     row(
         "quote_all_identifiers",
         "off",
@@ -342,7 +359,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "session_replication_role",
         "origin",
         SettingKind::Only { accepted: &["origin", "local"], canonical: "origin" },
-        "Foreign keys are always enforced.",
+        "Foreign keys are always enforced, and triggers always fire.",
     ),
     reported(
         "standard_conforming_strings",
