@@ -23,7 +23,7 @@ use basalt_types::{Datum, SqlType};
 use super::{pg_catalog, system_tables};
 
 /// The PostgreSQL extensions reported as installed, with their versions. Of `uuid-ossp` and
-/// `pgcrypto`, only random UUID generation is implemented, and of `plpgsql`, only `DO` blocks.
+/// `pgcrypto`, only random UUID generation is implemented.
 pub const EXTENSIONS: [(&str, &str); 3] =
     [("plpgsql", "1.0"), ("uuid-ossp", "1.1"), ("pgcrypto", "1.3")];
 

@@ -21,6 +21,7 @@ const PG_PROC: u32 = 1255;
 const PG_ATTRDEF: u32 = 2604;
 const PG_CONSTRAINT: u32 = 2606;
 const PG_REWRITE: u32 = 2618;
+const PG_TRIGGER: u32 = 2620;
 
 /// An object, as `pg_depend` identifies it.
 #[derive(Clone, Copy)]
@@ -109,6 +110,10 @@ impl Dependencies<'_> {
             self.add(Address::new(PG_CONSTRAINT, key.id.0), index, 'n');
         }
         self.add_checks(&relation.constraints.checks);
+        for trigger in &relation.constraints.triggers {
+            self.add(Address::new(PG_TRIGGER, trigger.oid), own, 'a');
+            self.add_normal(Address::new(PG_TRIGGER, trigger.oid), [trigger.function]);
+        }
         for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
             let ty = column.domain.as_ref().map(|domain| domain.oid).or(user_type(column.ty));
             self.add_normal(Address::column(relation.id.0, position), ty);

@@ -2,7 +2,7 @@
 //! privileges, and table sizes on this instance.
 //!
 //! [`RingFunctions`] implements the catalog functions that do not depend on session state.
-//! Functions for features that Basalt lacks, such as partitions and triggers, return NULL, as
+//! Functions for features that Basalt lacks, such as partitions, return NULL, as
 //! PostgreSQL does for an object that does not use the feature. [`oid_aliases`] implements `regclass` and
 //! the other OID alias types, [`function_deparse`] the function descriptions, and [`privileges`] the
 //! privilege inquiry functions.
@@ -51,6 +51,9 @@ impl CatalogFunctions for RingFunctions<'_> {
         let args: Vec<Datum> = args.iter().map(oid).collect();
         match self.evaluate(function.name, &args) {
             Some(result) => result,
+            None if matches!(function.body, basalt_expr::function::Body::User(_)) => {
+                Err(basalt_expr::user_function::not_hosted(function))
+            }
             None => Err(SqlError::unsupported(format_args!("{}()", function.name))),
         }
     }
@@ -120,9 +123,10 @@ impl RingFunctions<'_> {
             ("pg_get_viewdef", [Datum::Text(name), ..]) => {
                 self.find_relation(name).map(|oid| self.view_definition(oid))
             }
-            ("pg_get_partkeydef" | "pg_get_triggerdef" | "pg_get_statisticsobjdef_columns", _) => {
-                Ok(Datum::Null)
+            ("pg_get_triggerdef", [Datum::Oid(oid), pretty @ ..]) => {
+                Ok(text_or_null(self.trigger_definition(*oid, pretty == [Datum::Bool(true)])))
             }
+            ("pg_get_partkeydef" | "pg_get_statisticsobjdef_columns", _) => Ok(Datum::Null),
             ("obj_description" | "shobj_description", [Datum::Oid(oid), class @ ..]) => {
                 Ok(self.comment(*oid, class.first()))
             }
@@ -181,6 +185,19 @@ impl RingFunctions<'_> {
                 return named.or_else(described);
             }
         })
+    }
+
+    fn trigger_definition(&self, oid: u32, is_pretty: bool) -> Option<String> {
+        let catalog = &self.ring.catalog;
+        let (table, trigger) =
+            super::triggers::all(catalog).find(|(_, trigger)| trigger.oid == oid)?;
+        let quote = basalt_types::quote_identifier;
+        let qualified = format!("{}.{}", quote(&table.schema), quote(&table.name));
+        let table =
+            self.relation_display_name(table.id.0).filter(|_| is_pretty).unwrap_or(qualified);
+        Some(self.display(
+            &trigger.definition(&table, &super::triggers::function_reference(catalog, trigger)),
+        ))
     }
 
     fn view_definition(&self, oid: u32) -> Datum {

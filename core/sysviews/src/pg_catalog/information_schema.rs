@@ -21,8 +21,8 @@ use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};
 use crate::virtual_table::{
-    VirtualColumn, VirtualTable, VirtualTableContext, all, int, no_rows, text, text_or_null,
-    user_sequences, user_tables, user_views,
+    VirtualColumn, VirtualTable, VirtualTableContext, all, int, text, text_or_null, user_sequences,
+    user_tables, user_views,
 };
 
 const fn table(
@@ -253,7 +253,7 @@ pub(super) static TABLES: [VirtualTable; 13] = [
             ("action_reference_new_row", Name),
             ("created", TimestampTz),
         ],
-        no_rows,
+        super::triggers::information_schema_rows,
     ),
     table(14, "table_privileges", PRIVILEGE_COLUMNS, |view| {
         PrivilegeView::privileges(view).tables()

@@ -2,7 +2,7 @@
 //! startup queries and ORMs.
 //!
 //! Columns and their order match PostgreSQL 15, so `SELECT *` and positional access work. Catalogs
-//! for features that Basalt lacks, such as large objects, triggers and policies, are empty tables,
+//! for features that Basalt lacks, such as large objects and policies, are empty tables,
 //! because tools join them. Unlike in PostgreSQL, `aclitem[]` columns are `text[]` and `xid`
 //! columns are `integer`.
 //!
@@ -38,6 +38,7 @@ mod sequences;
 mod server_objects;
 mod sessions;
 mod stubs;
+mod triggers;
 mod types_and_functions;
 
 use basalt_base::UserId;
@@ -75,6 +76,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
+        .chain([&triggers::TABLE])
         .chain(stubs::tables())
         .chain(&information_schema::TABLES)
 }

@@ -17,6 +17,7 @@ use basalt_types::privilege::RoleAttribute::{
 use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
+use super::types_and_functions::PLPGSQL;
 use super::{BTREE, DATABASE_OID, GIN, HEAP, PG_CATALOG_OID, SchemaInfo, schemas, table};
 use crate::virtual_table::{
     EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text, text_or_null,
@@ -286,15 +287,15 @@ fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Oid(oid),
             text(name),
             Datum::Oid(ADMIN.0),
-            Datum::Bool(false),
-            Datum::Bool(false),
+            Datum::Bool(oid == PLPGSQL),
+            Datum::Bool(matches!(name, "sql" | "plpgsql")),
             Datum::Oid(0),
             Datum::Oid(0),
             Datum::Oid(0),
             Datum::Null,
         ]
     };
-    vec![row(12, "internal"), row(14, "sql"), row(15, "plugin")]
+    vec![row(12, "internal"), row(14, "sql"), row(15, "plugin"), row(PLPGSQL, "plpgsql")]
 }
 
 /// Returns one Boolean column for each of these attributes of `role`.

@@ -422,16 +422,19 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("routine_name", name(&function.name)),
             ("routine_type", text(function.noun().to_uppercase())),
             ("dtd_identifier", text("0")),
-            ("routine_body", text("SQL")),
+            ("routine_body", text(if function.language() == "sql" { "SQL" } else { "EXTERNAL" })),
             ("routine_definition", text_or_null(definition.as_deref())),
-            ("external_language", text("SQL")),
+            ("external_language", text(function.language().to_uppercase())),
             ("parameter_style", text("GENERAL")),
             ("is_deterministic", yes_or_no(function.volatility == Immutable)),
             ("sql_data_access", text("MODIFIES")),
             ("is_null_call", yes_or_no(function.is_strict)),
             ("schema_level_routine", text("YES")),
             ("max_dynamic_result_sets", Datum::Int4(0)),
-            ("security_type", text("INVOKER")),
+            (
+                "security_type",
+                text(if function.is_security_definer { "DEFINER" } else { "INVOKER" }),
+            ),
             ("as_locator", text("NO")),
             ("is_udt_dependent", text("NO")),
         ];
@@ -448,7 +451,7 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let mode_name = |mode| match mode {
-        ParameterMode::In => "IN",
+        ParameterMode::In | ParameterMode::Variadic => "IN",
         ParameterMode::Out => "OUT",
         ParameterMode::InOut => "INOUT",
     };
@@ -457,9 +460,8 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let is_owner = rights(view).includes(function.owner);
         let given = function.parameters.iter();
         let given = given.map(|p| (p.name.as_str(), p.ty, p.default.as_deref(), mode_name(p.mode)));
-        // The result of a procedure consists of parameters that are listed already.
-        let columns = function.returns.columns.iter().filter(|_| !function.is_procedure);
-        let columns = columns.map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
+        let columns =
+            function.table_columns().iter().map(|(name, ty)| (name.as_str(), *ty, None, "OUT"));
         for (index, (parameter, ty, default, mode)) in given.chain(columns).enumerate() {
             let default = default.map(|default| default_display(view.ring, default));
             let mut row = type_names(view, ty);

@@ -186,6 +186,8 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Xid => (50, 51, 2440, 2441, "xid"),
         SqlType::Char => (1245, 33, 2434, 2435, "char"),
         SqlType::Void => (2298, 2299, 3120, 3121, "void_"),
+        SqlType::Refcursor => return io(SqlType::Text),
+        ty if ty.is_signature_only() => return io(SqlType::Void),
         SqlType::Record => (2290, 2291, 2402, 2403, "record_"),
         SqlType::Regclass => (2218, 2219, 2452, 2453, "regclass"),
         SqlType::Regtype => (2220, 2221, 2454, 2455, "regtype"),
@@ -230,8 +232,18 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         (def.ty(), schema, def.owner.0)
     });
     let built_in = SqlType::ALL.into_iter().map(|ty| (ty, PG_CATALOG_OID, ADMIN.0));
-    for (ty, schema, owner) in built_in.chain(user_types).filter(|(ty, ..)| !is_array(*ty)) {
-        let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record);
+    let relations = catalog
+        .tables
+        .iter()
+        .filter(|table| table.sequence().is_none() && table.indexed_table().is_none());
+    let row_types = relations.map(|table| {
+        (SqlType::Composite(table.row_type()), schema_oid(catalog, &table.schema), table.owner.0)
+    });
+    for (ty, schema, owner) in
+        built_in.chain(user_types).chain(row_types).filter(|(ty, ..)| !is_array(*ty))
+    {
+        let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record)
+            || ty.is_signature_only();
         rows.push(type_row(&TypeRow {
             oid: ty.info().oid,
             schema,
@@ -495,58 +507,86 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
         result: def.returns.ty.map_or(RECORD, |ty| ty.info().oid),
         args: def.inputs().map(|parameter| parameter.ty.info().oid).collect(),
     });
-    let (inputs, columns) = (def.parameters.len(), &def.returns.columns);
-    let is_table = !columns.is_empty() && def.returns.relation.is_none() && !def.is_procedure;
     row[2] = Datum::Oid(schema_oid(catalog, &def.schema));
     row[3] = Datum::Oid(def.owner.0);
-    row[4] = Datum::Oid(SQL);
+    row[4] = Datum::Oid(match def.body {
+        FunctionBody::Plugin => PLUGIN,
+        FunctionBody::Plpgsql => PLPGSQL,
+        _ => SQL,
+    });
     row[5] = Datum::Float4(100.0);
     row[6] = Datum::Float4(if def.returns.is_set { 1_000.0 } else { 0.0 });
+    row[9] = letter(if def.is_procedure { 'p' } else { 'f' });
+    row[10] = Datum::Bool(def.is_security_definer);
     row[13] = Datum::Bool(def.returns.is_set);
     row[15] = letter('u');
-    row[17] = small(inputs - def.required_arguments());
-    let names = def.parameters.iter().map(|parameter| &parameter.name);
-    let mut names: Vec<&String> = names.collect();
-    if is_table {
-        let types = def.types().into_iter().chain(columns.iter().map(|(_, ty)| *ty));
-        row[20] = array(types.map(|ty| Datum::Oid(ty.info().oid)));
-        let modes = std::iter::repeat_n('i', inputs).chain(std::iter::repeat_n('t', columns.len()));
-        row[21] = array(modes.map(letter));
-        names.extend(columns.iter().map(|(name, _)| name));
-    }
-    if names.iter().any(|name| !name.is_empty()) {
-        row[22] = array(names.into_iter().map(|name| text(name.as_str())));
-    }
+    row[17] = small(def.inputs().filter(|parameter| parameter.default.is_some()).count());
+    row[18] = Datum::Oid(result_oid(def));
+    describe_parameters(def, &mut row);
     row[25] = text(if def.sql_body().is_none() { &def.query } else { "" });
     row[27] = def.sql_body().map_or(Datum::Null, Datum::text);
-    row[29] = stored_acl(catalog, AclObject::Function(def.oid));
-    if def.is_procedure {
-        describe_procedure(def, &mut row);
+    let route = def.route_by.iter().map(|route| format!("{ROUTE_BY}={route}"));
+    let settings: Vec<String> = route.chain(def.settings.iter().map(setting_text)).collect();
+    if !settings.is_empty() {
+        row[28] = array(settings.into_iter().map(text));
     }
+    row[29] = stored_acl(catalog, AclObject::Function(def.oid));
     row
 }
 
-/// Fills in the columns of a `pg_proc` row in which a procedure differs from a function.
-fn describe_procedure(def: &FunctionDef, row: &mut [Datum]) {
-    const PLUGIN: u32 = 15;
-    if def.body == FunctionBody::Plugin {
-        row[4] = Datum::Oid(PLUGIN);
+/// Formats an entry of `proconfig`.
+fn setting_text(setting: &basalt_types::function_def::RoutineSetting) -> String {
+    let is_list = setting.name == "search_path";
+    let value = |value: &String| {
+        if is_list { basalt_types::quote_identifier(value) } else { value.clone() }
+    };
+    format!("{}={}", setting.name, setting.values.iter().map(value).collect::<Vec<_>>().join(", "))
+}
+
+fn result_oid(def: &FunctionDef) -> u32 {
+    let relation = def
+        .returns
+        .relation
+        .as_deref()
+        .and_then(|text| basalt_types::stored_name::referenced_oids(text).next());
+    let ty = match (def.returns.ty, def.returns.columns.as_slice()) {
+        (Some(ty), _) => ty,
+        (None, []) => SqlType::Void,
+        (None, [(_, ty)]) if !def.is_procedure => *ty,
+        _ => SqlType::Record,
+    };
+    relation.unwrap_or(ty.info().oid)
+}
+
+/// Fills in the columns of a `pg_proc` row that list all parameters.
+fn describe_parameters(def: &FunctionDef, row: &mut [Datum]) {
+    let declared = def.parameters.iter().map(|parameter| {
+        let mode = match parameter.mode {
+            ParameterMode::In => 'i',
+            ParameterMode::Out => 'o',
+            ParameterMode::InOut => 'b',
+            ParameterMode::Variadic => 'v',
+        };
+        (&parameter.name, parameter.ty, mode)
+    });
+    let all: Vec<_> =
+        declared.chain(def.table_columns().iter().map(|(name, ty)| (name, *ty, 't'))).collect();
+    if all.iter().any(|(.., mode)| *mode != 'i') {
+        row[20] = array(all.iter().map(|(_, ty, _)| Datum::Oid(ty.info().oid)));
+        row[21] = array(all.iter().map(|(.., mode)| letter(*mode)));
     }
-    row[9] = letter('p');
-    if def.returns.columns.is_empty() {
-        row[18] = Datum::Oid(SqlType::Void.info().oid);
-    } else {
-        row[20] = array(def.parameters.iter().map(|parameter| Datum::Oid(parameter.ty.info().oid)));
-        row[21] = array(def.parameters.iter().map(|parameter| match parameter.mode {
-            ParameterMode::In => letter('i'),
-            ParameterMode::Out => letter('o'),
-            ParameterMode::InOut => letter('b'),
-        }));
+    if all.iter().any(|(name, ..)| !name.is_empty()) {
+        row[22] = array(all.iter().map(|(name, ..)| text(name.as_str())));
     }
-    if let Some(route) = &def.route_by {
-        row[28] = array([text(format!("{ROUTE_BY}={route}"))]);
+    if let Some((_, ty, _)) = all.iter().find(|(.., mode)| *mode == 'v') {
+        row[7] = Datum::Oid(ty.element().unwrap_or(SqlType::AnyElement).info().oid);
     }
 }
+
+/// The OID of the language `plugin`.
+const PLUGIN: u32 = 15;
+/// The OID of the language `plpgsql`.
+pub(super) const PLPGSQL: u32 = 13_567;
 
 /// The fields of a `pg_proc` row that vary between functions.
 struct FunctionRow<'n> {

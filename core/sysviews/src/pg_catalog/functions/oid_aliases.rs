@@ -189,7 +189,11 @@ impl RingFunctions<'_> {
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
     /// is not visible in the search path.
     fn type_display_name(&self, oid: u32) -> Option<String> {
-        let def = self.ring.catalog.types.by_oid(oid)?;
+        let Some(def) = self.ring.catalog.types.by_oid(oid) else {
+            // The row type of a relation has the relation's OID.
+            self.ring.catalog.by_id(basalt_base::TableId(oid))?;
+            return self.relation_display_name(oid);
+        };
         let name = match self.type_is_visible(oid) {
             Datum::Bool(true) => quote_identifier(def.name()),
             _ => format!("{}.{}", quote_identifier(&def.schema), quote_identifier(def.name())),

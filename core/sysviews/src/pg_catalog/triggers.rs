@@ -1,0 +1,146 @@
+//! `pg_trigger` and `information_schema.triggers`. Foreign keys have no triggers.
+
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_types::SqlType::{Bool, Bytea, Char, Int2, Int2Vector, Name, Oid, Text};
+use basalt_types::schema::{Deferral, TableDef};
+use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
+use basalt_types::{Datum, stored_name};
+
+use super::functions::stored_text::default_display;
+use super::table;
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
+
+pub(super) static TABLE: VirtualTable = table(
+    2620,
+    "pg_trigger",
+    &[
+        ("oid", Oid),
+        ("tgrelid", Oid),
+        ("tgparentid", Oid),
+        ("tgname", Name),
+        ("tgfoid", Oid),
+        ("tgtype", Int2),
+        ("tgenabled", Char),
+        ("tgisinternal", Bool),
+        ("tgconstrrelid", Oid),
+        ("tgconstrindid", Oid),
+        ("tgconstraint", Oid),
+        ("tgdeferrable", Bool),
+        ("tginitdeferred", Bool),
+        ("tgnargs", Int2),
+        ("tgattr", Int2Vector),
+        ("tgargs", Bytea),
+        ("tgqual", Text),
+        ("tgoldtable", Name),
+        ("tgnewtable", Name),
+    ],
+    |view| all(&view.ring.catalog).map(|(table, trigger)| trigger_row(table, trigger)).collect(),
+);
+
+/// Iterates over all triggers, each with its table.
+pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&TableDef, &TriggerDef)> {
+    catalog
+        .tables
+        .iter()
+        .flat_map(|table| table.constraints.triggers.iter().map(move |trigger| (&**table, trigger)))
+}
+
+/// Returns the stored reference to the function of `trigger`.
+pub(super) fn function_reference(catalog: &Catalog, trigger: &TriggerDef) -> String {
+    let name = catalog.functions.by_oid(trigger.function).map_or("", |def| &def.name);
+    stored_name::reference(trigger.function, name)
+}
+
+/// Returns the bits of `tgtype`.
+fn type_bits(trigger: &TriggerDef) -> usize {
+    let timing = match trigger.timing {
+        TriggerTiming::After => 0,
+        TriggerTiming::Before => 2,
+        TriggerTiming::InsteadOf => 64,
+    };
+    usize::from(trigger.is_per_row)
+        + timing
+        + trigger.events.iter().map(|event| 4 << *event as usize).sum::<usize>()
+}
+
+fn optional(value: Option<&String>) -> Datum {
+    value.map_or(Datum::Null, |value| text(value.as_str()))
+}
+
+fn trigger_row(table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
+    let columns = trigger.columns.iter().filter_map(|name| table.column(name));
+    let arguments: Vec<u8> =
+        trigger.arguments.iter().flat_map(|argument| argument.bytes().chain([0])).collect();
+    vec![
+        Datum::Oid(trigger.oid),
+        Datum::Oid(table.id.0),
+        Datum::Oid(0),
+        text(trigger.name.as_str()),
+        Datum::Oid(trigger.function),
+        small(type_bits(trigger)),
+        letter(match trigger.firing {
+            TriggerFiring::Origin => 'O',
+            TriggerFiring::Disabled => 'D',
+            TriggerFiring::Replica => 'R',
+            TriggerFiring::Always => 'A',
+        }),
+        Datum::Bool(false),
+        Datum::Oid(0),
+        Datum::Oid(0),
+        Datum::Oid(trigger.constraint.map_or(0, |_| trigger.oid)),
+        Datum::Bool(trigger.constraint.is_some_and(|deferral| deferral != Deferral::NotDeferrable)),
+        Datum::Bool(trigger.constraint == Some(Deferral::InitiallyDeferred)),
+        small(trigger.arguments.len()),
+        array(columns.map(|column| small(usize::from(column) + 1))),
+        Datum::Bytea(arguments.into()),
+        optional(trigger.condition.as_ref().map(|when| when.text()).as_ref()),
+        optional(trigger.old_table.as_ref()),
+        optional(trigger.new_table.as_ref()),
+    ]
+}
+
+/// Returns the rows of `information_schema.triggers`, one per trigger and event other than
+/// `TRUNCATE`.
+pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let (catalog, mut rows) = (&view.ring.catalog, Vec::new());
+    let rights = catalog.rights(view.user);
+    for (table, trigger) in all(catalog).filter(|(table, _)| rights.includes(table.owner)) {
+        for event in trigger.events.iter().filter(|event| **event != TriggerEvent::Truncate) {
+            let is_peer = |other: &&TriggerDef| {
+                (other.timing, other.is_per_row) == (trigger.timing, trigger.is_per_row)
+                    && other.events.contains(event)
+            };
+            let peers = table.constraints.triggers.iter().filter(is_peer);
+            let condition = trigger
+                .condition
+                .as_ref()
+                .map(|when| format!("({})", default_display(view.ring, &when.text())));
+            let (database, schema) = (text(DATABASE), text(table.schema.as_str()));
+            let mut row = vec![
+                database.clone(),
+                schema.clone(),
+                text(trigger.name.as_str()),
+                text(event.keyword()),
+            ];
+            row.extend([
+                database,
+                schema,
+                text(table.name.as_str()),
+                Datum::Int4(peers.filter(|other| other.name <= trigger.name).count() as i32),
+                optional(condition.as_ref()),
+                text(default_display(
+                    view.ring,
+                    &trigger.action(&function_reference(catalog, trigger)),
+                )),
+                text(if trigger.is_per_row { "ROW" } else { "STATEMENT" }),
+                text(trigger.timing.keywords()),
+                optional(trigger.old_table.as_ref()),
+                optional(trigger.new_table.as_ref()),
+            ]);
+            row.extend([Datum::Null, Datum::Null, Datum::Null]);
+            rows.push(row);
+        }
+    }
+    rows
+}
