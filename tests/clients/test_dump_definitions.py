@@ -17,8 +17,10 @@ SELECT id, code FROM first_reader;
 SELECT count(*), sum(n) FROM no_columns, only_generated;
 SELECT nextval('unused');
 INSERT INTO job DEFAULT VALUES RETURNING *;
+CALL add_twice(2);
+SELECT sum(n), (SELECT describe(job, 'x') FROM job WHERE id = 1) FROM tally;
 """
-EXPECTED = ["1|2020-02-01|1|1", "1|j1", "3|21", "1", "2|j3|4|new|{new}|2020-02-14|40"]
+EXPECTED = ["1|2020-02-01|1|1", "1|j1", "3|21", "1", "2|j3|4|new|{new}|2020-02-14|40", "35|j1x2"]
 
 
 def psql(url, script):

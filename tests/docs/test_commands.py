@@ -55,7 +55,9 @@ def run(command, directory):
     return process.returncode, log.read_text()
 
 
-@pytest.mark.parametrize("document", ["README.md", "docs/tutorial.md", "docs/cold-tables.md"])
+@pytest.mark.parametrize(
+    "document", ["README.md", "docs/tutorial.md", "docs/cold-tables.md", "docs/plpgsql.md"]
+)
 def test_sql_examples_print_the_documented_output(document, tmp_path):
     sql = examples(document, "sql")
     commands = [f"--command={source}" for source, _ in sql]

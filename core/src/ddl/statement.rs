@@ -331,6 +331,7 @@ async fn execute_resolved(
         tables.map(|table| (table.id, table.clone())).collect()
     })?;
     let old = |op: &SchemaOp| stored.get(&op.relation()?);
+    check_no_pending_triggers(transaction, call.prepared, &stored)?;
     owners.install(stored.keys().copied()).await?;
     deferred_keys::before_change(owners, call.context, stored.keys().copied().collect()).await?;
     let mut sequences: Vec<(TableId, SequenceValue)> = Vec::new();
@@ -451,5 +452,25 @@ impl State {
                 added.value = Some(Expr::constant(found, value.ty()).to_bytes());
             }
         }
+    }
+}
+
+/// Fails with SQLSTATE 55006 if `prepared` changes one of `tables` while a deferred trigger holds a
+/// row of it. Its triggers may change.
+fn check_no_pending_triggers(
+    transaction: &Transaction,
+    prepared: &Prepared,
+    tables: &BTreeMap<TableId, TableRef>,
+) -> SqlResult<()> {
+    let Plan::Ddl(Ddl { tag, request, .. }, _) = &prepared.plan else { return Ok(()) };
+    let deferred = transaction.deferred_triggers.borrow();
+    match deferred.pending().find_map(|pending| tables.get(&pending.table.id)) {
+        Some(table) if !matches!(request, Some(DdlRequest::Trigger { .. })) => {
+            let tag = tag.replace("TRUNCATE TABLE", "TRUNCATE");
+            let message =
+                format!("cannot {tag} \"{}\" because it has pending trigger events", table.name);
+            Err(SqlError::new(SqlState::ObjectInUse, message))
+        }
+        _ => Ok(()),
     }
 }

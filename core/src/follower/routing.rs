@@ -92,6 +92,9 @@ impl State {
     ) -> Option<FollowerPolicy> {
         let settings = context.settings.borrow();
         let (preference, access) = (settings.read_preference(), &prepared.access);
+        if access.is_internal {
+            return None;
+        }
         let kind = if exclusive_target(context).is_some() {
             self.reads_rows(prepared).then_some(SnapshotKind::Exclusive)?
         } else if preference == ReadPreference::Leader

@@ -47,10 +47,11 @@ pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResul
     let users = &state.ring.as_ref().ok_or_else(starting)?.state.catalog.users;
     let role = users.require(&role_name(plugin))?;
     let (name, superuser): (Arc<str>, _) = (role.name.as_str().into(), role.is_superuser());
-    let settings = Settings::new(&LoginInfo { user: &name, superuser }).restricted();
+    let mut settings = Settings::new(&LoginInfo { user: &name, superuser }).restricted();
     // New objects are created in the first schema.
     let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
     let values = session_values(&name, 0, settings.text_style());
+    settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
     Ok(SessionContext {
         superuser,
         search_path: schemas.map(str::to_owned).into(),

@@ -243,7 +243,7 @@ impl<'a> StatementAttempt<'a> {
         let needs_overlay = has_prepared || self.validates_reads || touches.locks_any_rows();
         let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
         let locks_all = touches.locks_rows.is_some();
-        let locking = (locks_all || touches.skips_locked).then_some(LockContext {
+        let locking = touches.locks_any_rows().then_some(LockContext {
             rows: &self.rows_to_lock,
             locks_all,
             locks: &state.transactions.locks,

@@ -28,7 +28,7 @@ use basalt_types::lock_tag::TableLockMode;
 use super::attempt::StatementResult;
 use super::call_context::{CallContext, CallMode};
 use super::distributed::coordinator;
-use super::planning::{reads_ring_only, refresh_catalog, stale_catalog_error};
+use super::planning::{needs_host, reads_ring_only, refresh_catalog, stale_catalog_error};
 use super::route::Route;
 use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
@@ -119,6 +119,8 @@ impl Engine for InstanceEngine {
     ) -> SqlResult<Arc<Prepared>> {
         let state = &mut *self.instance.borrow_mut();
         let prepared = state.prepare(context, sql, types);
+        let prepared = prepared
+            .and_then(|prepared| state.check_routine(context, &prepared).map(|()| prepared));
         // With a stale catalog, any error other than a syntax error may be spurious.
         prepared.map_err(|error| match error.state {
             SqlState::SyntaxError => error,
@@ -136,6 +138,9 @@ impl Engine for InstanceEngine {
     }
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
+        if needs_host(call.prepared) {
+            return FastPathResult::MustWait;
+        }
         let state = &mut *self.instance.borrow_mut();
         let effects = SideEffects::default();
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
@@ -388,6 +393,10 @@ fn try_execute_on_leader(
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
+    if needs_host(call.prepared) {
+        let handler = instance.borrow().routine_handler;
+        return handler(instance, call, rows).await;
+    }
     let began = instance.borrow().now.mono;
     let (effects, remote_route) = (SideEffects::default(), Cell::new(None));
     let mut outcome = match &call.prepared.plan {
@@ -395,10 +404,6 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
             result: Box::pin(ddl::statement::execute(instance, call)).await,
             barrier: None,
         },
-        Plan::Call(_) | Plan::Plugin(_) => {
-            let handler = instance.borrow().routine_handler;
-            return handler(instance, call, rows).await;
-        }
         Plan::AlterSystem(_) => Outcome {
             result: Box::pin(ddl::statement::alter_system(instance, call)).await,
             barrier: None,
@@ -657,7 +662,7 @@ async fn execute_on_leader(
         if let Err(error) = effects.roll_back(instance, call.context).await {
             return failed(error);
         }
-        if call.prepared.access.has_lasting_effects {
+        if call.prepared.access.has_lasting_effects || call.prepared.access.is_internal {
             is_distributed = true;
             continue;
         }

@@ -243,7 +243,13 @@ pub async fn plan_forwarded(
         renewed.map_err(|_| SqlError::table_changed())?;
     }
     match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
-        Ok(prepared) if prepared.access.definitions == forwarded.definitions => Ok(prepared),
+        // The sender would not have forwarded a statement that it knew to run user code.
+        Ok(prepared)
+            if prepared.access.definitions == forwarded.definitions
+                && prepared.hosted.is_none() =>
+        {
+            Ok(prepared)
+        }
         Err(error) if !depends_on_schema(&error) => Err(error),
         _ => {
             basalt_runtime::sometimes!("statement: sender has a different catalog");

@@ -421,7 +421,12 @@ impl State {
                 }
                 Poll::Pending
             }
-            Poll::Ready(Ok(outcome)) if !outcome.writes.is_empty() || attempt.locks_many_rows() => {
+            Poll::Ready(Ok(outcome))
+                if !outcome.writes.is_empty()
+                    || !outcome.locks.is_empty()
+                        && attempt.statement.prepared.access.is_internal
+                    || attempt.locks_many_rows() =>
+            {
                 Poll::Ready(self.finish_writes(attempt, outcome))
             }
             Poll::Ready(result) => {

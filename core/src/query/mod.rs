@@ -38,6 +38,7 @@ pub mod receipt_source;
 pub mod remote_sequences;
 pub mod route;
 mod route_feedback;
+mod routine_check;
 pub mod scheduler;
 pub mod sequence_prefetch;
 pub mod sequences;

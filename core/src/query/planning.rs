@@ -94,12 +94,22 @@ impl State {
     pub fn can_run_locally(&self, prepared: &Prepared) -> bool {
         match &prepared.plan {
             Plan::Ddl(..) | Plan::Access(_) | Plan::AlterSystem(_) => false,
-            Plan::Call(_) | Plan::Plugin(_) => false,
+            _ if needs_host(prepared) => false,
             _ if self.ring.is_none() => false,
             _ if reads_ring_only(prepared) => true,
             _ => self.is_shard_leader(),
         }
     }
+}
+
+/// Returns whether the statement runs further statements. A session sends `COMMIT` to its engine
+/// only to have deferred triggers fired.
+pub fn needs_host(prepared: &Prepared) -> bool {
+    prepared.hosted.is_some()
+        || matches!(
+            prepared.plan,
+            Plan::Call(_) | Plan::Plugin(_) | Plan::Session(SessionStmt::Commit { .. })
+        )
 }
 
 /// Returns whether the statement accesses only system tables derived from the ring, so that any
@@ -195,6 +205,7 @@ impl State {
             sequences: Rc::new(RefCell::new(forwarded.sequences.clone().unwrap_or_default())),
             channels: Rc::default(),
             reads: Rc::default(),
+            routines: Rc::default(),
             is_remote: true,
             transaction: {
                 let group = self.own_group();

@@ -18,7 +18,10 @@ impl State {
     pub fn check_forwarding(&self, call: &Call<'_>, route: Route) -> SqlResult<()> {
         let setting = call.context.settings.borrow().routing().forward;
         let mode = call.prepared.access.forward.unwrap_or(setting);
-        if mode == ForwardMode::On || reads_ring_only(call.prepared) {
+        if mode == ForwardMode::On
+            || call.prepared.access.is_internal
+            || reads_ring_only(call.prepared)
+        {
             return Ok(());
         }
         let group = match route {

@@ -3,12 +3,15 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
 use basalt_fiber::StackPool;
+use basalt_plpgsql::Program;
 use basalt_shard::sequences::Sequences;
 use basalt_storage::Store;
+use basalt_types::function_def::FunctionDef;
 
 use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
@@ -26,6 +29,8 @@ pub struct QueryState {
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
+    /// The parsed bodies of routines, by OID and by the table of a trigger.
+    pub programs: BTreeMap<(u32, u32), (Arc<FunctionDef>, Rc<Program>)>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
 }
 
@@ -38,6 +43,7 @@ impl QueryState {
             empty_write_buffer: Store::new(),
             stacks: StackPool::new(STACK_BYTES),
             clock_time: Cell::default(),
+            programs: BTreeMap::new(),
             held_writes: BTreeMap::new(),
         }
     }

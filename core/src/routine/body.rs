@@ -20,6 +20,11 @@ const CALL_DEPTH_MAX: u32 = 64;
 /// # Errors
 /// The first error of the body, or `54001` if calls are nested too deeply.
 pub fn run(host: &mut SqlHost<'_>, plan: &CallPlan, arguments: &[Datum]) -> SqlResult<Vec<Datum>> {
+    if plan.procedure.body == FunctionBody::Plpgsql {
+        let outputs = host.call_procedure(&plan.procedure, arguments);
+        return outputs.and_then(|outputs| host.check_transaction().map(|()| outputs));
+    }
+    host.frames.current.owns_transaction = false;
     let transaction = host.transaction()?;
     let outer = transaction.routines.get();
     if outer.depth >= CALL_DEPTH_MAX {
@@ -30,7 +35,7 @@ pub fn run(host: &mut SqlHost<'_>, plan: &CallPlan, arguments: &[Datum]) -> SqlR
     transaction.routines.set(RoutineState { depth: outer.depth + 1, is_read_only, ..outer });
     let outputs = match plan.procedure.body {
         FunctionBody::Plugin => plugin::procedure::call(host, &plan.procedure, arguments),
-        _ => run_statements(host, plan, arguments),
+        _ => host.with_clauses(&plan.procedure, |host| run_statements(host, plan, arguments)),
     };
     transaction
         .routines

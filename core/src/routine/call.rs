@@ -1,14 +1,14 @@
-//! The `CALL` statement (PostgreSQL manual, "CALL").
+//! The statements that need a host: `CALL`, `DO`, and those that call functions or fire triggers.
 //!
-//! In a transaction block, the procedure is one statement of the client's transaction. Otherwise it
-//! is a transaction of its own, which is repeated after a conflict.
+//! In a transaction block, each is one statement of the client's transaction. Otherwise it is a
+//! transaction of its own, which is repeated after a conflict.
 
 use std::pin::Pin;
 
 use basalt_base::{SqlError, SqlResult};
-use basalt_exec::{RowSink, Slice};
+use basalt_exec::{Host, RowSink, Slice};
 use basalt_expr::context::NoRow;
-use basalt_plan::{CallArguments, CallPlan, Plan};
+use basalt_plan::{CallArguments, CallPlan, Plan, Prepared};
 use basalt_session::{
     BarrierState, Call, CommandCompletion, CommitBarrier, Engine, Notice, Outcome, Tag,
 };
@@ -18,7 +18,7 @@ use basalt_types::function_def::FunctionBody;
 
 use super::host::{Retries, SqlHost};
 use super::{body, routed};
-use crate::errors::failed;
+use crate::errors::{failed, not_retried};
 use crate::plugin::{self, remote_call};
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::engine::InstanceEngine;
@@ -26,36 +26,90 @@ use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
 use crate::state::InstanceHandle;
 
-/// The result of a procedure that has succeeded.
-struct Called {
-    outputs: Vec<Datum>,
+/// The result of a statement that has succeeded.
+struct Called<T> {
+    output: T,
     notices: Vec<Notice>,
     barrier: Option<CommitBarrier>,
 }
 
-/// Executes a statement that runs further statements: `CALL`, or a change of a plugin.
+/// Executes a statement that runs further statements.
 pub fn execute<'a>(
     instance: &'a InstanceHandle,
     call: &'a Call<'a>,
     rows: &'a mut dyn RowSink,
 ) -> Pin<Box<dyn Future<Output = Outcome> + 'a>> {
+    let outcome = |called: SqlResult<Called<Tag>>| match called {
+        Ok(Called { output: tag, notices, barrier }) => {
+            Outcome { result: Ok(CommandCompletion { tag, notices }), barrier }
+        }
+        Err(error) => failed(error),
+    };
     match &call.prepared.plan {
         Plan::Call(plan) => Box::pin(async move {
-            let Called { outputs, notices, barrier } = match run(instance, call, plan).await {
+            let Called { output, notices, barrier } = match run(instance, call, plan).await {
                 Ok(called) => called,
                 Err(error) => return failed(error),
             };
-            let sent = if outputs.is_empty() { Ok(()) } else { rows.row(&outputs) };
-            let tag = Tag { command: "CALL", rows: None };
+            let sent = if output.is_empty() { Ok(()) } else { rows.row(&output) };
+            let tag =
+                Tag { command: if plan.procedure.oid == 0 { "DO" } else { "CALL" }, rows: None };
             Outcome { result: sent.map(|()| CommandCompletion { tag, notices }), barrier }
         }),
-        _ => Box::pin(async move {
+        Plan::Plugin(_) => Box::pin(async move {
             Outcome { result: plugin::statement::execute(instance, call).await, barrier: None }
+        }),
+        Plan::Session(_) => Box::pin(async move {
+            let mut fire = |host: &mut SqlHost<'_>| {
+                host.fire_deferred(host.transaction()?.routines.get().is_committing)
+                    .map(|()| Tag::default())
+            };
+            outcome(run_on_host(instance, call, &mut fire).await)
+        }),
+        _ => Box::pin(async move {
+            let mut copy = call.context.routines.copy.take();
+            let mut statement = |host: &mut SqlHost<'_>| {
+                rows.restart();
+                host.run_hosted(call.prepared, call.params, rows, copy.as_mut())
+            };
+            let called = run_on_host(instance, call, &mut statement).await;
+            call.context.routines.copy.replace(copy);
+            outcome(called)
         }),
     }
 }
 
-async fn run(instance: &InstanceHandle, call: &Call<'_>, plan: &CallPlan) -> SqlResult<Called> {
+/// One attempt at the work of a statement.
+type Work<'w, T> = &'w mut dyn FnMut(&mut SqlHost<'_>) -> SqlResult<T>;
+
+/// Runs `work` as the statement `call`. After an error, leaves its notices with the session.
+async fn run_on_host<T>(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    work: Work<'_, T>,
+) -> SqlResult<Called<T>> {
+    SqlHost::run(instance, call.interrupt, call.context.clone(), |host| {
+        let done = match call.context.transaction {
+            None => run_transaction(host, call.prepared, work),
+            Some(_) => run_as_statement(host, work).map(|output| (output, None)),
+        };
+        let notices = std::mem::take(&mut host.notices);
+        match done {
+            Ok((output, barrier)) => Ok(Called { output, notices, barrier }),
+            Err(error) => {
+                call.context.routines.notices.replace(notices);
+                Err(error)
+            }
+        }
+    })
+    .await
+}
+
+async fn run(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    plan: &CallPlan,
+) -> SqlResult<Called<Vec<Datum>>> {
     let arguments = match &plan.arguments {
         CallArguments::Pure(exprs) => {
             let state = instance.borrow();
@@ -78,18 +132,18 @@ async fn run(instance: &InstanceHandle, call: &Call<'_>, plan: &CallPlan) -> Sql
         && let Some(done) = Box::pin(routed::send(instance, call, plan, &arguments)).await?
     {
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
-        return Ok(Called { outputs: done.outputs, notices, barrier: None });
+        return Ok(Called { output: done.outputs, notices, barrier: None });
     }
     if is_autocommit
         && remote_call::is_needed(&instance.borrow(), &plan.procedure)
         && let Some(done) = Box::pin(remote_call::send(instance, call, plan, &arguments)).await?
     {
         let notices = done.notices.into_iter().map(routed::as_notice).collect();
-        return Ok(Called { outputs: done.outputs, notices, barrier: None });
+        return Ok(Called { output: done.outputs, notices, barrier: None });
     }
-    SqlHost::run(instance, call.interrupt, call.context.clone(), |host| match is_autocommit {
-        true => run_transaction(host, plan, &arguments),
-        false => run_as_statement(host, plan, &arguments),
+    run_on_host(instance, call, &mut |host| {
+        host.frames.current.owns_transaction = is_autocommit;
+        body::run(host, plan, &arguments)
     })
     .await
 }
@@ -108,54 +162,55 @@ async fn query_arguments(instance: &InstanceHandle, call: &Call<'_>) -> SqlResul
     result.and_then(|_| rows.pop().ok_or_else(|| SqlError::internal("CALL has no arguments")))
 }
 
-/// Runs a procedure as a transaction of its own.
-fn run_transaction(
+/// Runs the `work` of the statement `prepared` as a transaction of its own. Returns its output, and
+/// the barrier of its commit.
+fn run_transaction<T>(
     host: &mut SqlHost<'_>,
-    plan: &CallPlan,
-    arguments: &[Datum],
-) -> SqlResult<Called> {
-    let (settings, mut retries) = (host.context.settings.clone(), Retries::default());
+    prepared: &Prepared,
+    work: Work<'_, T>,
+) -> SqlResult<(T, Option<CommitBarrier>)> {
+    let mut retries = Retries::default();
     // A plugin has settings of its own, and is always serializable.
-    let uses_settings = plan.procedure.body != FunctionBody::Plugin;
+    let is_plugin =
+        matches!(&prepared.plan, Plan::Call(plan) if plan.procedure.body == FunctionBody::Plugin);
     loop {
-        let saved = uses_settings.then(|| settings.borrow().overrides());
-        saved.iter().for_each(|_| settings.borrow_mut().begin_transaction());
-        let is_read_committed = uses_settings && settings.borrow().is_read_committed();
-        host.begin(is_read_committed);
-        match body::run(host, plan, arguments).and_then(|outputs| Ok((outputs, host.commit()?))) {
-            Ok((outputs, barrier)) => {
-                saved.iter().for_each(|_| settings.borrow_mut().end_transaction());
-                return Ok(Called { outputs, notices: std::mem::take(&mut host.notices), barrier });
-            }
-            Err(error) => {
-                saved.into_iter().for_each(|saved| settings.borrow_mut().roll_back(saved));
-                let error = host.abort(error);
-                host.notices.clear();
-                host.retry(error, &mut retries)?;
-            }
+        if is_plugin {
+            host.begin(false)
+        } else {
+            host.begin_for_session()
+        }
+        let done = work(host)
+            .and_then(|output| Ok((output, host.commit()?)))
+            .map_err(|error| host.abort(error));
+        host.end_for_session(done.is_ok());
+        let Err(error) = done else { return done };
+        if host.frames.has_committed {
+            // The session must not repeat the statement either.
+            return Err(if error.retry_reason.is_some() { not_retried() } else { error });
+        }
+        host.retry(error.clone(), &mut retries)?;
+        host.notices.clear();
+        if error.is_table_changed() && prepared.hosted.is_some() && !host.is_current(prepared) {
+            return Err(error);
         }
     }
 }
 
-/// Runs a procedure as one statement of the current transaction.
-fn run_as_statement(
-    host: &mut SqlHost<'_>,
-    plan: &CallPlan,
-    arguments: &[Datum],
-) -> SqlResult<Called> {
+/// Runs `work` as one statement of the current transaction.
+fn run_as_statement<T>(host: &mut SqlHost<'_>, work: Work<'_, T>) -> SqlResult<T> {
     let transaction = host.transaction()?;
     let done = transaction.completed_statements();
     let notifications = host.context.channels.statement_actions.borrow().count();
-    let outputs = body::run(host, plan, arguments);
-    match host.settle().and(outputs) {
-        Ok(outputs) => {
-            Ok(Called { outputs, notices: std::mem::take(&mut host.notices), barrier: None })
+    let cursors = host.context.routines.cursors.borrow().mark();
+    let output = work(host);
+    host.settle().and(output).inspect_err(|error| {
+        transaction.roll_back_to(done);
+        host.engine().rollback_to_savepoint(&transaction);
+        host.context.channels.statement_actions.borrow_mut().truncate(notifications);
+        host.context.routines.cursors.borrow_mut().close_since(cursors);
+        if error.is_table_changed() {
+            // The session repeats the statement.
+            host.notices.clear();
         }
-        Err(error) => {
-            transaction.roll_back_to(done);
-            host.engine().rollback_to_savepoint(&transaction);
-            host.context.channels.statement_actions.borrow_mut().truncate(notifications);
-            Err(error)
-        }
-    }
+    })
 }

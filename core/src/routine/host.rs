@@ -10,6 +10,7 @@
 //!   leaves this leader, and before the outcome is reported. A transaction on one replica set thus
 //!   runs in a single turn, and never holds its row locks across a round of replication.
 
+use std::mem::swap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +21,16 @@ use basalt_fiber::{Fiber, Suspender};
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::listen_notify::ChannelAction;
+use basalt_session::temporary_tables::on_commit_action;
 use basalt_session::{
     BarrierState, Call, CommitBarrier, Engine, FastPathResult, Interrupt, Notice, Notification,
     Outcome, RoutineState, SessionContext, Transaction, depends_on_schema,
 };
 use basalt_shard::transactions::transaction_lost;
+use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 
+use super::frames::Frames;
 use crate::errors::{not_retried, outcome_unknown};
 use crate::query::engine::InstanceEngine;
 use crate::query::fiber::FIBERS_MAX;
@@ -39,8 +43,11 @@ const STATEMENT_FIBERS: usize = FIBERS_MAX / 8;
 const STEPS_PER_CHECK: usize = 128;
 /// The longest delay before a retry, in microseconds.
 const BACKOFF_MAX_US: u64 = 50_000;
-/// The maximum number of notices that a routine keeps for its caller.
-const NOTICES_MAX: usize = 1_000;
+/// The maximum size of the notices that a routine keeps for its caller.
+const NOTICE_BYTES_MAX: usize = 16 << 20;
+/// The stack usage above which a nested routine gets a new fiber. The limits on nesting within one
+/// statement assume that almost a whole stack is free.
+const STACK_USED_MAX: usize = 1 << 20;
 
 /// The connection of one running routine to the database.
 pub struct SqlHost<'a> {
@@ -51,8 +58,11 @@ pub struct SqlHost<'a> {
     pub context: SessionContext,
     /// The notices of the statements that have run.
     pub notices: Vec<Notice>,
+    pub(super) frames: Frames,
     engine: InstanceEngine,
     suspender: Suspender<'a>,
+    /// An address near the start of the fiber's stack.
+    stack_start: usize,
     /// The commits on which the results so far depend.
     barriers: Vec<CommitBarrier>,
     /// The error that has ended the current transaction's chance to commit.
@@ -81,6 +91,7 @@ impl SqlHost<'_> {
         context: SessionContext,
         body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
     ) -> SqlResult<T> {
+        let frames = Frames::new(&context, instance.borrow().now.wall.since_2000());
         let stacks = instance.borrow().query.stacks.clone();
         let exhausted = || {
             SqlError::new(
@@ -98,8 +109,10 @@ impl SqlHost<'_> {
                 interrupt,
                 context,
                 notices: Vec::new(),
+                frames,
                 engine: InstanceEngine::new(instance.clone()),
                 suspender,
+                stack_start: stack_position(),
                 barriers: Vec::new(),
                 doomed: None,
                 notifications_before: 0,
@@ -107,6 +120,97 @@ impl SqlHost<'_> {
             })
         });
         fiber.map_err(|error| exhausted().with_detail(error.to_string()))?.await
+    }
+
+    /// Runs `body`, on a new fiber if much of the current one's stack is in use.
+    pub(super) fn with_free_stack<T>(
+        &mut self,
+        body: impl FnOnce(&mut SqlHost<'_>) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        if self.stack_start.abs_diff(stack_position()) < STACK_USED_MAX {
+            return body(self);
+        }
+        let SqlHost {
+            instance,
+            interrupt,
+            context,
+            notices,
+            frames,
+            suspender,
+            barriers,
+            doomed,
+            notifications_before,
+            steps,
+            ..
+        } = self;
+        suspender.wait(SqlHost::run(instance, interrupt, context.clone(), |inner| {
+            let mut exchange = |inner: &mut SqlHost<'_>| {
+                swap(context, &mut inner.context);
+                swap(notices, &mut inner.notices);
+                swap(frames, &mut inner.frames);
+                swap(barriers, &mut inner.barriers);
+                swap(doomed, &mut inner.doomed);
+                swap(notifications_before, &mut inner.notifications_before);
+                swap(steps, &mut inner.steps);
+            };
+            exchange(inner);
+            let result = body(inner);
+            exchange(inner);
+            result
+        }))
+    }
+
+    /// Keeps a notice for the caller, unless `client_min_messages` hides it or there are too many.
+    pub fn add_notice(&mut self, mut notice: Notice) {
+        let levels = ["DEBUG", "LOG", "NOTICE", "WARNING", "ERROR"];
+        let rank =
+            |name: &str| levels.iter().position(|level| name.to_uppercase().starts_with(level));
+        let lowest = self
+            .context
+            .settings
+            .borrow()
+            .show("client_min_messages")
+            .ok()
+            .and_then(|(_, level)| rank(&level));
+        if self.notices.is_empty() {
+            self.frames.notice_bytes = 0;
+        }
+        if rank(notice.severity).is_some_and(|rank| Some(rank) < lowest)
+            || self.frames.notice_bytes > NOTICE_BYTES_MAX
+        {
+            return;
+        }
+        let SqlError { message, fields, .. } = &notice.message;
+        let texts =
+            [&fields.detail, &fields.hint, &fields.context].into_iter().flatten().map(String::len);
+        self.frames.notice_bytes +=
+            size_of::<Notice>() + size_of_val(&**fields) + message.len() + texts.sum::<usize>();
+        if self.frames.notice_bytes > NOTICE_BYTES_MAX {
+            let message = format!(
+                "further messages are omitted, because they exceed {} MB",
+                NOTICE_BYTES_MAX >> 20
+            );
+            notice = Notice::warning(SqlError::new(SqlState::Warning, message));
+        }
+        self.notices.push(notice);
+    }
+
+    /// Makes a routed call return to the instance of its session, which it needs.
+    pub(super) fn require_session(&mut self) -> SqlResult<()> {
+        if !self.context.is_remote {
+            return Ok(());
+        }
+        Err(self.doom(SqlError::bucket_not_owned()))
+    }
+
+    /// Makes the current transaction fail with `error`, which no handler can catch, and returns it.
+    pub(super) fn doom(&mut self, error: SqlError) -> SqlError {
+        self.doomed.insert(error).clone()
+    }
+
+    /// Counts work that has already been charged to the turn.
+    pub(super) fn count_steps(&mut self, steps: usize) {
+        self.steps += steps;
     }
 
     /// Suspends the routine until `future` is ready, whether or not it is interrupted.
@@ -136,11 +240,11 @@ impl SqlHost<'_> {
         body: impl FnOnce(&mut Self) -> T,
     ) -> T {
         let exchange = |own: &mut SessionContext, other: &mut SessionContext| {
-            std::mem::swap(own, other);
-            std::mem::swap(&mut own.transaction, &mut other.transaction);
-            std::mem::swap(&mut own.channels, &mut other.channels);
-            std::mem::swap(&mut own.is_remote, &mut other.is_remote);
-            std::mem::swap(&mut own.values.backend_pid, &mut other.values.backend_pid);
+            swap(own, other);
+            swap(&mut own.transaction, &mut other.transaction);
+            swap(&mut own.channels, &mut other.channels);
+            swap(&mut own.is_remote, &mut other.is_remote);
+            swap(&mut own.values.backend_pid, &mut other.values.backend_pid);
         };
         exchange(&mut self.context, context);
         let output = body(self);
@@ -173,6 +277,7 @@ impl SqlHost<'_> {
     /// must wait for, if any. After an error, call [`SqlHost::abort`].
     pub fn commit(&mut self) -> SqlResult<Option<CommitBarrier>> {
         self.check_transaction()?;
+        self.fire_deferred(true)?;
         let transaction = self.transaction()?;
         if !transaction.has_written() || self.is_in_doubt() {
             self.settle()?;
@@ -206,6 +311,22 @@ impl SqlHost<'_> {
         let barrier = self.commit()?;
         self.barriers.extend(barrier);
         self.settle()
+    }
+
+    /// Rolls back the transaction of [`SqlHost::begin`] at the routine's request.
+    ///
+    /// # Errors
+    /// A conflict if what the routine has read was never committed.
+    pub(super) fn roll_back(&mut self) -> SqlResult<()> {
+        self.check_transaction()?;
+        self.settle()?;
+        self.context
+            .transaction
+            .take()
+            .iter()
+            .for_each(|transaction| self.engine.roll_back(transaction));
+        self.context.channels.statement_actions.borrow_mut().truncate(self.notifications_before);
+        Ok(())
     }
 
     /// Rolls back the transaction of [`SqlHost::begin`] unless it has ended. Returns the error to
@@ -265,7 +386,7 @@ impl SqlHost<'_> {
         Ok(())
     }
 
-    /// Sends the notifications of committed statements, for code that runs outside any session.
+    /// Applies the channel actions of committed statements, where no session will do so.
     pub fn send_notifications(&mut self) {
         if self.context.channels.statement_actions.borrow().count() == 0 {
             return;
@@ -273,9 +394,12 @@ impl SqlHost<'_> {
         let actions = self.context.channels.statement_actions.borrow_mut().take();
         let notifications = actions.into_iter().filter_map(|action| match action {
             ChannelAction::Notify { channel, payload } => {
-                Some(Notification { pid: 0, channel, payload })
+                Some(Notification { pid: self.context.values.backend_pid, channel, payload })
             }
-            _ => None,
+            other => {
+                self.context.channels.apply(other);
+                None
+            }
         });
         self.block_on(self.engine.notify(notifications.collect()));
     }
@@ -294,15 +418,20 @@ impl SqlHost<'_> {
 
     /// Checks that a routine may run `prepared`.
     fn check_statement(&self, prepared: &Prepared) -> SqlResult<()> {
-        let is_temporary = matches!(prepared.plan, Plan::Ddl(Ddl { temporary: Some(_), .. }, _));
-        let needs_session = matches!(
-            prepared.plan,
-            Plan::Session(_) | Plan::Copy(_) | Plan::AlterSystem(_) | Plan::Plugin(_)
-        );
-        if needs_session || is_temporary {
+        let is_temporary = on_commit_action(prepared).is_some();
+        // Only PL/pgSQL and functions act on behalf of a session.
+        let lacks_session = self.frames.trace.is_none() || self.context.values.backend_pid == 0;
+        let is_refused = match prepared.plan {
+            Plan::Copy(_) | Plan::AlterSystem(_) | Plan::Plugin(_) => true,
+            Plan::Session(_) => self.frames.trace.is_none(),
+            _ => is_temporary && lacks_session,
+        };
+        if is_refused {
             let command = prepared.text.split_whitespace().next().unwrap_or_default();
             let command = if is_temporary { "CREATE TEMPORARY" } else { command }.to_uppercase();
-            return Err(SqlError::unsupported(format_args!("{command} in a procedure or plugin")));
+            let place =
+                if self.frames.trace.is_some() { "function" } else { "procedure or plugin" };
+            return Err(SqlError::unsupported(format_args!("{command} in a {place}")));
         }
         if prepared.access.may_wait && self.context.values.backend_pid == 0 {
             let feature =
@@ -316,7 +445,15 @@ impl SqlHost<'_> {
         let routines = self.context.transaction.as_ref().map(|own| own.routines.get());
         basalt_session::check_populated(prepared)?;
         basalt_session::check_follower_snapshot(prepared, self.context.transaction.as_deref())?;
-        basalt_session::check_read_only(prepared, routines.is_some_and(|own| own.is_read_only))
+        let is_forbidden = self
+            .context
+            .settings
+            .borrow()
+            .forbids_write(prepared.access.changes_only_temporary_tables);
+        basalt_session::check_read_only(
+            prepared,
+            is_forbidden || routines.is_some_and(|own| own.is_read_only),
+        )
     }
 
     fn run_statement(
@@ -326,6 +463,39 @@ impl SqlHost<'_> {
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         self.check_statement(prepared)?;
+        let version = self.context.settings.borrow().version();
+        let count = match (&prepared.plan, self.context.transaction.clone()) {
+            (_, Some(_)) if prepared.hosted.is_some() => {
+                self.run_hosted(prepared, params, rows, None).map(|tag| tag.rows.unwrap_or(0))
+            }
+            (Plan::Session(stmt), _) => self.run_utility(stmt, prepared, rows),
+            (Plan::Call(_), Some(transaction)) => {
+                let (outer, frame) = (transaction.routines.get(), self.frames.current);
+                transaction.routines.set(RoutineState {
+                    outer_calls: frame.calls,
+                    outer_triggers: frame.triggers,
+                    ..outer
+                });
+                let count = self.run_in_engine(prepared, params, rows);
+                let has_side_effects = transaction.routines.get().has_side_effects;
+                transaction.routines.set(RoutineState { has_side_effects, ..outer });
+                count
+            }
+            _ => self.run_in_engine(prepared, params, rows),
+        };
+        if self.context.settings.borrow().version() != version {
+            self.apply_settings();
+        }
+        count
+    }
+
+    /// Runs a statement that needs nothing from this host.
+    pub(super) fn run_in_engine(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<u64> {
         let call = Call { prepared, params, context: &self.context, interrupt: self.interrupt };
         let attempt = match self.is_in_doubt() {
             true => FastPathResult::MustWait,
@@ -347,12 +517,56 @@ impl SqlHost<'_> {
             self.barriers.retain(|known| known.state() != BarrierState::Open);
             self.barriers.push(barrier);
         }
-        let SessionContext { user, transaction, .. } = &self.context;
-        let done = result.map_err(|error| {
-            self.engine.redact(*user, transaction.as_deref(), &prepared.access.required, error)
-        })?;
-        self.notices.extend(done.notices.into_iter().take(NOTICES_MAX - self.notices.len()));
-        Ok(done.tag.rows.unwrap_or(0))
+        match result {
+            Ok(done) => {
+                done.notices.into_iter().for_each(|notice| self.add_notice(notice));
+                Ok(done.tag.rows.unwrap_or(0))
+            }
+            Err(error) => {
+                self.context
+                    .routines
+                    .notices
+                    .take()
+                    .into_iter()
+                    .for_each(|notice| self.add_notice(notice));
+                let SessionContext { user, transaction, .. } = &self.context;
+                Err(self.engine.redact(
+                    *user,
+                    transaction.as_deref(),
+                    &prepared.access.required,
+                    error,
+                ))
+            }
+        }
+    }
+
+    /// Runs a statement in the current transaction, without first writing the pending changes.
+    pub(super) fn run_internal(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        self.check_transaction()?;
+        self.run_atomically(&*self.transaction()?, prepared, params, rows).map(drop)
+    }
+
+    /// Runs a statement in `transaction`, and rolls it back if it fails.
+    fn run_atomically(
+        &mut self,
+        transaction: &Transaction,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<u64> {
+        let done = transaction.completed_statements();
+        self.run_in_transaction(transaction, prepared, params, rows).inspect_err(|error| {
+            transaction.roll_back_to(done);
+            match is_fatal(error) {
+                true => self.doomed = Some(error.clone()),
+                false => self.engine.rollback_to_savepoint(transaction),
+            }
+        })
     }
 
     /// Runs a statement in `transaction`, followed by the statements that implement the rest of it.
@@ -367,7 +581,7 @@ impl SqlHost<'_> {
         if prepared.access.may_wait {
             transaction.routines.update(|state| RoutineState { has_side_effects: true, ..state });
         }
-        let count = self.run_statement(prepared, params, rows)?;
+        let mut count = self.run_statement(prepared, params, rows)?;
         if prepared.access.locks_any_rows() {
             transaction.record_row_locks();
         }
@@ -375,6 +589,7 @@ impl SqlHost<'_> {
             return Err(SqlError::bucket_not_owned());
         }
         let Plan::Ddl(Ddl { revoke, populate, .. }, _) = &prepared.plan else { return Ok(count) };
+        self.context.routines.temporary.borrow_mut().register(prepared, true);
         if populate.iter().filter_map(|fill| fill.owner).any(|owner| owner != self.context.user) {
             return Err(SqlError::unsupported(
                 "refreshing another role's view in a procedure or plugin",
@@ -382,8 +597,9 @@ impl SqlHost<'_> {
         }
         let filling = populate.iter().flat_map(|fill| fill.clear.iter().chain([&fill.insert]));
         for sql in revoke.iter().chain(filling) {
-            let generated = self.prepare(sql, &[])?;
-            self.run_statement(&generated, &[], &mut NullSink)?;
+            let generated = self.prepare(sql, &prepared.params)?;
+            let params = params.get(..generated.params.len()).unwrap_or(params);
+            count = self.run_statement(&generated, params, &mut NullSink)?;
         }
         Ok(count)
     }
@@ -403,17 +619,34 @@ impl SqlHost<'_> {
 
 impl Host for SqlHost<'_> {
     fn prepare(&mut self, sql: &str, types: &[SqlType]) -> SqlResult<Arc<Prepared>> {
-        match self.engine.prepare(&self.context, sql, types) {
+        let prepared = match self.engine.prepare(&self.context, sql, types) {
             Err(error) if depends_on_schema(&error) => {
-                self.block_on(self.engine.refresh_catalog(&error, self.interrupt))?;
+                let refreshed = self.block_on(self.engine.refresh_catalog(&error, self.interrupt));
+                refreshed.inspect_err(|error| {
+                    // An exception handler must not mistake this for a missing object.
+                    self.doomed =
+                        self.frames.trace.as_ref().map(|_| error.clone()).or(self.doomed.take());
+                })?;
                 self.engine.prepare(&self.context, sql, types)
             }
             planned => planned,
+        }?;
+        let (temporary, pid) = (&self.context.routines.temporary, self.context.values.backend_pid);
+        let needs_schema =
+            on_commit_action(&prepared).is_some() && temporary.borrow().schema().is_none();
+        if needs_schema && self.frames.trace.is_some() && pid != 0 && !self.context.is_remote {
+            temporary.borrow_mut().assign_schema(pid);
+            self.context.settings.borrow_mut().mark_changed();
+            self.apply_settings();
+            return self.engine.prepare(&self.context, sql, types);
         }
+        Ok(SqlHost::describe_utility(prepared))
     }
 
     fn is_current(&self, prepared: &Prepared) -> bool {
-        prepared.catalog_version == self.engine.catalog_version(&self.context)
+        // The plan of a schema change can depend on the session.
+        !(matches!(prepared.plan, Plan::Ddl(..)) && self.frames.trace.is_some())
+            && prepared.catalog_version == self.engine.catalog_version(&self.context)
             && prepared.search_path == self.context.search_path
             && prepared.style == self.context.values.style
     }
@@ -433,14 +666,16 @@ impl Host for SqlHost<'_> {
             let result = self.run_statement(prepared, params, rows);
             return self.settle().and(result);
         };
-        let done = transaction.completed_statements();
-        self.run_in_transaction(&transaction, prepared, params, rows).inspect_err(|error| {
-            transaction.roll_back_to(done);
-            match is_fatal(error) {
-                true => self.doomed = Some(error.clone()),
-                false => self.engine.rollback_to_savepoint(&transaction),
+        match &prepared.plan {
+            // The procedure may end the transaction. If it fails, so does the calling block.
+            Plan::Call(plan)
+                if plan.procedure.body == FunctionBody::Plpgsql && self.frames.trace.is_some() =>
+            {
+                return self.run_nested_call(prepared, plan, params, rows).map(|()| 0);
             }
-        })
+            _ => self.write_pending(Some(prepared))?,
+        }
+        self.run_atomically(&transaction, prepared, params, rows)
     }
 
     fn charge(&mut self) -> SqlResult<()> {
@@ -459,10 +694,18 @@ impl Host for SqlHost<'_> {
 /// Returns whether work that failed with `error` may succeed if it is repeated from the start.
 pub fn is_conflict(error: &SqlError) -> bool {
     matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
+        && !error.fields.is_raised
 }
 
 /// Returns whether `error` says nothing about the statement itself, so that its transaction must
 /// not continue without the statement.
-fn is_fatal(error: &SqlError) -> bool {
-    matches!(&error.state.code()[..2], "08" | "40" | "57")
+pub(super) fn is_fatal(error: &SqlError) -> bool {
+    matches!(&error.state.code()[..2], "08" | "40" | "57") && !error.fields.is_raised
+}
+
+/// Returns an address near the top of the current stack.
+#[inline(never)]
+fn stack_position() -> usize {
+    let marker = 0_u8;
+    std::ptr::from_ref(std::hint::black_box(&marker)).addr()
 }

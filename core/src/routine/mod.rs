@@ -1,4 +1,5 @@
-//! Procedural code: `CALL`, and the host through which procedures and plugins run SQL.
+//! Procedural code: functions, procedures and triggers, and the host through which they and plugins
+//! run SQL.
 //!
 //! ```text
 //!   CALL ─► evaluate the arguments ─► forward to the leader of basalt.route_by, if possible
@@ -9,8 +10,13 @@
 //! | module | contents |
 //! |---|---|
 //! | [`host`] | statements, transactions and retries for synchronous code on a fiber |
-//! | [`body`] | one execution of a procedure, in SQL or in a plugin |
-//! | [`call`] | the `CALL` statement |
+//! | `frames` | the routines that are running on a host |
+//! | `function` | one call of a function, trigger or PL/pgSQL procedure, with its role and settings |
+//! | `hosted` | statements that call functions or fire triggers, and deferred triggers |
+//! | `services`, `utility` | subtransactions, cursors and utility statements for PL/pgSQL |
+//! | `own_transaction` | the transactions of an autocommit statement, and `COMMIT` in procedures |
+//! | [`body`] | one execution of a procedure |
+//! | [`call`] | the statements that need a host, as the engine sees them |
 //! | [`routed`] | both ends of a `CALL` that runs at the leader of its rows |
 //!
 //! Procedural code runs at the coordinator of its transaction. Its statements go through the same
@@ -18,5 +24,11 @@
 
 mod body;
 pub mod call;
+mod frames;
+mod function;
 pub mod host;
+mod hosted;
+mod own_transaction;
 pub mod routed;
+mod services;
+mod utility;

@@ -19,7 +19,7 @@ use basalt_types::function_def::FunctionBody;
 use bytes::Bytes;
 
 use super::body;
-use super::host::{Retries, SqlHost};
+use super::host::{Retries, SqlHost, is_fatal};
 use crate::errors::{no_leader, outcome_unknown};
 use crate::plugin;
 use crate::query::forward;
@@ -148,6 +148,12 @@ pub async fn serve(
                     Ok(response) => return Ok(response),
                     Err(error) => host.abort(error),
                 };
+                // An error cannot carry notices.
+                let has_notices = !std::mem::take(&mut host.notices).is_empty();
+                if has_notices && !is_fatal(&error) {
+                    return Err(SqlError::bucket_not_owned());
+                }
+                host.context.routines.cursors.borrow_mut().clear();
                 let is_deposed = instance.borrow().leading_term().ok() != Some(id.term);
                 if is_deposed && error.state != SqlState::TransactionResolutionUnknown {
                     return Ok(ResponseKind::NotLeader(None));
@@ -168,13 +174,27 @@ fn attempt(
     id: WriteId,
 ) -> SqlResult<ResponseKind> {
     let settings = host.context.settings.clone();
-    let version = settings.borrow().version();
+    let (version, overrides) = (settings.borrow().version(), settings.borrow().overrides());
     let uses_settings = plan.procedure.body != FunctionBody::Plugin;
     let is_read_committed = uses_settings && settings.borrow().is_read_committed();
     host.begin(is_read_committed);
-    let outputs = body::run(host, plan, arguments)?;
+    host.frames.current.owns_transaction = true;
+    let outputs = body::run(host, plan, arguments)
+        .and_then(|outputs| host.fire_deferred(true).map(|()| outputs));
+    if settings.borrow().version() != version
+        && !settings.borrow().overrides().lasts_like(&overrides)
+    {
+        return Err(SqlError::bucket_not_owned());
+    }
+    settings.borrow_mut().rollback_to_savepoint(overrides);
+    if settings.borrow().version() != version {
+        host.apply_settings();
+    }
+    let outputs = outputs?;
     let notifies = host.context.channels.statement_actions.borrow().count() > 0;
-    if notifies || settings.borrow().version() != version {
+    let loses_severity =
+        |notice: &Notice| as_notice(notice.message.clone()).severity != notice.severity;
+    if notifies || host.notices.iter().any(loses_severity) {
         return Err(SqlError::bucket_not_owned());
     }
     let notices = host.notices.drain(..).map(|notice| notice.message).collect();

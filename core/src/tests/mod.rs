@@ -49,6 +49,7 @@ mod quorum_loss;
 mod rebalance;
 mod rejected_ddl;
 mod rejoin;
+mod routines;
 mod sequences;
 mod shutdown;
 mod size_limits;

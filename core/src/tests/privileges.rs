@@ -134,7 +134,6 @@ fn code_does_not_run_with_the_rights_of_another_user() {
             (advance, "42501"),
             ("create view v with (security_barrier) as select 1", "0A000"),
             ("create view v with (security_invoker) as select 1", "0A000"),
-            ("create function f() returns int security definer language sql return 1", "0A000"),
         ],
     );
     world.expect(0, ADMIN, &[("delete from parent", "0A000"), ("truncate child", "TRUNCATE")]);

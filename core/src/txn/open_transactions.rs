@@ -208,7 +208,10 @@ impl State {
         let has_constraint = |table: &&TableRef| {
             table.constraint_names().any(|known| constraint.matches(table, known))
         };
-        if tables().find(has_constraint).is_none() {
+        let triggers = tables().flat_map(|t| t.constraints.triggers.iter().map(move |of| (t, of)));
+        let triggers = triggers.filter(|(table, of)| constraint.matches(table, &of.name));
+        let mut deferrals: Vec<Deferral> = triggers.filter_map(|(_, of)| of.constraint).collect();
+        if deferrals.is_empty() && tables().find(has_constraint).is_none() {
             let message = format!("constraint \"{}\" does not exist", name.display());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         }
@@ -226,8 +229,9 @@ impl State {
             };
         }
         let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
-        let mut keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
-        if keys.all(|(_, key)| key.deferral == Deferral::NotDeferrable) {
+        let keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
+        deferrals.extend(keys.map(|(_, key)| key.deferral));
+        if deferrals.iter().all(|deferral| *deferral == Deferral::NotDeferrable) {
             let message = format!("constraint \"{}\" is not deferrable", name.name);
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }

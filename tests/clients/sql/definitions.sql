@@ -34,3 +34,22 @@ CREATE TABLE no_columns ();
 INSERT INTO no_columns SELECT FROM generate_series(1, 3);
 CREATE TABLE only_generated (n int GENERATED ALWAYS AS (7) STORED);
 INSERT INTO only_generated DEFAULT VALUES;
+
+CREATE FUNCTION describe(j job, VARIADIC extra text[] DEFAULT '{}', OUT label text)
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = shop, pg_temp
+    AS $$ BEGIN label := j.code || array_to_string(extra, '') || (SELECT count(*) FROM job); END $$;
+CREATE TABLE tally (n int);
+CREATE FUNCTION bump() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN new.n := new.n + tg_argv[0]::int; RETURN new; END $$;
+CREATE TRIGGER bump BEFORE INSERT OR UPDATE OF n ON tally
+    FOR EACH ROW WHEN (new.n > 0) EXECUTE FUNCTION bump('10');
+CREATE TRIGGER disabled BEFORE INSERT ON tally FOR EACH ROW EXECUTE FUNCTION bump('100');
+ALTER TABLE tally DISABLE TRIGGER disabled;
+CREATE CONSTRAINT TRIGGER deferred AFTER INSERT ON tally INITIALLY DEFERRED
+    FOR EACH ROW EXECUTE FUNCTION bump('0');
+COMMENT ON TRIGGER bump ON tally IS 'adds ten';
+CREATE PROCEDURE add_twice(amount int) BEGIN ATOMIC
+    INSERT INTO tally VALUES (amount);
+    INSERT INTO tally VALUES (amount);
+END;
+INSERT INTO tally VALUES (1);

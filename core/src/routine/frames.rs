@@ -1,0 +1,61 @@
+//! The state of the routines that are running on one host.
+
+use std::rc::Rc;
+
+use basalt_exec::hosted::PendingWrites;
+use basalt_plpgsql::Trace;
+use basalt_session::SessionContext;
+use basalt_session::settings::SettingOverrides;
+
+/// The call stack of a host, and the work that its routines have not finished.
+#[derive(Default)]
+pub struct Frames {
+    pub current: Frame,
+    /// The innermost routine that the interpreter is running.
+    pub trace: Option<Rc<Trace>>,
+    /// The changes that hosted statements have not written yet, oldest first, each with the call
+    /// depth of its statement.
+    pub pending: Vec<(u32, PendingWrites)>,
+    pub savepoints: Vec<Savepoint>,
+    /// The `SET` values at the start of the transaction, if the host has begun it for a session.
+    pub settings_before: Option<SettingOverrides>,
+    /// Whether a procedure has committed, so that the statement must not be repeated.
+    pub has_committed: bool,
+    /// The start of the client's statement, in microseconds since 2000-01-01 UTC.
+    pub statement_time: i64,
+    /// The size of the notices that the host keeps.
+    pub notice_bytes: usize,
+}
+
+/// The properties of the innermost routine.
+#[derive(Clone, Copy, Default)]
+pub struct Frame {
+    /// The number of running routines, and how many of them are triggers.
+    pub calls: u32,
+    pub triggers: u32,
+    /// The call depth from which pending changes are hidden, if the routine is not volatile. It
+    /// must not see the changes of its calling statement.
+    pub hidden_from: Option<u32>,
+    /// Whether the routine may end the transaction.
+    pub owns_transaction: bool,
+}
+
+/// The state to restore when a block with exception handlers fails.
+pub struct Savepoint {
+    pub completed_statements: u64,
+    pub channel_actions: usize,
+    pub settings: SettingOverrides,
+    /// The positions in the order of advisory locks and of cursors.
+    pub locks: u64,
+    pub cursors: u64,
+}
+
+impl Frames {
+    /// Returns the state of a new host in `context`, at the wall-clock time `now`.
+    pub fn new(context: &SessionContext, now: i64) -> Frames {
+        let outer = context.transaction.as_ref().map(|own| own.routines.get()).unwrap_or_default();
+        let current =
+            Frame { calls: outer.outer_calls, triggers: outer.outer_triggers, ..Frame::default() };
+        Frames { current, statement_time: now, ..Frames::default() }
+    }
+}

@@ -1,0 +1,222 @@
+//! One call of a user-defined function, a trigger or a PL/pgSQL procedure.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::roles::ADMIN;
+use basalt_exec::Host;
+use basalt_exec::hosted::TriggerCall;
+use basalt_expr::function::{Function, UserBody};
+use basalt_planner::bind::TEMPORARY_PREFIX;
+use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineHost};
+use basalt_session::settings::CallerSettings;
+use basalt_session::{Engine, Role};
+use basalt_types::function_def::{FunctionDef, FunctionVolatility};
+use basalt_types::{Datum, SqlType};
+
+use super::frames::Frame;
+use super::host::SqlHost;
+
+/// The maximum number of nested calls.
+const CALLS_MAX: u32 = 1_000;
+/// The maximum number of parsed routines that an instance keeps.
+const PROGRAMS_MAX: usize = 1_024;
+
+/// The role and settings to restore when a routine with clauses returns.
+pub(super) struct Caller {
+    role: Role,
+    name: Arc<str>,
+    settings: CallerSettings,
+}
+
+impl SqlHost<'_> {
+    /// Evaluates a call of a user-defined function. A set is returned as an array.
+    pub(super) fn call_function(
+        &mut self,
+        function: &Function,
+        body: UserBody,
+        arguments: &[Datum],
+    ) -> SqlResult<Datum> {
+        // This is `pg_trigger_depth()`.
+        if function.oid == 0 {
+            return Ok(Datum::Int4(self.frames.current.triggers.cast_signed()));
+        }
+        let def = self.definition(function.oid)?;
+        if def.is_strict && arguments.iter().any(Datum::is_null) {
+            return Ok(if body.is_set { Datum::Array(Vec::new().into()) } else { Datum::Null });
+        }
+        let program = self.program(&def, 0)?;
+        let call = FunctionCall { arguments, types: function.args, result: body.row };
+        let frame = Frame { owns_transaction: false, ..self.frames.current };
+        Ok(match self.enter(&def, frame, |host| program.call_function(host, &call))? {
+            Returned::Value(value) => value,
+            Returned::Set(rows, _) => Datum::Array(rows.into()),
+        })
+    }
+
+    /// Runs the function of a trigger.
+    pub(super) fn call_trigger(&mut self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
+        let def = self.definition(call.trigger.function)?;
+        // The plans of a trigger function depend on the row type.
+        let program = self.program(&def, call.table.id.0)?;
+        let outer = self.frames.current;
+        let frame = Frame { triggers: outer.triggers + 1, owns_transaction: false, ..outer };
+        self.enter(&def, frame, |host| program.call_trigger(host, call))
+    }
+
+    /// Runs a PL/pgSQL procedure or a `DO` block, and returns the values of its output parameters.
+    pub(super) fn call_procedure(
+        &mut self,
+        def: &Arc<FunctionDef>,
+        arguments: &[Datum],
+    ) -> SqlResult<Vec<Datum>> {
+        let (program, types) = (self.program(def, 0)?, def.types());
+        let call = FunctionCall { arguments, types: &types, result: SqlType::Void };
+        let outer = self.frames.current;
+        let frame =
+            Frame { owns_transaction: outer.owns_transaction && !has_clauses(def), ..outer };
+        self.enter(def, frame, |host| program.call_procedure(host, &call))
+    }
+
+    fn definition(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
+        let def =
+            self.instance.borrow().ring_for(&self.context)?.catalog.functions.by_oid(oid).cloned();
+        def.ok_or_else(|| {
+            SqlError::new(
+                SqlState::UndefinedFunction,
+                format!("function with OID {oid} does not exist"),
+            )
+        })
+    }
+
+    /// Returns the parsed body of `def`. Each `variant` has plans of its own.
+    fn program(&self, def: &Arc<FunctionDef>, variant: u32) -> SqlResult<Rc<Program>> {
+        let key = (def.oid, variant);
+        let cached = self.instance.borrow().query.programs.get(&key).cloned();
+        if let Some((_, program)) = cached.filter(|(known, _)| Arc::ptr_eq(known, def)) {
+            return Ok(program);
+        }
+        let program = Rc::new(Program::parse(def).map_err(|mut error| {
+            error.fields.position = None;
+            error
+        })?);
+        if def.oid != 0 {
+            let programs = &mut self.instance.borrow_mut().query.programs;
+            if programs.len() >= PROGRAMS_MAX {
+                programs.clear();
+            }
+            programs.insert(key, (def.clone(), program.clone()));
+        }
+        Ok(program)
+    }
+
+    /// Runs `body` as the routine `def`, one level deeper than its caller.
+    fn enter<T>(
+        &mut self,
+        def: &FunctionDef,
+        frame: Frame,
+        body: impl FnOnce(&mut dyn RoutineHost) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let outer = self.frames.current;
+        if outer.calls >= CALLS_MAX {
+            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
+                .with_detail(format!(
+                    "Functions, procedures and triggers can be nested {CALLS_MAX} deep."
+                )));
+        }
+        self.charge()?;
+        let is_stable = def.volatility != FunctionVolatility::Volatile;
+        let hidden_from = is_stable.then(|| outer.hidden_from.unwrap_or(outer.calls));
+        self.frames.current = Frame { calls: outer.calls + 1, hidden_from, ..frame };
+        let result = self.with_clauses(def, |host| host.with_free_stack(|host| body(host)));
+        self.frames.current = outer;
+        result
+    }
+
+    /// Runs `body` with the role and settings that the clauses of `def` specify.
+    pub(super) fn with_clauses<T>(
+        &mut self,
+        def: &FunctionDef,
+        body: impl FnOnce(&mut Self) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        if !has_clauses(def) {
+            return body(self);
+        }
+        let caller = self.apply_clauses(def)?;
+        let result = body(self);
+        self.restore_caller(def, caller);
+        result
+    }
+
+    /// Assumes the role and settings that the clauses of `def` specify.
+    pub(super) fn apply_clauses(&mut self, def: &FunctionDef) -> SqlResult<Caller> {
+        let (owner, owner_name) = {
+            let state = self.instance.borrow();
+            let ring = state.ring_for(&self.context)?;
+            let missing = || SqlError::internal("the owner of a routine does not exist");
+            let owner = ring.catalog.users.get(def.owner).ok_or_else(missing)?;
+            (Role { id: owner.id, superuser: owner.is_superuser() }, Arc::from(owner.name.as_str()))
+        };
+        let caller = Caller {
+            role: Role { id: self.context.user, superuser: self.context.superuser },
+            name: self.context.values.current_user.clone(),
+            settings: self.context.settings.borrow_mut().enter_routine(def)?,
+        };
+        if def.is_security_definer {
+            self.assume(owner, owner_name);
+        }
+        self.apply_settings();
+        Ok(caller)
+    }
+
+    /// Undoes [`SqlHost::apply_clauses`].
+    pub(super) fn restore_caller(&mut self, def: &FunctionDef, caller: Caller) {
+        self.context.settings.borrow_mut().leave_routine(def, &caller.settings);
+        self.assume(caller.role, caller.name);
+        self.apply_settings();
+    }
+
+    fn assume(&mut self, role: Role, name: Arc<str>) {
+        (self.context.user, self.context.superuser) = (role.id, role.superuser);
+        self.context.values.current_user = name;
+    }
+
+    /// Derives the current user, the search path and the formats from the settings.
+    pub(super) fn apply_settings(&mut self) {
+        let settings = self.context.settings.clone();
+        let settings = settings.borrow();
+        if !settings.has_fixed_user() {
+            let name: Arc<str> =
+                settings.role().as_deref().unwrap_or(settings.session_user()).into();
+            self.context.values.session_user = settings.session_user().into();
+            if name != self.context.values.current_user {
+                // Membership was checked when the setting was assigned.
+                let role = self.engine().role(&self.context, ADMIN, &name);
+                self.assume(role.unwrap_or(Role::UNPRIVILEGED), name);
+            }
+        }
+        let context = &mut self.context;
+        let is_temporary = |name: &String| name.starts_with(TEMPORARY_PREFIX);
+        let own = context.routines.temporary.borrow().schema().map(str::to_owned);
+        let temporary =
+            own.or_else(|| context.search_path.iter().find(|name| is_temporary(name)).cloned());
+        let mut path: Vec<String> =
+            settings.search_path().into_iter().filter(|name| !is_temporary(name)).collect();
+        path.iter_mut()
+            .filter(|name| *name == "$user")
+            .for_each(|name| *name = context.values.current_user.to_string());
+        // A routine with its owner's privileges lists `pg_temp` last, so that its caller cannot
+        // shadow its tables.
+        let at = path.iter().position(|name| name == "pg_temp").unwrap_or(0);
+        path.splice(at..at, temporary);
+        if *context.search_path != *path {
+            context.search_path = path.into();
+        }
+        context.values.style.clone_from(settings.text_style());
+    }
+}
+
+fn has_clauses(def: &FunctionDef) -> bool {
+    def.is_security_definer || !def.settings.is_empty()
+}

@@ -1,0 +1,408 @@
+//! The execution of [hosted](basalt_plan::hosted) statements, and of deferred triggers.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, UserId};
+use basalt_cluster::draft::is_draft_version;
+use basalt_exec::hosted::{
+    DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TriggerCall,
+};
+use basalt_exec::{Host, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice};
+use basalt_expr::context::NoRow;
+use basalt_expr::function::{Body, Function, Volatility};
+use basalt_expr::regex::RegexCache;
+use basalt_expr::{CatalogFunctions, EvalContext, Expr};
+use basalt_plan::catalog::VirtualTable;
+use basalt_plan::hosted::{ConflictAction, RowChange};
+use basalt_plan::{Physical, Plan, Prepared, TableAccess};
+use basalt_session::routines::{CopyEvents, DeferredTriggers};
+use basalt_session::{Engine, Tag};
+use basalt_types::Datum;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::schema::{TableDef, TableRef};
+use bytes::Bytes;
+
+use super::host::SqlHost;
+use crate::query::call_context::{CallContext, CallMode};
+use crate::query::side_effects::SideEffects;
+use crate::query::statement::Statement;
+use crate::state::State;
+use crate::wait;
+
+/// The interval at which a statement checks whether its temporary files have caught up.
+const DISK_POLL_INTERVAL: Duration = Duration::from_micros(200);
+
+/// The host as the remainder of one statement sees it.
+struct Callbacks<'s, 'h> {
+    host: RefCell<&'s mut SqlHost<'h>>,
+    prepared: &'s Prepared,
+    side_effects: SideEffects,
+}
+
+impl SqlHost<'_> {
+    /// Runs a hosted statement in the current transaction. With `copy`, it is a batch of that
+    /// `COPY`. After an error, the caller must roll the statement back.
+    pub(super) fn run_hosted(
+        &mut self,
+        prepared: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+        copy: Option<&mut CopyEvents>,
+    ) -> SqlResult<Tag> {
+        let plan = prepared
+            .hosted
+            .as_ref()
+            .ok_or_else(|| SqlError::internal("the statement is not hosted"))?;
+        let mut whole = CopyEvents { is_last: true, ..CopyEvents::default() };
+        let CopyEvents { events, memory, is_last } = copy.unwrap_or(&mut whole);
+        let memory = &*memory.get_or_insert_with(|| self.instance.borrow().statement_memory());
+        let result = self.with_callbacks(prepared, params, |host, eval| {
+            let statement = HostedStatement { prepared, plan, host, reader: host, eval, memory };
+            if let Plan::Ddl(ddl, _) = &prepared.plan {
+                let plain = Arc::new(Prepared { hosted: None, ..Prepared::clone(prepared) });
+                statement.around_truncate(|| host.run(&plain, &[], &mut NullSink))?;
+                return Ok(Tag { command: ddl.tag, rows: None });
+            }
+            let tag = statement.run(events, rows)?;
+            if *is_last { statement.finish(std::mem::take(events)) } else { host.flush() }
+                .map(|()| tag.into())
+        });
+        result.map_err(|error| {
+            // Any other statement with pending writes fails too, as it cannot have a savepoint.
+            self.frames.pending.clear();
+            if let Some(in_use) = self.changed_by_own_code(prepared, &error) {
+                return self.doom(in_use);
+            }
+            let transaction = self.context.transaction.as_deref();
+            self.engine().redact(self.context.user, transaction, &prepared.access.required, error)
+        })
+    }
+
+    /// Returns the error to report in place of `error` if the user code of `prepared` has
+    /// altered a table that the statement changes. Repeating the statement would not help.
+    fn changed_by_own_code(&self, prepared: &Prepared, error: &SqlError) -> Option<SqlError> {
+        let state = self.instance.borrow();
+        let ring = state.ring_for(&self.context).ok()?;
+        let version = ring.catalog.version;
+        let has_altered = is_draft_version(version) && version != prepared.catalog_version;
+        let plan = prepared.hosted.as_ref().filter(|_| has_altered && error.is_table_changed())?;
+        let table = plan.tables.iter().map(|changed| &changed.table).find(|planned| {
+            ring.catalog.by_id(planned.id).is_none_or(|table| table.version != planned.version)
+        })?;
+        let message = format!(
+            "cannot alter \"{}\" because it is being used by active queries in this session",
+            table.name
+        );
+        Some(SqlError::new(SqlState::ObjectInUse, message))
+    }
+
+    /// Evaluates the sole expression of `query`, which has no side effects other than those of the
+    /// user-defined functions that it calls.
+    pub(super) fn evaluate_expression(
+        &mut self,
+        query: &Prepared,
+        params: &[Datum],
+    ) -> SqlResult<Datum> {
+        let expr = query
+            .sole_expression()
+            .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
+        if query.hosted.is_some() {
+            return self.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval));
+        }
+        self.with_eval(query, params, |eval| expr.eval(&NoRow, &eval))
+    }
+
+    /// Evaluates expressions of `prepared` that neither have side effects nor call user code.
+    pub(super) fn evaluate_all(
+        &self,
+        prepared: &Prepared,
+        exprs: &[Expr],
+        params: &[Datum],
+    ) -> SqlResult<Vec<Datum>> {
+        self.with_eval(prepared, params, |eval| {
+            exprs.iter().map(|expr| expr.eval(&NoRow, &eval)).collect()
+        })
+    }
+
+    fn with_eval<T>(
+        &self,
+        prepared: &Prepared,
+        params: &[Datum],
+        body: impl FnOnce(EvalContext<'_>) -> T,
+    ) -> T {
+        let (state, context, side_effects) =
+            (self.instance.borrow(), &self.context, &SideEffects::default());
+        let statement = Statement { prepared, params, context, side_effects, receipt: None };
+        let slice = Slice::new(state.config.limits.slice_rows);
+        let calls = CallContext::new(CallMode::FastPath(&state), statement);
+        let result = calls.evaluate(self.frames.statement_time, &slice, body);
+        charge_evaluation(&state, &slice);
+        result
+    }
+
+    fn with_callbacks<T>(
+        &mut self,
+        prepared: &Prepared,
+        params: &[Datum],
+        body: impl FnOnce(&Callbacks<'_, '_>, EvalContext<'_>) -> SqlResult<T>,
+    ) -> SqlResult<T> {
+        let (session, statement_time) = (self.context.values.clone(), self.frames.statement_time);
+        let (transaction_time, instance) = (self.transaction()?.began(), self.instance);
+        let rng = instance.borrow().query.resources.rng.clone();
+        let slice = Slice::new(instance.borrow().config.limits.slice_rows);
+        let callbacks =
+            Callbacks { host: RefCell::new(self), prepared, side_effects: SideEffects::default() };
+        let eval = EvalContext {
+            params,
+            param_failures: &[],
+            transaction_time,
+            statement_time,
+            session: &session,
+            rng: &rng,
+            catalog: Some(&callbacks),
+            budget: slice.work(),
+            regex_cache: &RegexCache::default(),
+            case_operand: None,
+        };
+        let result = body(&callbacks, eval);
+        charge_evaluation(&instance.borrow(), &slice);
+        result
+    }
+
+    /// Writes the pending changes that `statement` could see, or all of them for `None`.
+    pub(super) fn write_pending(&mut self, statement: Option<&Prepared>) -> SqlResult<()> {
+        if self.frames.pending.is_empty() {
+            return Ok(());
+        }
+        let statement = statement
+            .filter(|of| !matches!(of.plan, Plan::Ddl(..) | Plan::Call(_) | Plan::Session(_)));
+        let hidden_from = self.frames.current.hidden_from;
+        let is_seen = |(depth, writes): &(u32, PendingWrites)| {
+            statement.is_none_or(|of| {
+                hidden_from.is_none_or(|from| *depth < from)
+                    && of.access.tables().any(|id| id == writes.table.id)
+            })
+        };
+        let (due, kept): (Vec<_>, _) =
+            std::mem::take(&mut self.frames.pending).into_iter().partition(is_seen);
+        self.frames.pending = kept;
+        due.into_iter().try_for_each(|(_, writes)| {
+            self.run_internal(
+                &writes.into_statement(ConflictAction::Fail, None),
+                &[],
+                &mut NullSink,
+            )
+        })
+    }
+
+    /// Fires the deferred triggers: all of them if the transaction `is_committing`, and otherwise
+    /// those that are now immediate.
+    pub(super) fn fire_deferred(&mut self, is_committing: bool) -> SqlResult<()> {
+        let (transaction, mut from) = (self.transaction()?, 0);
+        loop {
+            let modes = (!is_committing).then(|| transaction.constraint_modes());
+            let statement = transaction.completed_statements();
+            let due = transaction.deferred_triggers.borrow_mut().take_due(
+                from,
+                modes.as_ref(),
+                statement,
+            );
+            let Some((at, deferred)) = due else { return Ok(()) };
+            from = at + 1;
+            let table = self
+                .instance
+                .borrow()
+                .ring_for(&self.context)?
+                .catalog
+                .by_id(deferred.table.id)
+                .cloned();
+            let mut triggers = table.iter().flat_map(|table| &table.constraints.triggers);
+            if triggers.any(|trigger| trigger.oid == deferred.trigger.oid) {
+                basalt_runtime::sometimes!("routine: a deferred trigger fires");
+                self.call_trigger(&deferred.call())?;
+            }
+        }
+    }
+}
+
+impl Callbacks<'_, '_> {
+    /// Calls `body` with the context for built-in functions that do not wait.
+    fn with_calls<T>(&self, body: impl FnOnce(&CallContext<'_>) -> T) -> T {
+        let host = self.host.borrow();
+        let (state, Callbacks { prepared, side_effects, .. }) = (host.instance.borrow(), self);
+        let statement = Statement {
+            prepared,
+            params: &[],
+            context: &host.context,
+            side_effects,
+            receipt: None,
+        };
+        body(&CallContext::new(CallMode::FastPath(&state), statement))
+    }
+
+    /// Calls a built-in function that has side effects, as an internal statement.
+    fn call_volatile(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        let TableAccess {
+            uses_sequences,
+            may_wait,
+            has_lasting_effects,
+            notifies,
+            exports_snapshot,
+            ..
+        } = self.prepared.access;
+        let access = TableAccess {
+            uses_sequences,
+            may_wait,
+            has_lasting_effects,
+            notifies,
+            exports_snapshot,
+            is_volatile: true,
+            ..TableAccess::default()
+        };
+        let args = args
+            .iter()
+            .zip(function.args)
+            .map(|(value, ty)| Expr::constant(value.clone(), *ty))
+            .collect();
+        let plan =
+            Plan::Query(Physical::Values { rows: vec![vec![Expr::Call { function, args }]] });
+        let mut rows: Vec<Vec<Datum>> = Vec::new();
+        self.run(&Arc::new(self.prepared.internal(plan, access)), &[], &mut rows)?;
+        Ok(rows.pop().and_then(|mut row| row.pop()).unwrap_or(Datum::Null))
+    }
+}
+
+impl CatalogFunctions for Callbacks<'_, '_> {
+    fn call(&self, function: &'static Function, args: &[Datum]) -> SqlResult<Datum> {
+        match function.body {
+            Body::User(body) => self.host.borrow_mut().call_function(function, body, args),
+            _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
+            _ => self.with_calls(|calls| calls.call(function, args)),
+        }
+    }
+
+    fn read_clock(&self) -> Option<i64> {
+        self.with_calls(|calls| calls.read_clock())
+    }
+}
+
+impl StatementHost for Callbacks<'_, '_> {
+    fn run(
+        &self,
+        statement: &Arc<Prepared>,
+        params: &[Datum],
+        rows: &mut dyn RowSink,
+    ) -> SqlResult<()> {
+        self.host.borrow_mut().run_internal(statement, params, rows)
+    }
+
+    fn queue(&self, statement: &Arc<Prepared>, table: &TableRef, change: RowChange) {
+        let frames = &mut self.host.borrow_mut().frames;
+        match frames.pending.iter_mut().rfind(|(_, writes)| writes.table.id == table.id) {
+            Some((_, writes)) if Arc::ptr_eq(&writes.statement, statement) => {
+                writes.changes.push(change);
+            }
+            _ => {
+                let (statement, table) = (statement.clone(), table.clone());
+                let writes = PendingWrites { statement, table, changes: vec![change] };
+                frames.pending.push((frames.current.calls, writes));
+            }
+        }
+    }
+
+    fn flush(&self) -> SqlResult<()> {
+        self.host.borrow_mut().write_pending(None)
+    }
+
+    fn fire(&self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
+        self.host.borrow_mut().call_trigger(call)
+    }
+
+    fn fire_or_defer(&self, trigger: DeferredTrigger) -> SqlResult<()> {
+        let mut host = self.host.borrow_mut();
+        let transaction = host.transaction()?;
+        if !DeferredTriggers::is_deferred(&trigger, &transaction.constraint_modes()) {
+            return host.call_trigger(&trigger.call()).map(drop);
+        }
+        // It would fire later with the privileges of the session's user.
+        if host.context.settings.borrow().is_restricted() && host.context.values.backend_pid != 0 {
+            let message = "cannot fire deferred trigger within security-restricted operation";
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        let memory = || host.instance.borrow().statement_memory();
+        transaction.deferred_triggers.borrow_mut().push(
+            transaction.completed_statements(),
+            trigger,
+            memory,
+        )
+    }
+
+    fn as_owner(&self, owner: UserId, body: &mut dyn FnMut() -> SqlResult<()>) -> SqlResult<()> {
+        if self.host.borrow().context.user == owner {
+            return body();
+        }
+        let definer = FunctionDef {
+            owner,
+            is_security_definer: true,
+            ..FunctionDef::inline_block(String::new())
+        };
+        let caller = self.host.borrow_mut().apply_clauses(&definer)?;
+        let result = body();
+        self.host.borrow_mut().restore_caller(&definer, caller);
+        result
+    }
+
+    fn charge(&self, rows: usize) -> SqlResult<()> {
+        let mut host = self.host.borrow_mut();
+        host.instance.borrow().query.scheduler.rows_this_turn.update(|used| used + rows);
+        host.count_steps(rows);
+        host.charge()
+    }
+
+    fn wait_for_disk(&self) -> SqlResult<()> {
+        let host = self.host.borrow();
+        host.wait(wait::pause_for(host.instance, DISK_POLL_INTERVAL))
+    }
+}
+
+/// Charges the expressions that were evaluated in `slice` to the turn, which a costly one ends.
+fn charge_evaluation(state: &State, slice: &Slice) {
+    state.charge_slice(slice);
+    if slice.check_steps() {
+        state.query.scheduler.rows_this_turn.update(|rows| rows + state.config.limits.slice_rows);
+    }
+}
+
+fn no_rows<T>() -> SqlResult<T> {
+    Err(SqlError::internal("the remainder of a hosted statement cannot read tables"))
+}
+
+impl Reader for Callbacks<'_, '_> {
+    fn prefers_bucket(&self, bucket: BucketId) -> bool {
+        self.host.borrow().instance.borrow().owns(bucket)
+    }
+
+    fn get(&self, _: &TableDef, _: BucketId, _: &[u8]) -> SqlResult<Option<Bytes>> {
+        no_rows()
+    }
+
+    fn scan<'s>(
+        &'s self,
+        _: &ScanRequest<'_>,
+        _: &mut ScanPosition,
+        _: usize,
+        _: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        no_rows()
+    }
+
+    fn try_lock(&self, _: &TableDef, _: BucketId, _: &[u8]) -> SqlResult<bool> {
+        Err(SqlError::unsupported("SKIP LOCKED on rows that a function filters or sorts"))
+    }
+
+    fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {
+        no_rows()
+    }
+}

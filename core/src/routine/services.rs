@@ -1,0 +1,132 @@
+//! The services that the PL/pgSQL interpreter needs besides statements: subtransactions, cursors
+//! and messages.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_exec::Memory;
+use basalt_parser::Fetch;
+use basalt_plan::Prepared;
+use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace};
+use basalt_session::cursors::{RoutineCursor, fetch_first, no_cursor};
+use basalt_session::{Engine, Notice};
+use basalt_types::{Datum, TextContext};
+
+use super::frames::Savepoint;
+use super::host::SqlHost;
+
+impl SqlHost<'_> {
+    /// Checks that the cursor `name` exists. If a routed call does not find it, its session may
+    /// have it.
+    fn require_cursor(&mut self, name: &str) -> SqlResult<()> {
+        if self.context.routines.cursors.borrow().contains(name) {
+            return Ok(());
+        }
+        self.require_session().and(Err(no_cursor(name)))
+    }
+}
+
+impl RoutineHost for SqlHost<'_> {
+    fn user(&self) -> UserId {
+        self.context.user
+    }
+
+    fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum> {
+        self.evaluate_expression(query, params)
+    }
+
+    fn text_context(&self) -> TextContext<'_> {
+        let began = self.context.transaction.as_ref().map(|own| own.began());
+        TextContext::new(&self.context.values.style, began.unwrap_or(self.frames.statement_time))
+    }
+
+    fn setting(&self, name: &str) -> Option<String> {
+        Some(self.context.settings.borrow().show(name).ok()?.1.into_owned())
+    }
+
+    fn memory(&self) -> Memory {
+        self.instance.borrow().statement_memory()
+    }
+
+    fn notice(&mut self, severity: &'static str, message: SqlError) {
+        self.add_notice(Notice { severity, message });
+    }
+
+    fn trace(&mut self) -> &mut Option<Rc<Trace>> {
+        &mut self.frames.trace
+    }
+
+    fn begin_subtransaction(&mut self) -> SqlResult<()> {
+        // These changes belong to callers, and must survive a rollback to this savepoint.
+        self.write_pending(None)?;
+        let savepoint = Savepoint {
+            completed_statements: self.transaction()?.completed_statements(),
+            channel_actions: self.context.channels.statement_actions.borrow().count(),
+            settings: self.context.settings.borrow().overrides(),
+            locks: self.engine().locks_mark(),
+            cursors: self.context.routines.cursors.borrow().mark(),
+        };
+        self.frames.savepoints.push(savepoint);
+        Ok(())
+    }
+
+    fn commit_subtransaction(&mut self) {
+        self.frames.savepoints.pop();
+    }
+
+    fn roll_back_subtransaction(&mut self) -> SqlResult<()> {
+        let savepoint = self
+            .frames
+            .savepoints
+            .pop()
+            .ok_or_else(|| SqlError::internal("there is no savepoint"))?;
+        self.check_transaction().and(self.interrupt.check())?;
+        let transaction = self.transaction()?;
+        if transaction.completed_statements() > savepoint.completed_statements
+            && !basalt_runtime::canary!(HandlerKeepsWrites)
+        {
+            transaction.roll_back_to(savepoint.completed_statements);
+            self.engine().rollback_to_savepoint(&transaction);
+        }
+        self.context.channels.statement_actions.borrow_mut().truncate(savepoint.channel_actions);
+        self.context.routines.cursors.borrow_mut().close_since(savepoint.cursors);
+        if !self.context.settings.borrow().overrides().shares(&savepoint.settings) {
+            self.context.settings.borrow_mut().rollback_to_savepoint(savepoint.settings);
+            self.apply_settings();
+        }
+        self.release_locks_since(savepoint.locks);
+        Ok(())
+    }
+
+    fn restart_transaction(&mut self, commits: bool) -> SqlResult<()> {
+        self.end_and_begin(commits)
+    }
+
+    fn open_cursor(&mut self, cursor: OpenCursor) -> SqlResult<Arc<str>> {
+        let OpenCursor { name, query, rows, memory, scroll, is_pinned } = cursor;
+        let cursor = RoutineCursor {
+            query,
+            rows,
+            memory,
+            scroll,
+            is_pinned,
+            created_at: self.engine().wall(),
+        };
+        Ok(self.context.routines.cursors.borrow_mut().open(name.as_deref(), cursor)?.into())
+    }
+
+    fn fetch_cursor(&mut self, name: &str, fetch: Fetch) -> SqlResult<Fetched> {
+        self.require_cursor(name)?;
+        let cursors = &self.context.routines.cursors;
+        let (query, _) = cursors.borrow().query(name)?;
+        let (count, row) = self.block_on(fetch_first(cursors, name, fetch))?;
+        Ok(Fetched { query, count, row })
+    }
+
+    fn close_cursor(&mut self, name: &str) -> SqlResult<()> {
+        self.require_cursor(name)?;
+        self.context.routines.cursors.borrow_mut().remove(name);
+        Ok(())
+    }
+}

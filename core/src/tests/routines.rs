@@ -1,0 +1,96 @@
+//! Tests of PL/pgSQL and triggers.
+
+use basalt_base::golden;
+
+use super::distributed::{bucket_of, move_bucket, one_account_per_set, replica_sets};
+use super::golden::Session;
+use super::*;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+
+/// Runs a golden script on one replica set and on three. The order of its notices must match too.
+fn check_script(name: &str, script: &str) {
+    for mut session in [Session::new(), Session::in_world(replica_sets(3))] {
+        session.run("drop table if exists account");
+        // The clock must advance during a loop, or no timeout could end it.
+        session.world.turn_time = 5 * MS;
+        golden::check(name, script, |statement| session.run(statement));
+    }
+}
+
+#[test]
+fn plpgsql_script() {
+    check_script("plpgsql.txt", include_str!("scripts/plpgsql.txt"));
+}
+
+#[test]
+fn triggers_script() {
+    check_script("triggers.txt", include_str!("scripts/triggers.txt"));
+}
+
+#[test]
+fn routine_privileges_script() {
+    check_script("routine_privileges.txt", include_str!("scripts/routine_privileges.txt"));
+}
+
+#[test]
+fn endless_loop_yields_to_other_sessions_and_can_be_canceled() {
+    let mut world = replica_sets(1);
+    world.connect(0, B);
+    world.turn_time = 5 * MS;
+    let endless = "do $$ begin delete from account where id = 1; \
+        loop begin null; exception when others then null; end; end loop; end $$";
+    world.query(0, A, endless);
+    world.run(Duration::from_millis(20));
+    world.query(0, B, "update account set balance = 0 where id = 2");
+    world.run(Duration::from_millis(100));
+    assert!(world.received(0, B, "UPDATE 1") && world.response(0, A).is_none());
+    let cancel = "select pg_cancel_backend(pid) from pg_stat_activity where query like 'do%'";
+    world.expect(0, B, &[(cancel, "SELECT 1"), ("delete from account where id = 1", "DELETE 1")]);
+    assert!(world.received(0, A, "57014"), "{:?}", world.response(0, A));
+}
+
+/// Returns two replica sets on which triggers record each change of `account` in `fired`.
+fn with_recording_triggers() -> World {
+    let mut world = replica_sets(2);
+    let definitions = "create table fired (what text);
+        create function note() returns trigger language plpgsql as
+        'begin insert into fired values (tg_when || tg_level); return new; end';
+        create trigger a before insert or update on account execute function note();
+        create trigger b before insert or update on account for each row execute function note();
+        create trigger c after insert or update on account for each row execute function note();
+        create trigger d after insert or update on account execute function note()";
+    world.expect(0, A, &[(definitions, "CREATE TRIGGER")]);
+    world
+}
+
+/// The numbers of `AFTER` row, `AFTER` statement, `BEFORE` row and `BEFORE` statement invocations.
+const FIRED: &str = "select '<' || string_agg(n, ' ' order by what) || '>' \
+    from (select what, count(*)::text as n from fired group by what) counted";
+
+#[test]
+fn copy_in_several_batches_fires_triggers_as_one_statement() {
+    let mut world = with_recording_triggers();
+    world.query(1, A, "copy account (id) from stdin");
+    for ids in [2001..2071, 2071..2101] {
+        let rows: String = ids.map(|id| format!("{id}\n")).collect();
+        let length = (4 + rows.len() as u32).to_be_bytes();
+        world.send(1, A, [b"d", &length[..], rows.as_bytes()].concat());
+        world.run(Duration::from_secs(1));
+    }
+    world.send(1, A, b"c\0\0\0\x04".to_vec());
+    world.run(Duration::from_secs(3));
+    assert!(world.received(1, A, "COPY 100"), "{:?}", world.response(1, A));
+    world.expect(0, A, &[(FIRED, "<100 1 100 1>")]);
+}
+
+#[test]
+fn bucket_move_fires_no_triggers() {
+    let mut world = with_recording_triggers();
+    let id = one_account_per_set(&world, 2)[0];
+    let update = format!("update account set balance = 1 where id = {id}");
+    world.expect(1, A, &[(&update, "UPDATE 1")]);
+    move_bucket(&mut world, bucket_of(id), GroupId(2));
+    world.expect(0, A, &[(&update, "UPDATE 1"), (FIRED, "<2 2 2 2>")]);
+}
