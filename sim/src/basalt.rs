@@ -97,7 +97,7 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
         let wal_segment = config.limits.wal_segment;
         let mut instance = Instance::new(config, seed);
         instance.archive_cold_files(&identity.archive);
-        if let Some(spec) = &identity.plugin {
+        if let Some(spec) = identity.plugin.as_ref().filter(|spec| !spec.plugin.is_empty()) {
             instance = instance.with_plugins(Rc::new(SimLoader::new(spec, seed)));
         }
         Basalt {

@@ -18,6 +18,7 @@
 //! | `sql` | network, clients, kills, crashes at commit steps | generated SQL, compared with a single instance |
 //! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
 //! | `plugin`, `plugin-tiers` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
+//! | `routines` | as `hot-*` | PL/pgSQL routines, and tables that triggers keep consistent |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -37,6 +38,7 @@ mod cold_tables;
 mod follower_reads;
 mod hot;
 mod plugin;
+mod routines;
 mod server_limits;
 
 use std::collections::BTreeMap;
@@ -90,6 +92,7 @@ enum Shape {
     Hot(hot::Stress),
     Plugin,
     PluginInTier,
+    Routines,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -300,6 +303,13 @@ pub const SCENARIOS: &[Scenario] = &[
         hot::Stress::Recovery,
         "contention on one invariant while one of two replicas loses its disk",
     ),
+    Scenario {
+        name: "routines",
+        description: "PL/pgSQL routines and triggers, with the hot scenarios' faults",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::Routines,
+    },
     Scenario::hot(
         "hot-tiers",
         hot::Stress::Tiers,
@@ -396,9 +406,12 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
         Shape::Plugin if is_sql => plugin_plan(bank::spec(seed), seed, capabilities),
         Shape::PluginInTier if is_sql => {
             plugin_plan(bank::spec_with_tiers(seed), seed, capabilities)
+        Shape::Routines if is_sql => {
+            let scenario = scenario.name.to_owned();
+            Plan { scenario, ..plugin_plan(routines::spec(), seed, capabilities) }
         }
         // Registers are the only contended workload without SQL.
-        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier => {
+        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier | Shape::Routines => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }
         _ => mixed_plan(scenario, seed, capabilities),

@@ -70,6 +70,12 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     (ordinary("plugin", |plan| plan.topology.has_several_sets()), &["CommitAfterConflict"]),
     (ordinary("plugin", loses_routed_responses), &["CallWithoutReceipt"]),
     (ordinary("plugin-tiers", loses_routed_responses), &["RemoteCallRepeated"]),
+    // Routines and triggers.
+    (
+        ordinary("routines", |plan| !plan.topology.has_several_sets()),
+        &["HandlerKeepsWrites", "KeepDeferredTriggers", "TriggersSkipForeignKeys"],
+    ),
+    (ordinary("routines", |plan| plan.topology.has_several_sets()), &["TriggerTargetsUnlocked"]),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),

@@ -3,7 +3,7 @@
 //! The installer runs before the faults. During them, workers send the test's requests and a checker
 //! evaluates its invariants, while an operator upgrades and reconfigures the plugin. Afterward, the
 //! operator checks the eventual conditions and disables the plugin, so that the instances must
-//! release all that it held.
+//! release all that it held. A test whose plugin has no name runs only its scripts and requests.
 
 use std::rc::Rc;
 
@@ -151,7 +151,10 @@ impl Tester {
         // There are no faults yet.
         let spec = std::mem::take(Rc::make_mut(&mut self.spec));
         self.spec = Rc::new(SimulationSpec { has_faults: false, ..spec.clone() });
-        self.deploy(spec.upgrade_from.as_ref().unwrap_or(&spec.version), &spec.settings).await?;
+        if !spec.plugin.is_empty() {
+            self.deploy(spec.upgrade_from.as_ref().unwrap_or(&spec.version), &spec.settings)
+                .await?;
+        }
         for script in &spec.setup {
             self.run(script).await?;
         }
@@ -211,7 +214,10 @@ impl Tester {
             }
             None => {
                 self.session.connect().await?;
-                let request = Request { text: text.to_owned(), ..self.session.setup.clone() };
+                let request = match text.contains(';') {
+                    true => self.request(text),
+                    false => Request { text: text.to_owned(), ..self.session.setup.clone() },
+                };
                 match self.session.send(&request).await? {
                     Ok(reply) => {
                         let Some(code) = reply.sqlstate() else { return Ok(true) };
@@ -310,7 +316,7 @@ impl Tester {
             self.assert(query).await?;
         }
         self.assert_invariants().await?;
-        for version in spec.upgrade_from.iter().chain([&spec.version]) {
+        for version in spec.upgrade_from.iter().chain([&spec.version]).filter(|of| !of.is_empty()) {
             self.alter(&format!("{version} DISABLE")).await?;
         }
         self.session.close();
