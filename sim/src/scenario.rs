@@ -406,6 +406,7 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
         Shape::Plugin if is_sql => plugin_plan(bank::spec(seed), seed, capabilities),
         Shape::PluginInTier if is_sql => {
             plugin_plan(bank::spec_with_tiers(seed), seed, capabilities)
+        }
         Shape::Routines if is_sql => {
             let scenario = scenario.name.to_owned();
             Plan { scenario, ..plugin_plan(routines::spec(), seed, capabilities) }

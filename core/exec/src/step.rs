@@ -17,8 +17,8 @@ use crate::write_set::{Conflict, RowLocation, WriteSet};
 /// An executing step.
 pub enum StepExec<'p> {
     LockTargets { table: &'p TableDef, source: ExecNode<'p>, offset: usize },
-    Write(WriteExec<'p>),
-    Enforce(FkEnforcer<'p>),
+    Write(Box<WriteExec<'p>>),
+    Enforce(Box<FkEnforcer<'p>>),
 }
 
 /// An executing [`Step::Write`]. It passes over the changes three times: to announce their reads,
@@ -46,19 +46,20 @@ impl<'p> StepExec<'p> {
             }
             Step::Write { table, layout, changes, on_conflict } => {
                 let writes = WriteSet::new(table, layout, &[]);
-                StepExec::Write(WriteExec {
+                StepExec::Write(Box::new(WriteExec {
                     layout,
                     changes,
                     on_conflict: *on_conflict,
                     writes,
                     done: 0,
-                })
+                }))
             }
             Step::Enforce { changes, action_of } => {
                 let plan = prepared.foreign_keys.as_ref();
                 let plan =
                     plan.ok_or_else(|| SqlError::internal("there are no foreign keys to enforce"))?;
-                StepExec::Enforce(FkEnforcer::for_written(plan, changes, *action_of, modes))
+                let enforcer = FkEnforcer::for_written(plan, changes, *action_of, modes);
+                StepExec::Enforce(Box::new(enforcer))
             }
         })
     }
@@ -95,7 +96,7 @@ impl<'p> StepExec<'p> {
             StepExec::Write(write) => {
                 Some(DmlFinisher::new(None, vec![write.writes], ConstraintModes::default()))
             }
-            StepExec::Enforce(enforcer) => Some(DmlFinisher::of_enforcer(enforcer)),
+            StepExec::Enforce(enforcer) => Some(DmlFinisher::of_enforcer(*enforcer)),
         }
     }
 }

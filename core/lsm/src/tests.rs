@@ -17,6 +17,8 @@ use proptest::prelude::*;
 
 use crate::*;
 
+type KeyValue = (Vec<u8>, Vec<u8>);
+
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
@@ -141,7 +143,7 @@ impl Fixture {
         }
     }
 
-    fn scan(&self, tree: &Tree, options: ScanOptions) -> Result<Vec<(Vec<u8>, Vec<u8>)>, LsmError> {
+    fn scan(&self, tree: &Tree, options: ScanOptions) -> Result<Vec<KeyValue>, LsmError> {
         let (mut cursor, mut found) = (Cursor::new(tree, options), Vec::new());
         loop {
             match cursor.peek() {

@@ -79,7 +79,7 @@ pub struct RowChange {
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Returns the rows of `source`, and locks the row of `table` that each has at column `offset`.
-    LockTargets { table: TableRef, source: Physical, offset: usize },
+    LockTargets { table: TableRef, source: Box<Physical>, offset: usize },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     Write {
         table: TableRef,

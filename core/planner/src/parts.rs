@@ -140,6 +140,7 @@ impl Subtree {
         if let Some(Targets { table, offset, .. }) =
             self.targets.filter(|_| access.locks_targets.is_some())
         {
+            let source = Box::new(source);
             return Plan::Step(Box::new(Step::LockTargets { table, source, offset }));
         }
         match PointPlan::from_physical(&source, param_count) {

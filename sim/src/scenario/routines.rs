@@ -23,6 +23,7 @@ const INVARIANTS: [&str; 4] = [
 pub fn spec() -> SimulationSpec {
     let client = |text: &str| ClientSpec {
         method: None,
+        tcp: None,
         text: text.to_owned(),
         arguments: vec![1..=6, 1..=6, 1..=3],
         check: None,

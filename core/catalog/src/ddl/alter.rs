@@ -121,6 +121,7 @@ impl Resolver<'_> {
             TableAlteration::SetDistribution(to) => self.set_distribution(builder, to)?,
             TableAlteration::SetEngine(to) => {
                 builder.has_new_engine |= std::mem::replace(&mut table.engine, *to) != *to;
+            }
             TableAlteration::SetTriggerFiring { name, firing } => {
                 super::triggers::set_firing(table, name.as_deref(), *firing)?
             }

@@ -325,7 +325,8 @@ impl<'a> ColdReader<'a> {
             Some(_) => return Err(ColdError::SnapshotTooOld),
             None => {}
         }
-        let entries = self.has_buffer.then(|| index.entries().range(range)).unwrap_or_default();
+        let entries =
+            if self.has_buffer { index.entries().range(range) } else { Default::default() };
         let entries = entries.map(|(key, entry)| IndexPointer {
             primary_key: Key::new(entry.primary_key(key.as_slice())),
             key: key.clone(),
