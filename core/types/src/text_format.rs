@@ -74,7 +74,7 @@ fn parse_plain(
         }
         SqlType::Uuid => Datum::Uuid(parse_uuid(text)?),
         SqlType::Void => Datum::text(""),
-        SqlType::Refcursor => Datum::text(text),
+        SqlType::Refcursor => Datum::Text(checked_text(text)?),
         SqlType::Trigger
         | SqlType::AnyElement
         | SqlType::AnyArray

@@ -51,6 +51,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "outbound",
             "http",
             "inbound",
+            "plugin_network",
             "reactor",
             "fd_limit",
             "disk",
