@@ -95,6 +95,14 @@ impl Binder<'_> {
         self.access.required.push(Required { role: None, requirement });
     }
 
+    /// Takes over the requirements and the schema denial of `other`, which has bound a part of the
+    /// statement.
+    pub(super) fn adopt_requirements(&mut self, other: &mut Binder<'_>) {
+        self.access.required.append(&mut other.access.required);
+        let denial = self.privileges.schema_denial.take().or(other.privileges.schema_denial.take());
+        *self.privileges.schema_denial.get_mut() = denial;
+    }
+
     /// Runs `bind` and discards the requirements that it records.
     pub(super) fn without_requirements<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.access.required.len();
@@ -380,12 +388,18 @@ pub fn finish_requirements(mut prepared: Prepared) -> Prepared {
         }
         _ => false,
     };
+    // Firing a trigger needs no privilege on its functions, so creating it does.
+    let is_trigger = matches!(
+        &prepared.plan,
+        Plan::Ddl(Ddl { request: Some(DdlRequest::Trigger { .. }), .. }, _)
+    );
     let mut seen = BTreeSet::new();
     prepared.access.required.retain(|required| {
-        let is_for_evaluation = matches!(
-            required.requirement,
-            Requirement::AnyColumn(..) | Requirement::Column(..) | Requirement::Execute(_)
-        );
+        let is_for_evaluation = match required.requirement {
+            Requirement::AnyColumn(..) | Requirement::Column(..) => true,
+            Requirement::Execute(_) => !is_trigger,
+            _ => false,
+        };
         !(only_stores && is_for_evaluation) && seen.insert(*required)
     });
     prepared.access.required.shrink_to_fit();

@@ -93,6 +93,7 @@ impl Binder<'_> {
             let mut binder = self.for_stored_text(&source);
             let condition =
                 binder.trigger_condition(table, text).map_err(super::copy::without_position)?;
+            self.adopt_requirements(&mut binder);
             check_condition(&def, table, &condition)?;
             def.condition = Some(split_trigger_condition(&binder.apply_edits(0..text.len()))?);
         }
