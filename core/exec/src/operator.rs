@@ -334,7 +334,7 @@ impl Operator for ValuesExec<'_> {
         if self.at == 0 && context.reader.is_remote() {
             announce_nextval(rows.iter().flatten(), 1, context);
         }
-        let mut rows = rows.iter().take(BATCH_ROWS);
+        let mut rows = rows.iter().take(context.slice.batch_rows());
         let batch = collect_batch(context, &mut self.deferred_error, || {
             let row = rows.next()?;
             Some(eval_exprs(row.iter(), &NoRow, context))
