@@ -1,10 +1,12 @@
 //! Deparses definitions for `pg_get_indexdef`, `pg_get_constraintdef` and `pg_get_viewdef`. Index
 //! and constraint definitions must match PostgreSQL's output exactly, because tools parse them.
 
+use basalt_base::codec::CodecResult;
 use basalt_catalog::index_deparse;
 use basalt_cluster::ring::RingState;
-use basalt_expr::Expr;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
+use basalt_expr::function::Body;
+use basalt_expr::{Expr, user_function};
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, IndexMethod, ReferentialAction,
     TableDef, ViewDef,
@@ -43,7 +45,7 @@ pub fn constraint_definition(
     let domains = ring.catalog.types.iter().filter_map(|def| def.domain());
     if let Some(check) = domains.flat_map(|def| &def.checks).find(|check| check.id.0 == oid) {
         let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
-        return Some(format!("CHECK ({})", domain_condition(check, style)));
+        return Some(format!("CHECK ({})", domain_condition(ring, check, style)));
     }
     ring.catalog.tables.iter().find_map(|table| {
         let constraints = &table.constraints;
@@ -52,7 +54,7 @@ pub fn constraint_definition(
             return Some(foreign_key(table, key, parent, &name(parent)));
         }
         let check = constraints.checks.iter().find(|check| check.id.0 == oid)?;
-        Some(check_constraint(table, check, pretty))
+        Some(check_constraint(ring, table, check, pretty))
     })
 }
 
@@ -151,27 +153,47 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
 
 /// Formats a check constraint of `table` as SQL, such as `CHECK ((a > 0))`. `pretty` is the
 /// pretty-printing flag of `pg_get_constraintdef`.
-fn check_constraint(table: &TableDef, check: &CheckDef, pretty: bool) -> String {
+fn check_constraint(ring: &RingState, table: &TableDef, check: &CheckDef, pretty: bool) -> String {
     let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
-    let condition = condition(table, check, style);
+    let condition = condition(ring, table, check, style);
     let not_valid = if check.is_validated { "" } else { " NOT VALID" };
     format!("CHECK ({condition}){not_valid}")
 }
 
 /// Deparses the condition of a domain's `CHECK` constraint, with `VALUE` for the checked value.
-pub(super) fn domain_condition(check: &CheckDef, style: DeparseStyle) -> String {
-    match Expr::from_bytes(check.condition.clone()) {
+pub(super) fn domain_condition(ring: &RingState, check: &CheckDef, style: DeparseStyle) -> String {
+    match decode_condition(ring, check) {
         Ok(condition) => Deparser { column: &|_| "VALUE".to_owned(), style }.text(&condition),
         Err(error) => format!("({error})"),
     }
 }
 
 /// Deparses the condition of a table's `CHECK` constraint, using the current column names.
-pub(super) fn condition(table: &TableDef, check: &CheckDef, style: DeparseStyle) -> String {
-    match Expr::from_bytes(check.condition.clone()) {
+pub(super) fn condition(
+    ring: &RingState,
+    table: &TableDef,
+    check: &CheckDef,
+    style: DeparseStyle,
+) -> String {
+    match decode_condition(ring, check) {
         Ok(condition) => index_deparse::deparse_expr(table, &condition, style),
         Err(error) => format!("({error})"),
     }
+}
+
+/// Decodes the condition of `check`, with the current names of the user-defined functions in it.
+fn decode_condition(ring: &RingState, check: &CheckDef) -> CodecResult<Expr> {
+    let mut condition = Expr::from_bytes(check.condition.clone())?;
+    condition.rewrite(&mut |node| {
+        if let Expr::Call { function, args } = node
+            && let Body::User(body) = function.body
+            && let Some(def) = ring.catalog.functions.by_oid(function.oid)
+        {
+            let name = format!("{}.{}", quote_identifier(&def.schema), quote_identifier(&def.name));
+            *node = user_function::call(def.oid, name, std::mem::take(args), body);
+        }
+    });
+    Ok(condition)
 }
 
 /// Formats the constraint that `index` enforces on `table` as SQL, such as `PRIMARY KEY (a, b)` or
