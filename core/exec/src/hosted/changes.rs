@@ -282,7 +282,14 @@ impl Writer<'_, '_> {
         old: Option<&[Datum]>,
         new: Option<Row>,
     ) -> SqlResult<Option<RowChange>> {
-        let Some((group, change)) = self.prepare(old, new)? else { return Ok(None) };
+        let Some((group, change)) = self.prepare(old, new)? else {
+            // The row is unchanged, so another row of the source may still change it.
+            if let Some(row) = old.filter(|_| !self.is_view()) {
+                let location = self.rules.locate(row)?;
+                self.events.changed.remove(&(self.table.table.id, location));
+            }
+            return Ok(None);
+        };
         if !self.is_view() {
             let statement = self.runner.statement;
             statement.host.queue(statement.prepared, &self.table.table, change.clone());
