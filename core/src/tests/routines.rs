@@ -86,6 +86,22 @@ fn copy_in_several_batches_fires_triggers_as_one_statement() {
 }
 
 #[test]
+fn copy_into_a_view_fires_its_instead_of_trigger() {
+    let mut world = with_recording_triggers();
+    let function = "create function redirect() returns trigger language plpgsql as \
+        'begin insert into account (id) values (new.id); return new; end'";
+    let trigger =
+        "create trigger redirect instead of insert on ids for each row execute function redirect()";
+    world.expect(1, A, &[("create view ids as select distinct id from account", "CREATE VIEW")]);
+    world.expect(1, A, &[(function, "CREATE FUNCTION"), (trigger, "CREATE TRIGGER")]);
+    world.query(1, A, "copy ids from stdin");
+    world.send(1, A, b"d\0\0\0\x0e2001\n2002\nc\0\0\0\x04".to_vec());
+    world.run(Duration::from_secs(3));
+    assert!(world.received(1, A, "COPY 2"), "{:?}", world.response(1, A));
+    world.expect(0, A, &[(FIRED, "<2 2 2 2>")]);
+}
+
+#[test]
 fn bucket_move_fires_no_triggers() {
     let mut world = with_recording_triggers();
     let id = one_account_per_set(&world, 2)[0];

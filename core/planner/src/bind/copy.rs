@@ -12,6 +12,7 @@ use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
 
 use super::insert::target_scope;
+use super::trigger::has_instead_trigger;
 use super::updatable_view::DmlTarget;
 use super::{Binder, ExprBinder};
 
@@ -95,7 +96,9 @@ impl Binder<'_> {
                 return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
             }
         };
-        check_copyable(&table, "to")?;
+        if !has_instead_trigger(&table, "insert into") {
+            check_copyable(&table, "to")?;
+        }
         self.access.write(table.id);
         let available = copyable_columns(&table, listed)?;
         let names = copied_columns(&table.name, &available, listed)?;
