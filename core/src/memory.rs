@@ -14,7 +14,7 @@
 //! rows reuse such blocks if they fit. If they do not, and the resident size reaches the limit,
 //! growth is refused as well.
 //!
-//! The block cache of cold tables counts as free memory. It only takes what the rest leaves.
+//! The block cache of cold tables counts as free memory, because it shrinks when other uses grow.
 
 use std::time::Duration;
 

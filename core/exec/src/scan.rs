@@ -158,7 +158,7 @@ impl<'p> TableScanExec<'p> {
                     step = self.read_batch(&context, consume);
                 }
             };
-            // A lender cannot wait, as reading a cold table may require.
+            // A cold read may wait for the disk, which `lend_rows` does not allow.
             if is_cold {
                 read(None)
             } else {

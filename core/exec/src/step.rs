@@ -64,7 +64,8 @@ impl<'p> StepExec<'p> {
         })
     }
 
-    /// Runs until the step has sent all its rows to `sink`, or the slice runs out. The count is 0.
+    /// Runs until the step has sent all its rows to `sink`, or the slice runs out. The returned row
+    /// count is always 0.
     pub fn advance(
         &mut self,
         context: &ExecContext<'_>,

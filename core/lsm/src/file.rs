@@ -272,7 +272,8 @@ impl SortedFile {
             return Err(Miss { file: self.clone(), needed: handle, span: vec![handle], retention });
         };
         if matches!(access, Access::Lookup | Access::Scan) {
-            // The first use completes the read that missed.
+            // The first use of a block is the retry of the read that loaded it, so it counts as a
+            // miss.
             let is_hit = !block.is_new.replace(false);
             block.is_referenced.set(block.is_referenced.get() || is_hit && is_reusable);
             if kind == BlockKind::Data {

@@ -9,7 +9,7 @@ const PROBES: u64 = 7;
 /// The smallest filter, in bytes. Fewer bits would raise the false positive rate.
 const BYTES_MIN: usize = 8;
 
-/// Returns the hash by which filters know `key`.
+/// Returns the Bloom filter hash of `key`.
 pub fn hash(key: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(key)
 }

@@ -259,7 +259,8 @@ impl FileSpace {
         Ok(OutputFile { space: self.clone(), file, len: 0, synced: 0 })
     }
 
-    /// Makes the names of all complete files durable. Call it before a manifest is.
+    /// Makes the names of all complete files durable. Call it before storing a manifest that refers
+    /// to them.
     pub async fn sync_directory(&self) -> Result<(), DiskError> {
         if self.has_files() && !basalt_runtime::canary!(SkipColdDirSync) {
             self.run(DiskOp::SyncDir { dir: COLD_DIR.into() }).await?;

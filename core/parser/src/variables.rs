@@ -8,8 +8,9 @@
 //! by the routine's name. The names are part of the text so that the statement can be cached,
 //! forwarded and planned on another instance like any other.
 //!
-//! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list changes what a name means that is
-//! also a column. The name of a variable may contain periods, and then matches a qualified name.
+//! `CONFLICT ERROR` or `CONFLICT USE_VARIABLE` after the list selects how to resolve a name that
+//! matches both a variable and a column. The name of a variable may contain periods, and then
+//! matches a qualified name.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::quote_identifier;

@@ -31,7 +31,7 @@ pub trait RoutineHost: Host {
     /// Queues a message for the client.
     fn notice(&mut self, severity: &'static str, message: SqlError);
 
-    /// Returns the innermost running routine, which a routine replaces while it runs.
+    /// Returns the top of the call stack. Each routine stores its own entry there while it runs.
     fn trace(&mut self) -> &mut Option<Rc<Trace>>;
 
     /// Sets a savepoint for a block with exception handlers.

@@ -57,7 +57,7 @@ impl Value {
         matches!(self, Value::Plain(_, Datum::Null))
     }
 
-    /// Returns the value as statements take it.
+    /// Returns the value as a statement parameter. A row is encoded in its text form.
     pub fn to_datum(&self) -> Datum {
         match self {
             Value::Plain(_, datum) => datum.clone(),

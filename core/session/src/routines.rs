@@ -133,7 +133,8 @@ impl<E: Engine> Session<E> {
         };
         transaction.routines.update(|state| RoutineState { is_committing, ..state });
         Box::pin(async {
-            // To an engine, this statement means only that the triggers are due.
+            // The engine treats `COMMIT` as a request to fire the due triggers, and does not
+            // commit.
             let (prepared, formats) = (self.plan("COMMIT", &[]).await?, ResultFormats::default());
             let execution = execution(&self.context, &self.settings, &prepared, &[], &formats);
             execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)

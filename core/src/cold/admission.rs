@@ -1,12 +1,12 @@
-//! The limits on the memory and disk space of cold tables, and how writes are held to them.
+//! Write admission for cold tables: throttling, the disk space reserve and the size of the cache.
 //!
 //! ```text
 //!   write buffers   0 ──── 1/3: a flush starts ── 1/2: writes slow down ──────── 1: writes wait
 //!   young runs      0 ──── 4: compaction starts ── 8: writes slow down ───── 24: slowest rate
 //! ```
-//! The allowed rate falls continuously as the backlog grows, so it settles where it equals the speed
-//! of the background work. Stopping writes at a threshold would make latency oscillate instead. Writes
-//! to tables in memory are never delayed.
+//! The allowed rate falls continuously as the backlog grows, so it settles where it equals the
+//! speed of the background work. Stopping writes at a threshold would make latency oscillate
+//! instead. Writes to tables in memory are not throttled.
 //!
 //! A follower cannot slow down its leader's writes directly. It pauses applying them while its buffers
 //! are full, and then stops accepting them. If a quorum depends on it, the leader's writes wait for

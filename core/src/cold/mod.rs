@@ -9,7 +9,7 @@
 //! | [`admission`] | write throttling, the disk space reserve and the size of the cache |
 //! | [`snapshot_files`], [`transfer`] | the files that snapshots refer to, and sending them |
 //! | [`repair`] | replacing damaged files with the leader's |
-//! | [`state`], [`statistics`], [`message`] | the state of all this, its reports and its requests |
+//! | [`state`], [`statistics`], [`message`] | shared state, statistics, and requests between replicas |
 
 pub mod admission;
 pub mod compaction;

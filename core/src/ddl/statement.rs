@@ -455,8 +455,8 @@ impl State {
     }
 }
 
-/// Fails with SQLSTATE 55006 if `prepared` changes one of `tables` while a deferred trigger holds a
-/// row of it. Its triggers may change.
+/// Fails with SQLSTATE 55006 if `prepared` changes one of `tables` while that table has pending
+/// trigger events. Changes to its triggers are allowed.
 fn check_no_pending_triggers(
     transaction: &Transaction,
     prepared: &Prepared,

@@ -195,7 +195,8 @@ impl SqlHost<'_> {
         self.notices.push(notice);
     }
 
-    /// Makes a routed call return to the instance of its session, which it needs.
+    /// Fails a routed call, so that it is run again on its session's instance. Does nothing if the
+    /// call already runs there.
     pub(super) fn require_session(&mut self) -> SqlResult<()> {
         if !self.context.is_remote {
             return Ok(());

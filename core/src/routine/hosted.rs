@@ -34,7 +34,7 @@ use crate::wait;
 /// The interval at which a statement checks whether its temporary files have caught up.
 const DISK_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// The host as the remainder of one statement sees it.
+/// The services that a [`SqlHost`] provides to the remainder of one hosted statement.
 struct Callbacks<'s, 'h> {
     host: RefCell<&'s mut SqlHost<'h>>,
     prepared: &'s Prepared,
@@ -70,7 +70,8 @@ impl SqlHost<'_> {
                 .map(|()| tag.into())
         });
         result.map_err(|error| {
-            // Any other statement with pending writes fails too, as it cannot have a savepoint.
+            // The pending writes of enclosing statements can be dropped too. A savepoint would have
+            // written them, so no handler can keep those statements from failing.
             self.frames.pending.clear();
             if let Some(in_use) = self.changed_by_own_code(prepared, &error) {
                 return self.doom(in_use);
@@ -326,7 +327,8 @@ impl StatementHost for Callbacks<'_, '_> {
         if !DeferredTriggers::is_deferred(&trigger, &transaction.constraint_modes()) {
             return host.call_trigger(&trigger.call()).map(drop);
         }
-        // It would fire later with the privileges of the session's user.
+        // A deferred trigger would fire after the restriction has ended, with the privileges of the
+        // session's user.
         if host.context.settings.borrow().is_restricted() && host.context.values.backend_pid != 0 {
             let message = "cannot fire deferred trigger within security-restricted operation";
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));

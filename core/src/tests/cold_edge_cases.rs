@@ -179,8 +179,7 @@ fn schema_change_survives_a_power_loss_at_any_time() {
     }
 }
 
-/// Checks that the head of a queue does not have to be found behind the tombstones of all its past
-/// entries.
+/// Checks that finding the head of a queue does not scan the tombstones of all its past entries.
 #[test]
 fn queue_does_not_accumulate_tombstones() {
     let mut session = three_replica_sets();

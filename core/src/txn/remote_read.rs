@@ -41,7 +41,8 @@ const RESPONSE_BYTES: usize = 4 << 20;
 const EMPTY_PAGES_MAX: usize = 100;
 /// The number of rows scanned between checks of the page size.
 const STEP_ROWS: usize = 16;
-/// The same for a cold table, in which each step has to search the files again.
+/// The number of rows per step in a cold table. It is higher because each step searches the files
+/// again.
 const COLD_STEP_ROWS: usize = 256;
 /// The number of blocks that a request waits for before it responds with the results that it has.
 const WAITED_BLOCKS_MAX: usize = 256;

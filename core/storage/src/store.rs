@@ -188,7 +188,7 @@ pub struct Store {
     undo: SegmentedQueue<WrittenKey>,
     /// The written keys that garbage collection or read validation still needs, in log order.
     superseded: SegmentedQueue<WrittenKey>,
-    /// The same for cold tables, whose keys can also leave the queue when they are flushed.
+    /// The counterpart of `superseded` for cold tables. A flush also lets keys leave this queue.
     superseded_cold: SegmentedQueue<WrittenKey>,
     /// The keys of arriving buckets that were ingested more than once, in log order. They are not
     /// in `superseded`, which must be ordered by timestamp.

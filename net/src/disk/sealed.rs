@@ -41,8 +41,8 @@ pub struct SealedRead {
 struct OpenFiles {
     files: BTreeMap<Arc<str>, (Arc<File>, u64)>,
     clock: u64,
-    /// The number of times that a path was given up. A file that was opened before one of them might
-    /// be that path's old file, so it is not kept.
+    /// The number of times that a path was removed or replaced. If it changes while a file is being
+    /// opened, the file may be obsolete, so it is not cached.
     forgotten: u64,
 }
 
@@ -66,7 +66,7 @@ impl OpenFiles {
 #[derive(Debug)]
 enum Job {
     Read(SealedRead),
-    /// Closing a removed file frees its blocks, which can take long.
+    /// Closes a removed file. That frees its blocks, which is too slow for the reactor's thread.
     Close(Arc<File>),
 }
 

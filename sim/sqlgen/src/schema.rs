@@ -143,7 +143,7 @@ fn table(name: &str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
     }
     let distribution = *generator.rng.pick(&DISTRIBUTIONS);
     let parts = parts.join(", ");
-    // The length is random enough, and leaves the other choices of a seed as they are.
+    // Choose by the text's length, because drawing a number would shift the seed's later choices.
     let engine = if parts.len().is_multiple_of(3) { COLD_ENGINE } else { "" };
     table.definition.push(format!("create table {name} ({parts}){engine}{distribution}"));
     for _ in 0..generator.rng.below(3) {

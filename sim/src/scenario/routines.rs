@@ -1,4 +1,5 @@
-//! The plans that test PL/pgSQL and triggers. They are those of a plugin's test without a plugin.
+//! The plans that test PL/pgSQL and triggers. They reuse the clients and checks of plugin tests,
+//! but install no plugin.
 //!
 //! Triggers keep an audit table of accounts and a log of entries, which must match their tables at
 //! all times. A trigger that fires twice, not at all, or for a change that was rolled back breaks

@@ -194,7 +194,7 @@ impl<N: Node> World<'_, N> {
         if fault.kind.damage() != Damage::None {
             machine.is_damaged = true;
         }
-        // Only for bit rot is it known which file is affected.
+        // Bit rot targets a known file, whereas other corruption can affect any file.
         let may_hit_any_file = fault.kind.corrupts_data() && fault.kind != FaultKind::DiskBitRot;
         if may_hit_any_file && self.plan.limits.contains_key(crate::plan::COLD_TABLES) {
             self.disturbances.cold_damage_ns.get_or_insert(now_ns);

@@ -19,7 +19,7 @@ pub struct HostedStatement<'a> {
     pub prepared: &'a Arc<Prepared>,
     pub plan: &'a HostedPlan,
     pub host: &'a dyn StatementHost,
-    /// The source of the preferred buckets for new rows. It is asked for no rows.
+    /// The source of the preferred buckets for new rows. No rows are read through it.
     pub reader: &'a dyn Reader,
     /// The context of expressions, with the statement's parameters.
     pub eval: EvalContext<'a>,

@@ -56,7 +56,7 @@ impl Interpreter<'_> {
         let (from, datum) = (value.ty(), value.to_datum());
         step_budget::check_size(&datum)?;
         if to.is_oid_alias() {
-            // The name of the object is in the catalog.
+            // A cast to a type such as `regclass` needs the catalog, so it runs as a query.
             let prepared =
                 self.host.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;
             return self.evaluate_prepared(&prepared, &[datum]);

@@ -7,7 +7,7 @@ use super::{Parser, ScopeKind};
 use crate::ast::{LoopKind, Query, Slot, Sql, StatementKind};
 use crate::lexer::TokenKind;
 
-/// A statement, after its name in error reports.
+/// The name of a statement in error reports, and the statement.
 pub type Named = (&'static str, StatementKind);
 
 impl Parser<'_> {

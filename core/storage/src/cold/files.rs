@@ -63,8 +63,8 @@ pub(super) struct IndexFiles {
     pub def: Rc<IndexDef>,
     pub identity: Identity,
     pub tree: Tree,
-    /// The key in the tree of rows from which on rows have no entries yet, or `None` if the index is
-    /// complete.
+    /// The first key in the tree of rows that the index build has not reached, or `None` if the
+    /// index is complete.
     pub unbuilt_from: Option<Vec<u8>>,
 }
 
