@@ -92,12 +92,10 @@ impl State {
     ) -> Option<FollowerPolicy> {
         let settings = context.settings.borrow();
         let (preference, access) = (settings.read_preference(), &prepared.access);
-        if access.is_internal {
-            return None;
-        }
         let kind = if exclusive_target(context).is_some() {
             self.reads_rows(prepared).then_some(SnapshotKind::Exclusive)?
         } else if preference == ReadPreference::Leader
+            || access.is_internal
             || !is_snapshot_query(prepared)
             || reads_ring_only(prepared)
             // A function that waits may have effects that cannot be repeated on another replica.
@@ -193,6 +191,9 @@ impl State {
             },
         };
         let prepared = statement.prepared;
+        if prepared.access.is_internal {
+            return Some(Poll::Pending);
+        }
         // A session's first notification must wait to be admitted.
         if target.follower != own_id || !is_snapshot_query(prepared) || prepared.access.notifies {
             return Some(Poll::Pending);
@@ -318,6 +319,12 @@ impl<'a> FollowerRouter<'a> {
         target: Target,
         rows: &mut dyn RowSink,
     ) -> SqlResult<CommandTag> {
+        // An internal statement has no text to forward, and the leader lacks the snapshot.
+        if self.call.prepared.access.is_internal {
+            let feature = "calling a user-defined function in a query of a table on a follower";
+            return Err(SqlError::unsupported(feature)
+                .with_hint("Set read_preference to leader before the transaction's first query."));
+        }
         if !is_snapshot_query(self.call.prepared) {
             let feature = "using sequences, advisory locks or signals in a query on a follower";
             return Err(SqlError::unsupported(feature)

@@ -258,6 +258,7 @@ fn read_only_transaction_keeps_its_snapshot_on_one_follower() {
         let (reader, writer) = if is_remote { ("c", "b") } else { ("a", "c") };
         let script = "R: set read_preference = replica => SET
              W: create sequence s => CREATE SEQUENCE
+             W: create function g(a int) returns int language plpgsql as 'begin return a; end' => CREATE
              R: begin read only => BEGIN
              R: select 'n', sum(v) from t => n60
              W: update t set v = v + 100 => UPDATE 3
@@ -269,6 +270,8 @@ fn read_only_transaction_keeps_its_snapshot_on_one_follower() {
              R: select pg_export_snapshot() => 0A000
              R: rollback to p => ROLLBACK
              R: select * from s, t => 0A000
+             R: rollback to p => ROLLBACK
+             R: select 'n', sum(g(v)) from t => 0A000
              R: rollback to p => ROLLBACK
              R: set transaction read write => SET
              R: delete from t => 25006
