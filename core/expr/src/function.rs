@@ -176,6 +176,7 @@ mod tests {
         let mut signatures = BTreeSet::new();
         for f in all() {
             assert!(oids.insert(f.oid), "{f:?} has a duplicate OID");
+            assert!(f.oid < basalt_base::TableId::FIRST_USER.0, "{f:?} has a user object's OID");
             assert!(signatures.insert((f.name, f.args)), "{f:?} {:?} is declared twice", f.args);
             assert!(!f.variadic || !f.args.is_empty(), "{f:?}");
         }

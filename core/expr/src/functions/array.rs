@@ -64,7 +64,7 @@ pub(super) static ROWS: &[Function] = &[
     row(2289, "pg_options_to_table", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
         options(a, |_, value| value)
     }),
-    row(16_390, "pg_options_to_table_name", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
+    row(16_030, "pg_options_to_table_name", &[SqlType::TextArray], SqlType::TextArray, |a, _| {
         options(a, |name, _| Some(name))
     }),
     // Polymorphic functions. The builder has coerced their arguments to a common element type.
@@ -107,7 +107,7 @@ pub(super) static ROWS: &[Function] = &[
     .non_strict(),
     row(6172, "trim_array", &[ANY_ARRAY, INT4], SAME_ARRAY, |a, _| trim_array(a)),
     row(
-        16_391,
+        16_031,
         "array_slice",
         &[ANY_ARRAY, SqlType::Int4Array, SqlType::Int4Array],
         SAME_ARRAY,

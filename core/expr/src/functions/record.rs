@@ -14,7 +14,7 @@ pub const FIELD_OF: &str = "record_field";
 
 pub(super) static ROWS: &[Function] = &[
     row(16_367, RECORD_OF, &[SqlType::TextArray], SqlType::Record, |a, _| record(a)),
-    row(16_423, FIELD_OF, &[SqlType::Record, SqlType::Int4], SqlType::Text, |a, _| {
+    row(16_023, FIELD_OF, &[SqlType::Record, SqlType::Int4], SqlType::Text, |a, _| {
         let at = usize::try_from(integer(a, 1)?).unwrap_or(usize::MAX);
         Ok(composite::field(text(a, 0)?, at).map_or(Datum::Null, Datum::text))
     }),

@@ -28,8 +28,8 @@ pub(super) static ROWS: &[Function] = &[
     row(1264, "pg_char_to_encoding", &[NAME], INT4, |a, _| Ok(Datum::Int4(encoding_number(text(a, 0)?)))).stable(),
     row(3432, "gen_random_uuid", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
     // These come from PostgreSQL's uuid-ossp extension.
-    row(16_393, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
-    row(16_394, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
+    row(16_033, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
+    row(16_034, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
     row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).non_strict().stable(),
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
     // The age is always 0, because Basalt has no transaction ID wraparound.

@@ -21,7 +21,7 @@ const NUMERIC_HEADER: usize = 2;
 
 pub(super) static ROWS: &[Function] = &[
     row(1269, COLUMN_SIZE, &[ANY], SqlType::Int4, |a, _| super::count(column_size(&a[0]))).stable(),
-    row(16_422, "pg_size_bytes", &[SqlType::Text], SqlType::Int8, |a, _| size_bytes(text(a, 0)?)),
+    row(16_022, "pg_size_bytes", &[SqlType::Text], SqlType::Int8, |a, _| size_bytes(text(a, 0)?)),
 ];
 
 fn column_size(value: &Datum) -> usize {
