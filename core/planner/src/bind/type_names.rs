@@ -270,6 +270,9 @@ fn is_unsupported_type(name: &str) -> bool {
         "hstore",
         "record",
         "anyelement",
+        "anycompatiblerange",
+        "anymultirange",
+        "anycompatiblemultirange",
     ];
     NAMES.contains(&name)
 }
