@@ -15,7 +15,7 @@ import psycopg
 from tests.harness.cluster import Cluster, Node
 from tests.harness.process import anonymous_bytes
 
-MEMORY = 48 << 20
+MEMORY = 64 << 20
 ROW_BYTES, BATCH, GROUPS = 4_096, 200, 100
 TIMEOUT_SECONDS = 600
 # An eighth of each row is random.
