@@ -5,11 +5,17 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::schema::Engine;
-use sqlparser::ast::{CreateTable, Statement};
+use sqlparser::ast::{OnCommit, Statement};
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
 use crate::token_cursor::Cursor;
+
+const ON_COMMIT: [(&[&str], OnCommit); 3] = [
+    (&["ON", "COMMIT", "PRESERVE", "ROWS"], OnCommit::PreserveRows),
+    (&["ON", "COMMIT", "DELETE", "ROWS"], OnCommit::DeleteRows),
+    (&["ON", "COMMIT", "DROP"], OnCommit::Drop),
+];
 
 /// Returns whether `statement` is DDL, which may be followed by Basalt-specific clauses.
 pub fn is_ddl(statement: &Statement) -> bool {
@@ -34,9 +40,11 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
         distribution: None,
         options: DdlOptions::default(),
     };
-    if matches!(ddl.base, Statement::CreateTable(CreateTable { .. })) {
+    if let Statement::CreateTable(create) = &mut ddl.base {
         if cursor.consume_keyword("USING") {
             ddl.engine = Some(engine(cursor)?);
+            // sqlparser stops at `USING`, which PostgreSQL puts before `ON COMMIT`.
+            create.on_commit = create.on_commit.or_else(|| on_commit(cursor));
         }
         if cursor.consume_keyword("DISTRIBUTED") {
             ddl.distribution = Some(distributed(cursor)?);
@@ -73,6 +81,11 @@ pub fn engine(cursor: &mut Cursor<'_>) -> SqlResult<Engine> {
         let message = format!("access method \"{name}\" does not exist");
         SqlError::new(SqlState::UndefinedObject, message)
     })
+}
+
+/// Parses the optional `ON COMMIT` clause of a temporary table.
+pub fn on_commit(cursor: &mut Cursor<'_>) -> Option<OnCommit> {
+    ON_COMMIT.iter().find(|(words, _)| cursor.consume_keywords(words)).map(|(_, action)| *action)
 }
 
 /// Parses the rest of a distribution clause, after the keyword `DISTRIBUTED`.

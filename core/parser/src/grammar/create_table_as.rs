@@ -7,14 +7,8 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{CreateTableAsStmt, Definition};
-use crate::ddl_options::distributed;
+use crate::ddl_options::{distributed, on_commit};
 use crate::token_cursor::Cursor;
-
-const ON_COMMIT: [(&[&str], OnCommit); 3] = [
-    (&["ON", "COMMIT", "PRESERVE", "ROWS"], OnCommit::PreserveRows),
-    (&["ON", "COMMIT", "DELETE", "ROWS"], OnCommit::DeleteRows),
-    (&["ON", "COMMIT", "DROP"], OnCommit::Drop),
-];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if !is_create_table_as(cursor) {
@@ -32,10 +26,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
     }
-    let on_commit = ON_COMMIT
-        .iter()
-        .find(|(words, _)| cursor.consume_keywords(words))
-        .map(|(_, action)| *action);
+    let on_commit = on_commit(cursor);
     let distribution =
         cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
     cursor.expect_keyword("AS")?;
