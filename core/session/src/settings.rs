@@ -224,7 +224,7 @@ impl Settings {
         // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
         let value = self.check(at, values)?;
-        self.check_isolation_change(at, &value)?;
+        self.check_mode_change(at, &value)?;
         self.check_standby_change(at, &value)?;
         self.before_identity_change(scope, at)?;
         self.change(scope, |overrides| {
@@ -290,17 +290,24 @@ impl Settings {
     }
 
     /// Fails with SQLSTATE 25001 if assigning `value` to the setting at index `at` would change the
-    /// isolation level of a transaction too late.
-    fn check_isolation_change(&self, at: usize, value: &str) -> SqlResult<()> {
-        if SETTINGS[at].name != "transaction_isolation" || self.raw(at) == value {
-            return Ok(());
-        }
-        let rule = match (self.has_queried, self.has_savepoint) {
-            (true, _) => "must be called before any query",
-            (false, true) => "must not be called in a subtransaction",
-            (false, false) => return Ok(()),
+    /// isolation level of a transaction, or make it writable, too late.
+    fn check_mode_change(&self, at: usize, value: &str) -> SqlResult<()> {
+        let message = match SETTINGS[at].name {
+            _ if self.raw(at) == value => return Ok(()),
+            "transaction_isolation" if self.has_queried => {
+                "SET TRANSACTION ISOLATION LEVEL must be called before any query"
+            }
+            "transaction_isolation" if self.has_savepoint => {
+                "SET TRANSACTION ISOLATION LEVEL must not be called in a subtransaction"
+            }
+            "transaction_read_only" if value == "off" && self.has_savepoint => {
+                "cannot set transaction read-write mode inside a read-only transaction"
+            }
+            "transaction_read_only" if value == "off" && self.has_queried => {
+                "transaction read-write mode must be set before any query"
+            }
+            _ => return Ok(()),
         };
-        let message = format!("SET TRANSACTION ISOLATION LEVEL {rule}");
         Err(SqlError::new(SqlState::ActiveSqlTransaction, message))
     }
 
@@ -410,7 +417,7 @@ impl Settings {
         let at = find(name)?;
         SETTINGS[at].check_changeable()?;
         if is_transaction_mode(SETTINGS[at].name) {
-            self.check_isolation_change(at, &self.default_mode(SETTINGS[at].name))?;
+            self.check_mode_change(at, &self.default_mode(SETTINGS[at].name))?;
         }
         self.before_identity_change(scope, at)?;
         self.change(scope, |overrides| {

@@ -273,7 +273,8 @@ fn read_only_transaction_keeps_its_snapshot_on_one_follower() {
              R: rollback to p => ROLLBACK
              R: select 'n', sum(g(v)) from t => 0A000
              R: rollback to p => ROLLBACK
-             R: set transaction read write => SET
+             R: set transaction read write => 25001
+             R: rollback to p => ROLLBACK
              R: delete from t => 25006
              R: rollback => ROLLBACK
              R: begin isolation level read committed read only => BEGIN

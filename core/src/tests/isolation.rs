@@ -233,6 +233,20 @@ fn read_committed_writers_wait_and_never_fail() {
 }
 
 #[test]
+fn read_only_transaction_becomes_writable_only_before_its_first_query() {
+    Cluster::one_replica_set().run(
+        "a: begin read only; set transaction read write; delete from h => DELETE 0
+         a: set transaction read only => SET
+         a: set transaction read write => must be set before any query
+         a: rollback; begin read only; savepoint s => SAVEPOINT
+         a: set transaction_read_only = off => inside a read-only transaction
+         a: rollback; begin read only => BEGIN
+         a: select set_config('transaction_read_only', 'off', true) => 25001
+         a: rollback => ROLLBACK",
+    );
+}
+
+#[test]
 fn the_level_comes_from_the_transaction_session_or_role_and_cannot_change_late() {
     let mut cluster = Cluster::one_replica_set();
     let sees_new_rows = "a: VALUES_OF h => <>
