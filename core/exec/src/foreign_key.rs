@@ -483,11 +483,10 @@ impl<'p> FkEnforcer<'p> {
                 context.memory.reserve_key(&bytes)?;
                 self.keys[at].written_children.entry(bytes).or_default().push(location.clone());
             }
-            // A row that moved may have a deferred check under its old location, so check it again.
-            let may_be_deferred = key.deferral != Deferral::NotDeferrable
-                && self.changes[table].origin_of(location).is_some();
-            let is_new = may_be_deferred
-                || before.is_none_or(|before| key_values(before, &key.columns) != values);
+            let has_moved =
+                key.rechecks_moved_children() && self.changes[table].origin_of(location).is_some();
+            let is_new =
+                has_moved || before.is_none_or(|before| key_values(before, &key.columns) != values);
             let is_remote = context.reader.is_remote();
             if !is_new || !is_remote && self.has_parent(at, &values, context)? {
                 continue;

@@ -43,6 +43,8 @@ pub struct FkConstraint {
     pub arbiter: Arbiter,
     pub match_full: bool,
     pub deferral: Deferral,
+    /// False if the key is `NOT VALID`, so that existing children may lack a parent.
+    pub is_validated: bool,
     /// Whether the statement can delete parent rows or change their keys.
     pub may_lose_parents: bool,
     pub on_delete: FkAction,
@@ -67,6 +69,12 @@ pub enum FkAction {
 }
 
 impl FkConstraint {
+    /// Returns whether a child is checked again when its primary key changes. Its old location may
+    /// have a pending check, either deferred or of the statement whose user code moves it.
+    pub fn rechecks_moved_children(&self) -> bool {
+        self.is_validated || self.deferral != Deferral::NotDeferrable
+    }
+
     /// Returns whether a referential action may change child rows during the statement.
     pub fn has_actions(&self) -> bool {
         let changes = |action: &FkAction| matches!(action, FkAction::Cascade | FkAction::Set(_));

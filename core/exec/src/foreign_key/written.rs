@@ -9,7 +9,6 @@ use std::sync::Arc;
 use basalt_base::SqlResult;
 use basalt_plan::foreign_key::{FkAction, ForeignKeyPlan};
 use basalt_plan::hosted::RowChange;
-use basalt_types::schema::Deferral;
 
 use super::{ConstraintModes, FkEnforcer, WrittenChanges, key_values};
 use crate::ExecContext;
@@ -55,9 +54,7 @@ impl<'p> FkEnforcer<'p> {
             let before = old.as_ref().map(|old| self.changes[table].locate(old)).transpose()?;
             for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.child == table)
             {
-                // A row that moved may have a deferred check under its old location.
-                let has_moved =
-                    key.deferral != Deferral::NotDeferrable && before.as_ref() != Some(&location);
+                let has_moved = key.rechecks_moved_children() && before.as_ref() != Some(&location);
                 let values = key_values(new, &key.columns);
                 if has_moved
                     || old.as_ref().is_none_or(|old| key_values(old, &key.columns) != values)

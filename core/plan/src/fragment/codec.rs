@@ -389,8 +389,8 @@ code_struct!(RowCheckStep { generates, name, domain, condition });
 code_struct!(ForeignKeyPlan { tables, keys } if has_tables);
 code_struct!(FkTable { table, checks; layout = table_layout(&table) });
 code_struct!(FkConstraint {
-    name, child, parent, columns, referenced, arbiter, match_full, may_lose_parents, on_delete,
-    on_update, children, finds_by_key;
+    name, child, parent, columns, referenced, arbiter, match_full, is_validated, may_lose_parents,
+    on_delete, on_update, children, finds_by_key;
     deferral = Deferral::NotDeferrable
 });
 code_enum!(FkAction { 1 = NoAction, 2 = Restrict, 3 = Cascade, 4 = Set(assignments), });

@@ -230,6 +230,7 @@ impl Binder<'_> {
             arbiter,
             match_full: key.match_full,
             deferral: key.deferral,
+            is_validated: key.is_validated,
             may_lose_parents,
             on_delete: self.fk_action(key.on_delete, &key.columns, &table)?,
             on_update: self.fk_action(key.on_update, &key.columns, &table)?,
