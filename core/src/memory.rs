@@ -139,7 +139,7 @@ impl State {
         limits.log_before_snapshot.min(pressure_limit)
     }
 
-    /// Returns whether log compaction or MVCC garbage collection is about to free memory.
+    /// Returns whether log compaction, a flush or MVCC garbage collection is about to free memory.
     pub fn is_reclaiming_memory(&self) -> bool {
         let limit = self.log_limit();
         let will_be_compacted = |group: &Group| {
@@ -149,8 +149,13 @@ impl State {
         let has_garbage = |shard: &ShardReplica| {
             shard.store.superseded() > GARBAGE_ROWS && shard.store.pins() == 0
         };
+        // Memory pressure starts a flush, and the allocator returns its memory only after a delay.
+        let has_flushed_recently =
+            self.cold.space.has_files() && self.now.mono < self.cold.changed_at + PRESSURE_DURATION;
         self.replication.snapshots.in_progress() > 0
             || self.cold.is_flushing
+            || has_flushed_recently
+            || self.cold_buffer_bytes() > self.cold.unflushable_bytes
             || self.groups().any(will_be_compacted)
             || self.shard.as_ref().is_some_and(has_garbage)
     }
