@@ -119,7 +119,8 @@ impl FileSpace {
         self.0.registry.archive.replace(Some(archive));
     }
 
-    pub(crate) fn archive(&self) -> Option<Archive> {
+    /// Returns the archive, which only the simulator and tests have.
+    pub fn archive(&self) -> Option<Archive> {
         self.0.registry.archive.borrow().clone()
     }
 

@@ -59,7 +59,7 @@ canaries! {
     /// A flush does not delete the index entries of the rows that it replaces.
     SkipIndexTombstone => "replicas invariants sql",
     /// A flush does not maintain the part of an index that a build has already written.
-    FlushSkipsIndexBuild => "replicas invariants sql",
+    FlushSkipsIndexBuild => "crash invariants",
     /// Compaction drops tombstones above the last level.
     DropTombstoneEarly => "replicas invariants sql",
     /// Compaction revives the rows of a dropped bucket.

@@ -160,13 +160,13 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (
         hot("hot-calm", Items, |plan| {
-            is_alone(plan) && plan.is_cold("items") && !flushes_often(plan, "items")
+            is_alone(plan) && plan.is_cold("items") && plan.limits[FLUSH_BYTES] >= 2048
         }),
         &["PruneUnflushedDelete"],
     ),
     (
         hot("hot-calm", Schema, |plan| {
-            is_alone(plan)
+            is_one_set(plan)
                 && flushes_often(plan, "items")
                 && repeats(plan, SchemaChange::CreateIndex)
         }),

@@ -13,13 +13,16 @@ use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
 /// The remainders of the seeds with cold tables, modulo [`PERIOD`].
 const COLD_SEEDS: [u64; 2] = [3, 4];
 const PERIOD: u64 = 5;
-/// The maximum number of flushes that loading the largest table causes.
+/// The number of rows up to which a table may be flushed after every write.
+const SMALL_TABLE_ROWS: u64 = 700;
+/// The maximum number of flushes that loading the other rows of the largest table causes.
 const FLUSHES_MAX: u64 = 32;
 
 /// Chooses the engines of the tables of `plan`, if its seed selects that.
 pub(super) fn add_to(plan: &mut Plan) {
     let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/cold", plan.scenario));
-    let flush_bytes = (128 << rng.below(6)).max(max_rows(&plan.clients) * ROW_MEMORY / FLUSHES_MAX);
+    let rows = max_rows(&plan.clients).saturating_sub(SMALL_TABLE_ROWS);
+    let flush_bytes = (128 << rng.below(6)).max(rows * ROW_MEMORY / FLUSHES_MAX);
     if plan.sql.is_some() {
         // Generated programs choose their own engines.
         plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);

@@ -114,6 +114,11 @@ impl IndexBuildStep {
             }
             index.tree.add_run(written);
             index.unbuilt_from = self.rest;
+            // Check a complete index at once, because a test may drop it before its next audit.
+            if index.unbuilt_from.is_none() && self.space.archive().is_some() {
+                let checked = store.find_cold(&self.table).map(|(table, _)| table.check_files());
+                assert_eq!(checked, Some(Ok(())), "an index build is complete");
+            }
         }
     }
 }
