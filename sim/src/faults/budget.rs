@@ -86,7 +86,10 @@ impl FaultBudget {
         }
         affected.sort_unstable();
         affected.dedup();
-        affected.len() <= topology.tolerated_failures()
+        // With an arbiter, the instances of one site belong to different replica sets.
+        let site = |node: &u16| topology.nodes.get(usize::from(*node));
+        let is_one_site = affected.iter().all(|node| site(node) == site(&affected[0]));
+        affected.len() <= topology.tolerated_failures() || topology.has_arbiter() && is_one_site
     }
 }
 
