@@ -11,7 +11,8 @@ use sqlparser::tokenizer::Token;
 use crate::ast::{DdlOptions, DdlStmt, DistributedClause, WaitApplied};
 use crate::token_cursor::Cursor;
 
-const ON_COMMIT: [(&[&str], OnCommit); 3] = [
+/// The forms of the `ON COMMIT` clause.
+pub const ON_COMMIT: [(&[&str], OnCommit); 3] = [
     (&["ON", "COMMIT", "PRESERVE", "ROWS"], OnCommit::PreserveRows),
     (&["ON", "COMMIT", "DELETE", "ROWS"], OnCommit::DeleteRows),
     (&["ON", "COMMIT", "DROP"], OnCommit::Drop),
