@@ -370,6 +370,7 @@ pub struct CreateTableAsStmt {
     pub temporary: Option<ast::OnCommit>,
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
+    pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub query: Box<ast::Query>,
     /// The byte range of the query in the statement text.

@@ -84,6 +84,7 @@ pub fn into_create_table_as(stmt: Stmt, into: IntoClause, end: usize) -> SqlResu
         unlogged: into.unlogged,
         temporary: into.is_temporary.then_some(OnCommit::PreserveRows),
         columns: Vec::new(),
+        engine: None,
         distribution: None,
         query,
         text: 0..end,

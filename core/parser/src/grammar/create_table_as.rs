@@ -7,7 +7,7 @@ use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use crate::ast::{CreateTableAsStmt, Definition};
-use crate::ddl_options::{distributed, on_commit};
+use crate::ddl_options::{ON_COMMIT, distributed, engine, on_commit};
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
@@ -26,6 +26,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         columns = cursor.names()?;
         cursor.expect_token(&Token::RParen)?;
     }
+    let engine = cursor.consume_keyword("USING").then(|| engine(cursor)).transpose()?;
     let on_commit = on_commit(cursor);
     let distribution =
         cursor.consume_keyword("DISTRIBUTED").then(|| distributed(cursor)).transpose()?;
@@ -45,6 +46,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         unlogged,
         temporary: is_temporary.then(|| on_commit.unwrap_or(OnCommit::PreserveRows)),
         columns,
+        engine,
         distribution,
         query,
         text,
@@ -64,7 +66,7 @@ pub(super) fn with_data(cursor: &mut Cursor<'_>) -> bool {
     true
 }
 
-/// Returns whether `CREATE TABLE name [(column, …)] [DISTRIBUTED …] AS` comes next.
+/// Returns whether `CREATE TABLE name [(column, …)] [clause …] AS` comes next.
 fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
     if !cursor.peek_keywords(&["CREATE"]) {
         return false;
@@ -89,6 +91,7 @@ fn is_create_table_as(cursor: &Cursor<'_>) -> bool {
         }
         offset += 1;
     }
+    offset += if cursor.peek_keywords_at(offset, &["USING"]) { 2 } else { 0 };
     offset += ON_COMMIT
         .iter()
         .find(|(words, _)| cursor.peek_keywords_at(offset, words))

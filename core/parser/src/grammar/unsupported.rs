@@ -138,7 +138,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", "UNIQUE NULLS DISTINCT", "NULLS DISTINCT of a column"),
     ("", "SEQUENCE NAME _", "SEQUENCE NAME in this position"),
     ("CREATE", ") NOT VALID", "NOT VALID in CREATE TABLE"),
-    ("CREATE", "USING _ AS", "USING in CREATE TABLE AS"),
     ("CREATE", "RECURSIVE VIEW", "a recursive view"),
     ("CREATE", "% TYPE", "%TYPE"),
     ("", "NATIONAL CHARACTER", "NATIONAL CHARACTER"),

@@ -8,6 +8,7 @@ use sqlparser::tokenizer::Token;
 use super::create_table_as::with_data;
 use super::schema::role;
 use crate::ast::{CreateTableAsStmt, CreateViewStmt, Definition, ViewChange};
+use crate::ddl_options::engine;
 use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
 
@@ -74,7 +75,8 @@ fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     } else if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         ViewChange::SetSchema(cursor.name()?)
     } else {
-        return Err(cursor.unsupported_clause("ALTER VIEW"));
+        let command = if is_materialized { "ALTER MATERIALIZED VIEW" } else { "ALTER VIEW" };
+        return Err(cursor.unsupported_clause(command));
     };
     Ok(Some(Definition::AlterView { name, if_exists, is_materialized, change }))
 }
@@ -94,10 +96,8 @@ fn name_with_columns(cursor: &mut Cursor<'_>) -> SqlResult<(QualifiedName, Vec<S
 fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
     let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
     let (name, columns) = name_with_columns(cursor)?;
-    if cursor.peek_keywords(&["USING"])
-        || cursor.peek_keywords(&["WITH"])
-        || cursor.peek_keywords(&["TABLESPACE"])
-    {
+    let engine = cursor.consume_keyword("USING").then(|| engine(cursor)).transpose()?;
+    if cursor.peek_keywords(&["WITH"]) || cursor.peek_keywords(&["TABLESPACE"]) {
         return Err(cursor.unsupported_clause("CREATE MATERIALIZED VIEW"));
     }
     cursor.expect_keyword("AS")?;
@@ -111,6 +111,7 @@ fn create_materialized_view(cursor: &mut Cursor<'_>) -> SqlResult<Definition> {
         unlogged: false,
         temporary: None,
         columns,
+        engine,
         distribution: None,
         query,
         text,

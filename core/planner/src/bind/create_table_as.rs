@@ -55,6 +55,7 @@ impl Binder<'_> {
         let table = format!("{}.{}", quote_identifier(&schema), quote_identifier(name));
         let mut request = CreateTableRequest {
             columns,
+            engine: stmt.engine,
             unlogged: stmt.unlogged,
             ..CreateTableRequest::new(schema, name.clone(), self.context.user)
         };
