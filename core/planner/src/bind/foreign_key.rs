@@ -138,13 +138,14 @@ impl Binder<'_> {
                 }
                 change => change,
             };
-            // A row with a pending deferred check must be tracked when its primary key changes,
-            // even if its referencing columns do not.
-            let may_be_deferred = |key: &ForeignKeyDef| {
-                key.deferral != Deferral::NotDeferrable && change.writes_any(&table.primary_key)
+            // A row with a pending check must be tracked when its primary key changes, even if its
+            // referencing columns do not. See `FkConstraint::rechecks_moved_children`.
+            let may_be_pending = |key: &ForeignKeyDef| {
+                (key.is_validated || key.deferral != Deferral::NotDeferrable)
+                    && change.writes_any(&table.primary_key)
             };
             let is_affected =
-                |key: &&ForeignKeyDef| change.writes_any(&key.columns) || may_be_deferred(key);
+                |key: &&ForeignKeyDef| change.writes_any(&key.columns) || may_be_pending(key);
             for key in table.constraints.foreign_keys.iter().filter(is_affected) {
                 let parent = self.table_by_id(key.references)?;
                 let parent = self.add_fk_table(&parent, &mut found)?;
