@@ -185,7 +185,7 @@ canaries! {
     /// A vote is treated as durable but is never written.
     ForgetVote => "replicas raft",
     /// A statement runs with a stale plan after its tables have changed.
-    RunOldPlan => "sql",
+    RunOldPlan => "sql acks invariants",
     /// A snapshot's garbage collection pin is never released.
     LeakGcPin => "resources",
     /// The memory charged for the first time slice of a long statement is never released.

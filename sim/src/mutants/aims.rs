@@ -272,10 +272,7 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (
         hot("hot-delays", Schema, |plan| {
-            is_sharded(plan)
-                && repeats(plan, SchemaChange::AlterLists)
-                && !has(plan, MoveBuckets)
-                && delays(plan, ProtocolStep::Write)
+            is_sharded(plan) && is_plain(plan) && repeats(plan, SchemaChange::AlterLists)
         }),
         &["RunOldPlan"],
     ),
@@ -394,7 +391,9 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         ordinary("membership", |plan| {
             // Writers must learn of a new copy late, which takes distant data centers.
             let is_distant = plan.topology.latency_us.iter().flatten().any(|us| *us > 30_000);
-            is_sharded(plan) && is_global(plan) && is_distant && plan.topology.nodes.len() >= 5
+            let is_large = plan.topology.nodes.len() >= 5;
+            let joins_early = plan.faults.iter().any(|f| f.kind == LateJoin && f.at_ms < 2_000);
+            is_sharded(plan) && is_global(plan) && is_distant && is_large && joins_early
         }),
         &["MissNewGlobalCopy"],
     ),
