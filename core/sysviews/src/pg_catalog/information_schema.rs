@@ -635,7 +635,10 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
             name: check.name.clone(),
             clause: format!(
                 "({})",
-                default_display(view.ring, &condition(view.ring, table, check, DeparseStyle::Definition))
+                default_display(
+                    view.ring,
+                    &condition(view.ring, table, check, DeparseStyle::Definition)
+                )
             ),
             columns: check_columns(check),
         }));
