@@ -112,7 +112,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Regression seeds, each of which exposed a bug that few other seeds reach.
-const REGRESSION_SEEDS: [(&str, u64); 16] = [
+const REGRESSION_SEEDS: [(&str, u64); 18] = [
     // A snapshot file was deleted before a slow follower had fetched it.
     ("everything", 1484),
     // A new ring leader compacted log entries still needed by a member that had a full disk and led
@@ -150,6 +150,10 @@ const REGRESSION_SEEDS: [(&str, u64); 16] = [
     // The source of a migration loses and regains leadership while its rows are in flight, and the
     // interim leader has resent them.
     ("rebalance", 33_579),
+    // A leader with a witness kept leading for seconds after its disk had stalled, so reads waited
+    // for blocks of a cold table, or for a lost response.
+    ("hot-arbiter", 1_149),
+    ("hot-arbiter", 1_145),
 ];
 
 #[test]

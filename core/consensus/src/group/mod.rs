@@ -126,6 +126,10 @@ const LEASELESS_TIMEOUTS: u64 = 8;
 /// A leader is stalled if its pending entries cannot be applied for this many election timeouts.
 const STALLED_TIMEOUTS: u64 = 16;
 
+/// The number of election timeouts after which a leader with a witness transfers leadership if its
+/// disk stalls. It is lower, because only one replica stores the entries that commit meanwhile.
+const STALLED_TIMEOUTS_WITH_WITNESS: u64 = 2;
+
 /// A member forgets its leader after this many election timeouts without contact.
 const SILENT_TIMEOUTS: usize = 3;
 
@@ -437,8 +441,10 @@ impl Group {
             self.apply_stall = (appliable, 0);
         }
         let may_try = self.lead_transferee.is_none() && !self.node.is_transferring();
+        let has_witness = self.witness_gate.is_some();
+        let timeouts = if has_witness { STALLED_TIMEOUTS_WITH_WITNESS } else { STALLED_TIMEOUTS };
         if may_try
-            && self.is_stalled()
+            && self.apply_stall.1 > timeouts * self.times.election_ticks as u64
             && appliable < self.committed()
             && self.has_quorum_without_self()
             && let Some(successor) = self.successor()
