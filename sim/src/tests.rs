@@ -112,7 +112,7 @@ fn the_database_passes_every_scenario() {
 }
 
 /// Regression seeds, each of which exposed a bug that few other seeds reach.
-const REGRESSION_SEEDS: [(&str, u64); 18] = [
+const REGRESSION_SEEDS: [(&str, u64); 19] = [
     // A snapshot file was deleted before a slow follower had fetched it.
     ("everything", 1484),
     // A new ring leader compacted log entries still needed by a member that had a full disk and led
@@ -154,6 +154,8 @@ const REGRESSION_SEEDS: [(&str, u64); 18] = [
     // for blocks of a cold table, or for a lost response.
     ("hot-arbiter", 1_149),
     ("hot-arbiter", 1_145),
+    // All statements waited for blocks on a stalled disk, so the log gave no sign of the stall.
+    ("hot-arbiter", 1_134),
 ];
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basalt_runtime::{DiskOk, DiskOp};
 
-use super::{compaction, flush, repair};
+use super::{compaction, flush, read, repair};
 use crate::membership::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
@@ -20,6 +20,7 @@ pub fn advance(instance: &InstanceHandle) {
         if !state.has_cold_work() {
             return;
         }
+        read::transfer_if_disk_stalled(state);
         state.update_cold_throttle();
         state.resize_block_cache();
         state.cold.space.remove_obsolete_files(REMOVALS_PER_TURN);

@@ -8,11 +8,13 @@ use basalt_types::RowWrite;
 
 use crate::errors::starting;
 use crate::query::fiber::StatementFiber;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
 use crate::wait;
 
 /// The number of disk reads that one request has in flight at most.
 pub const CONCURRENT_READS: usize = 64;
+/// The disk is stalled if no read completes for this many election timeouts.
+const STALLED_TIMEOUTS: u32 = 2;
 
 /// Starts the disk reads of `wait`, and returns a future for their blocks. The reads fill the cache
 /// even if the future is dropped, so that a statement that restarts does not miss again.
@@ -28,13 +30,39 @@ pub fn load(
     let (loaded, resolver) = state.spawner.completion();
     let (space, retry_at) = (state.cold.space.clone(), state.now.mono + wait::RETRY_DELAY);
     let pause = wait.needs_index.then(|| state.sleep_until(retry_at));
+    let instance = instance.clone();
     state.spawner.spawn(async move {
         if let Some(pause) = pause {
             pause.await;
         }
+        begin_load(&mut instance.borrow_mut());
         resolver.resolve(wait.load(&space).await);
+        instance.borrow_mut().cold.pending_loads -= 1;
     });
     async { loaded.await.ok_or_else(starting)?.map_err(read_error) }
+}
+
+fn begin_load(state: &mut State) {
+    if state.cold.pending_loads == 0 {
+        state.cold.read_progress_at = state.now.mono;
+    }
+    state.cold.pending_loads += 1;
+}
+
+/// Transfers leadership if the disk has stopped answering reads. Raft cannot detect this, because
+/// the statements that wait for blocks append nothing to the log.
+pub fn transfer_if_disk_stalled(state: &mut State) {
+    let timeout = state.config.times.group.election_timeout() * STALLED_TIMEOUTS;
+    if state.cold.pending_loads == 0 || state.now.mono < state.cold.read_progress_at + timeout {
+        return;
+    }
+    let Some(shard) = state.shard.as_mut().filter(|shard| shard.group.is_leader()) else { return };
+    if let Some(successor) = shard.group.successor() {
+        basalt_runtime::sometimes!("cold: a leader with stalled reads transfers leadership");
+        tracing::warn!("reads of cold tables are stalled, transferring leadership");
+        state.cold.read_progress_at = state.now.mono;
+        shard.group.transfer_leader(successor);
+    }
 }
 
 /// Converts a failed read to the error that its statement reports.

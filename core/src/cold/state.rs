@@ -38,6 +38,10 @@ pub struct ColdState {
     pub young_runs: u64,
     /// When a flush or compaction last completed.
     pub changed_at: Mono,
+    /// The number of block loads that statements have in flight.
+    pub pending_loads: u64,
+    /// When a disk read last completed, or a load began while none was pending.
+    pub read_progress_at: Mono,
     pub throttle: Throttle,
     /// The last measurement of the free disk space, in bytes.
     pub free_space: Option<u64>,
@@ -98,6 +102,8 @@ impl ColdState {
             compaction_not_before: Mono::default(),
             young_runs: 0,
             changed_at: Mono::default(),
+            pending_loads: 0,
+            read_progress_at: Mono::default(),
             throttle: Throttle::default(),
             free_space: None,
             is_checking_disk: false,
