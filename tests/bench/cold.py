@@ -129,7 +129,8 @@ def measure_rocksdb(directory, options):
     flags = [
         f"--db={data}", f"--num={options.rows}", "--key_size=8", "--value_size=100",
         "--compression_type=lz4", "--compression_ratio=0.5", "--bloom_bits=10", "--block_size=8192",
-        f"--cache_size={cache}", "--cache_index_and_filter_blocks=1",
+        # One cache shard, because a file's filter may not fit in one of the default 64.
+        f"--cache_size={cache}", "--cache_index_and_filter_blocks=1", "--cache_numshardbits=0",
         f"--write_buffer_size={int(cache / CACHE_SHARE * FLUSH_SHARE)}",
     ]  # fmt: skip
 
