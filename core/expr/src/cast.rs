@@ -13,7 +13,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::datetime::{self, DAY_MICROS, Interval, TimeTz, arithmetic};
 use basalt_types::inet::Inet;
 use basalt_types::{
-    Array, Datum, Numeric, SqlType, TextContext, compare, composite, numeric, text_format,
+    Array, Datum, Numeric, SqlType, TextContext, compare, composite, lsn, numeric, text_format,
 };
 
 use super::cast::CastContext::{Assignment, Explicit, Implicit};
@@ -88,6 +88,7 @@ static CASTS: &[CastRule] = &[
     (SqlType::Json, &[SqlType::Jsonb], Assignment),
     (SqlType::Cidr, &[SqlType::Inet], Implicit),
     (SqlType::Inet, &[SqlType::Cidr], Assignment),
+    (SqlType::Xid8, &[SqlType::Xid], Explicit),
     (SqlType::Jsonb, &[SqlType::Json], Assignment),
     (
         SqlType::Jsonb,
@@ -230,6 +231,9 @@ pub fn convert(
         (Datum::Bool(v), to) if is_string(to) => Ok(Datum::text(if v { "true" } else { "false" })),
         (Datum::Array(array), _) if to.element().is_some() => {
             convert_array(&array, from, to, context)
+        }
+        (value, SqlType::Xid) if from == SqlType::Xid8 => {
+            Ok(Datum::Oid(lsn::from_datum(&value)? as u32))
         }
         (Datum::Bytea(bytes), SqlType::Inet) if from == SqlType::Cidr => Ok(Datum::Bytea(bytes)),
         (Datum::Bytea(bytes), SqlType::Cidr) if from == SqlType::Inet => {

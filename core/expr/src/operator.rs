@@ -96,6 +96,8 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Xid, SqlType::Xid),
     (SqlType::Jsonb, SqlType::Jsonb),
     (SqlType::Inet, SqlType::Inet),
+    (SqlType::PgLsn, SqlType::PgLsn),
+    (SqlType::Xid8, SqlType::Xid8),
     (SqlType::Int4Range, SqlType::Int4Range),
     (SqlType::Int8Range, SqlType::Int8Range),
     (SqlType::NumRange, SqlType::NumRange),
@@ -197,6 +199,8 @@ static CALLS: &[OperatorEntry] = &[
     ("~*", Some(SqlType::Text), SqlType::Text, 1238), ("~*", Some(SqlType::Name), SqlType::Text, 1240), ("~*", Some(SqlType::Bpchar), SqlType::Text, 1656),
     ("!~*", Some(SqlType::Text), SqlType::Text, 1239), ("!~*", Some(SqlType::Name), SqlType::Text, 1241), ("!~*", Some(SqlType::Bpchar), SqlType::Text, 1657),
     ("^@", Some(SqlType::Text), SqlType::Text, 3696),
+    ("-", Some(SqlType::PgLsn), SqlType::PgLsn, 3237), ("-", Some(SqlType::PgLsn), SqlType::Numeric, 5024),
+    ("+", Some(SqlType::PgLsn), SqlType::Numeric, 5022), ("+", NUMERIC, SqlType::PgLsn, 5023),
     ("<<", INET, SqlType::Inet, 927), ("<<=", INET, SqlType::Inet, 928),
     (">>", INET, SqlType::Inet, 929), (">>=", INET, SqlType::Inet, 930), ("&&", INET, SqlType::Inet, 3551),
 ];

@@ -589,6 +589,11 @@ fn inet_script() {
 }
 
 #[test]
+fn lsn_script() {
+    check_on_one_and_three_sets("lsn.txt", include_str!("scripts/lsn.txt"));
+}
+
+#[test]
 fn field_assignment_script() {
     check("field_assignment.txt", include_str!("scripts/field_assignment.txt"));
 }

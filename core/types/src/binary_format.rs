@@ -25,8 +25,8 @@ use bigdecimal::num_bigint::BigInt;
 use bigdecimal::num_traits::Signed;
 
 use super::array::{ArrayDims, DIMENSIONS_MAX};
+use super::byte_codec::{fixed, too_short, wrong_length};
 use super::datetime::{self, Interval, TimeTz};
-use super::inet::Inet;
 use super::range::Range;
 use super::{Array, Datum, FormatSettings, Numeric, SqlType, json};
 
@@ -43,18 +43,6 @@ const NUMERIC_SCALE_MAX: u16 = 0x3FFF;
 
 fn invalid(message: impl Into<String>) -> SqlError {
     SqlError::new(SqlState::InvalidBinaryRepresentation, message)
-}
-
-fn wrong_length() -> SqlError {
-    invalid("incorrect binary data format")
-}
-
-fn too_short() -> SqlError {
-    SqlError::new(SqlState::ProtocolViolation, "insufficient data left in message")
-}
-
-fn fixed<const N: usize>(bytes: &[u8]) -> SqlResult<[u8; N]> {
-    bytes.try_into().map_err(|_| if bytes.len() < N { too_short() } else { wrong_length() })
 }
 
 /// Decodes and validates an untrusted binary value from a client.
@@ -170,7 +158,6 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
             _ => return Err(SqlError::unsupported("a \"char\" that is not ASCII")),
         },
         SqlType::Bytea => Datum::Bytea(bytes.into()),
-        SqlType::Inet | SqlType::Cidr => Datum::Bytea(Inet::receive(ty, bytes)?.to_bytes().into()),
         SqlType::Date => match i32::from_be_bytes(fixed(bytes)?) {
             days if datetime::date_is_valid(days) => Datum::Date(days),
             _ => return Err(datetime::out_of_range("date")),
@@ -214,12 +201,13 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
                 if name.is_empty() { oid.to_string() } else { decode_text(name)?.to_owned() };
             Datum::Object { oid, name: name.into() }
         }
-        other => match other.subtype() {
-            Some(subtype) => {
+        other => match (other.byte_codec(), other.subtype()) {
+            (Some(codec), _) => Datum::Bytea((codec.receive)(bytes)?.into()),
+            (_, Some(subtype)) => {
                 let range = Range::decode(subtype, bytes)?;
                 Datum::text(range.to_text(subtype, FormatSettings::defaults()))
             }
-            None => {
+            (None, None) => {
                 let first = i32::from(!other.is_vector());
                 decode_array(other.element().unwrap_or(SqlType::Text), decode, first, bytes)?
             }
@@ -264,7 +252,9 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             out.extend_from_slice(v.as_bytes());
         }
         (SqlType::Bytea, Datum::Bytea(v)) => out.extend_from_slice(v),
-        (SqlType::Inet | SqlType::Cidr, Datum::Bytea(v)) => Inet::from_bytes(v)?.send(ty, out),
+        (_, Datum::Bytea(v)) if ty.byte_codec().is_some() => {
+            ty.byte_codec().map_or(Ok(()), |codec| (codec.send)(v, out))?;
+        }
         (SqlType::Date, Datum::Date(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Timestamp | SqlType::TimestampTz, Datum::Timestamp(v)) => {
             out.extend_from_slice(&v.to_be_bytes());

@@ -42,7 +42,7 @@ pub enum Datum {
     /// `text`, `varchar`, `bpchar`, `name`, `"char"`, `json` and `unknown`. Also holds `jsonb` and
     /// `jsonpath` ([`super::json`]) and ranges ([`super::range`]) as canonical text.
     Text(Arc<str>),
-    /// `bytea`, and also `inet` and `cidr` in the encoding defined by [`super::inet`].
+    /// `bytea`, and the types that have a [`ByteCodec`](super::byte_codec::ByteCodec).
     Bytea(Arc<[u8]>),
     /// Days since 2000-01-01; `i32::MAX` is infinity, `i32::MIN` is -infinity.
     Date(i32),

@@ -15,6 +15,21 @@ use core::net::IpAddr;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::SqlType;
+use crate::byte_codec::ByteCodec;
+
+pub(crate) static INET: ByteCodec = ByteCodec {
+    parse: |text| Inet::parse(SqlType::Inet, text).map(Inet::to_bytes),
+    format: |bytes| Ok(Inet::from_bytes(bytes)?.text(SqlType::Inet)),
+    receive: |bytes| Inet::receive(SqlType::Inet, bytes).map(Inet::to_bytes),
+    send: |bytes, out| Inet::from_bytes(bytes).map(|inet| inet.send(SqlType::Inet, out)),
+};
+
+pub(crate) static CIDR: ByteCodec = ByteCodec {
+    parse: |text| Inet::parse(SqlType::Cidr, text).map(Inet::to_bytes),
+    format: |bytes| Ok(Inet::from_bytes(bytes)?.text(SqlType::Cidr)),
+    receive: |bytes| Inet::receive(SqlType::Cidr, bytes).map(Inet::to_bytes),
+    send: |bytes, out| Inet::from_bytes(bytes).map(|inet| inet.send(SqlType::Cidr, out)),
+};
 
 const IPV4: u8 = 2;
 const IPV6: u8 = 3;

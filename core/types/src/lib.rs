@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`sql_type`], [`typmod`], [`datum`] | SQL types, type modifiers and in-memory values |
 //! | [`numeric`], [`float`], [`datetime`], [`inet`] | numbers, dates, times and addresses |
+//! | [`byte_codec`], [`lsn`] | other built-in types, whose values are byte strings |
 //! | [`array`], [`array_text`], [`range`], [`json`] | arrays, ranges and JSON |
 //! | [`user_type`], [`enum_type`], [`composite`] | user-defined types |
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
@@ -35,6 +36,7 @@ pub mod array;
 pub mod array_text;
 pub mod binary_format;
 pub mod bucket;
+pub mod byte_codec;
 pub mod compare;
 pub mod composite;
 pub mod datetime;
@@ -49,6 +51,7 @@ pub mod identifier;
 pub mod inet;
 pub mod json;
 pub mod lock_tag;
+pub mod lsn;
 pub mod memcomparable;
 pub mod numeric;
 pub mod object_kind;

@@ -213,7 +213,9 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Unknown, Datum::Text(v)) => {
             encode_bytes(v.as_bytes(), out)
         }
-        (SqlType::Bytea | SqlType::Inet | SqlType::Cidr, Datum::Bytea(v)) => encode_bytes(v, out),
+        (_, Datum::Bytea(v)) if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
+            encode_bytes(v, out);
+        }
         (SqlType::Jsonb, Datum::Text(v)) => json::encode(v, out)?,
         (_, Datum::Text(v)) if ty.subtype().is_some() => encode_range(ty, v, out)?,
         (_, Datum::Array(array)) if ty.element().is_some() => {
@@ -375,7 +377,9 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
             let bytes = input.bytes()?;
             Datum::text(binary_format::decode_text(&bytes)?)
         }
-        SqlType::Bytea | SqlType::Inet | SqlType::Cidr => Datum::Bytea(input.bytes()?.into()),
+        ty if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
+            Datum::Bytea(input.bytes()?.into())
+        }
         SqlType::Jsonb => json::decode(input)?,
         SqlType::Json
         | SqlType::JsonArray
@@ -572,6 +576,9 @@ mod tests {
                 .prop_map(|(address, bits)| Inet { address: address.into(), bits })
                 .prop_map(|inet| Datum::Bytea(inet.to_bytes().into()))
                 .boxed(),
+            SqlType::PgLsn | SqlType::Xid8 => {
+                prop_oneof![0u64..3, any::<u64>()].prop_map(crate::lsn::to_datum).boxed()
+            }
             SqlType::Date => any::<i32>().prop_map(Datum::Date).boxed(),
             SqlType::Timestamp | SqlType::TimestampTz => {
                 any::<i64>().prop_map(Datum::Timestamp).boxed()

@@ -59,9 +59,33 @@ macro_rules! sql_types {
 
         static TYPES: [TypeInfo; [$($tag),*].len()] = [$($info),*];
 
+        /// The index of each built-in type in `TYPES`. Tags may have gaps, so they are not indexes.
+        enum Position {
+            $($name,)*
+        }
+
         impl SqlType {
-            /// All built-in types, in tag order.
+            /// All built-in types.
             pub const ALL: [SqlType; TYPES.len()] = [$(SqlType::$name),*];
+
+            /// Returns the type's `pg_type` properties.
+            #[inline]
+            pub fn info(self) -> &'static TypeInfo {
+                match self {
+                    $(SqlType::$name => &TYPES[Position::$name as usize],)*
+                    SqlType::Enum(ty) => ty.info(),
+                    SqlType::EnumArray(ty) => ty.array_info(),
+                    SqlType::Composite(ty) => ty.info(),
+                }
+            }
+
+            /// Returns the built-in type that `tag` encodes.
+            fn from_tag(tag: u8) -> Option<SqlType> {
+                match tag {
+                    $($tag => Some(SqlType::$name),)*
+                    _ => None,
+                }
+            }
 
             /// Returns the tag that encodes the type in log entries and messages.
             fn tag(self) -> u8 {
@@ -173,6 +197,11 @@ sql_types! {
     DateRangeArray = 73: row(3913, "_daterange", "daterange[]", -1, 'A', false, 0),
     TsRangeArray = 74: row(3909, "_tsrange", "tsrange[]", -1, 'A', false, 0),
     TstzRangeArray = 75: row(3911, "_tstzrange", "tstzrange[]", -1, 'A', false, 0),
+    /// A position in a log. See [`super::lsn`], also for `xid8`.
+    PgLsn = 150: row(3220, "pg_lsn", "pg_lsn", 8, 'U', false, 3221),
+    PgLsnArray = 151: row(3221, "_pg_lsn", "pg_lsn[]", -1, 'A', false, 0),
+    Xid8 = 152: row(5069, "xid8", "xid8", 8, 'U', false, 271),
+    Xid8Array = 153: row(271, "_xid8", "xid8[]", -1, 'A', false, 0),
     /// The name of a cursor.
     Refcursor = 76: row(1790, "refcursor", "refcursor", -1, 'U', false, 0),
     /// The result type of a trigger function. It and the polymorphic types that follow occur only
@@ -188,17 +217,6 @@ sql_types! {
 }
 
 impl SqlType {
-    /// Returns the type's `pg_type` properties.
-    #[inline]
-    pub fn info(self) -> &'static TypeInfo {
-        match self {
-            SqlType::Enum(ty) => ty.info(),
-            SqlType::EnumArray(ty) => ty.array_info(),
-            SqlType::Composite(ty) => ty.info(),
-            known => &TYPES[usize::from(known.tag())],
-        }
-    }
-
     /// Returns the built-in type with this OID, or `None` if there is none.
     #[inline]
     pub fn from_oid(oid: u32) -> Option<SqlType> {
@@ -235,6 +253,8 @@ impl SqlType {
             SqlType::JsonbArray => Some(SqlType::Jsonb),
             SqlType::InetArray => Some(SqlType::Inet),
             SqlType::CidrArray => Some(SqlType::Cidr),
+            SqlType::PgLsnArray => Some(SqlType::PgLsn),
+            SqlType::Xid8Array => Some(SqlType::Xid8),
             SqlType::Int4RangeArray => Some(SqlType::Int4Range),
             SqlType::Int8RangeArray => Some(SqlType::Int8Range),
             SqlType::NumRangeArray => Some(SqlType::NumRange),
@@ -326,8 +346,8 @@ impl Wire for SqlType {
             ENUM_TAG => SqlType::Enum(Wire::read(r)?),
             ENUM_ARRAY_TAG => SqlType::EnumArray(Wire::read(r)?),
             COMPOSITE_TAG => SqlType::Composite(Wire::read(r)?),
-            tag => match SqlType::ALL.get(usize::from(tag)) {
-                Some(ty) => *ty,
+            tag => match SqlType::from_tag(tag) {
+                Some(ty) => ty,
                 None => return r.unknown_tag(tag),
             },
         })
@@ -339,9 +359,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_match_table_positions() {
-        for (k, t) in SqlType::ALL.into_iter().enumerate() {
-            assert_eq!(usize::from(t.tag()), k);
+    fn tags_and_oids_are_unique() {
+        for t in SqlType::ALL {
+            assert_eq!(SqlType::from_tag(t.tag()), Some(t));
             assert_eq!(SqlType::from_oid(t.info().oid), Some(t));
         }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 
-use super::inet::Inet;
 use super::range::{self, Range};
 use super::{
     Array, Datum, FormatSettings, Numeric, SqlType, TextContext, array_text, datetime, float, json,
@@ -41,6 +40,9 @@ fn parse_plain(
     text: &str,
     context: &TextContext<'_>,
 ) -> SqlResult<Datum> {
+    if let Some(codec) = ty.byte_codec() {
+        return Ok(Datum::Bytea((codec.parse)(text)?.into()));
+    }
     Ok(match ty {
         SqlType::Bool => Datum::Bool(parse_bool(text)?),
         SqlType::Int2 => Datum::Int2(parse_integer(text, ty)?),
@@ -62,7 +64,6 @@ fn parse_plain(
         SqlType::Jsonb => Datum::text(json::canonical(text)?),
         SqlType::Jsonpath => Datum::text(json::path::canonical(text)?),
         SqlType::Bytea => Datum::Bytea(parse_bytea(text)?.into()),
-        SqlType::Inet | SqlType::Cidr => Datum::Bytea(Inet::parse(ty, text)?.to_bytes().into()),
         SqlType::Date => Datum::Date(datetime::parse_date(text, context)?),
         SqlType::Timestamp => Datum::Timestamp(datetime::parse_timestamp(text, false, context)?),
         SqlType::TimestampTz => Datum::Timestamp(datetime::parse_timestamp(text, true, context)?),
@@ -135,12 +136,11 @@ pub fn write_in(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut Ve
             out.extend_from_slice(range::format(ty, v, style).as_bytes());
         }
         Datum::Text(v) | Datum::Object { name: v, .. } => out.extend_from_slice(v.as_bytes()),
-        Datum::Bytea(v) if matches!(ty, SqlType::Inet | SqlType::Cidr) => {
-            let text = Inet::from_bytes(v).map(|inet| inet.text(ty));
-            out.extend_from_slice(text.unwrap_or_default().as_bytes());
-        }
-        Datum::Bytea(v) if style.bytea_escape => write_escaped(v, out),
-        Datum::Bytea(v) => write_bytea(v, out),
+        Datum::Bytea(v) => match ty.byte_codec() {
+            Some(codec) => out.extend_from_slice((codec.format)(v).unwrap_or_default().as_bytes()),
+            None if style.bytea_escape => write_escaped(v, out),
+            None => write_bytea(v, out),
+        },
         Datum::Date(v) => datetime::write_date(*v, style, out),
         Datum::Timestamp(v) if ty == SqlType::TimestampTz => {
             datetime::write_timestamptz(*v, style, out);

@@ -10,6 +10,7 @@ mod formatting;
 mod hash;
 mod inet;
 pub mod json;
+mod lsn;
 mod math;
 mod privileges;
 pub mod range;
@@ -61,6 +62,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     domain::ROWS,
     record::ROWS,
     inet::ROWS,
+    lsn::ROWS,
     range::INT4,
     range::INT8,
     range::NUMERIC,

@@ -182,6 +182,8 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Jsonpath => (4001, 4003, 4002, 4004, "jsonpath_"),
         SqlType::Inet => (910, 911, 2496, 2497, "inet_"),
         SqlType::Cidr => (1267, 1427, 2498, 2499, "cidr_"),
+        SqlType::PgLsn => (3229, 3230, 3238, 3239, "pg_lsn_"),
+        SqlType::Xid8 => (5070, 5081, 5082, 5083, "xid8"),
         SqlType::Oid => (1798, 1799, 2418, 2419, "oid"),
         SqlType::Xid => (50, 51, 2440, 2441, "xid"),
         SqlType::Char => (1245, 33, 2434, 2435, "char"),

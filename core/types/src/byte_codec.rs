@@ -1,0 +1,58 @@
+//! The formats of the built-in types whose values are byte strings.
+//!
+//! A value of such a type is a [`Datum::Bytea`](crate::Datum::Bytea) whose bytes sort in the type's
+//! order and are identical for equal values. Comparison, keys and the bucket hash therefore treat it
+//! as `bytea`, and the type defines only its conversions from and to PostgreSQL's formats.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+
+use crate::{SqlType, inet, lsn};
+
+/// The conversions between the bytes of a value and PostgreSQL's text and binary formats.
+pub struct ByteCodec {
+    /// Parses the text format.
+    pub parse: fn(&str) -> SqlResult<Vec<u8>>,
+    /// Returns the text format. Fails only for bytes that this codec did not produce.
+    pub format: fn(&[u8]) -> SqlResult<String>,
+    /// Validates and decodes the binary format.
+    pub receive: fn(&[u8]) -> SqlResult<Vec<u8>>,
+    /// Appends the binary format. Fails only for bytes that this codec did not produce.
+    pub send: fn(&[u8], &mut Vec<u8>) -> SqlResult<()>,
+}
+
+impl SqlType {
+    /// Returns the codec of a type whose values are byte strings, or `None` for `bytea` itself and
+    /// for all other types.
+    pub fn byte_codec(self) -> Option<&'static ByteCodec> {
+        Some(match self {
+            SqlType::Inet => &inet::INET,
+            SqlType::Cidr => &inet::CIDR,
+            SqlType::PgLsn => &lsn::PG_LSN,
+            SqlType::Xid8 => &lsn::XID8,
+            _ => return None,
+        })
+    }
+}
+
+/// Returns `bytes` as an array. Errors: 08P01 if there are too few, 22P03 if there are too many.
+pub(crate) fn fixed<const N: usize>(bytes: &[u8]) -> SqlResult<[u8; N]> {
+    bytes.try_into().map_err(|_| if bytes.len() < N { too_short() } else { wrong_length() })
+}
+
+pub(crate) fn wrong_length() -> SqlError {
+    SqlError::new(SqlState::InvalidBinaryRepresentation, "incorrect binary data format")
+}
+
+pub(crate) fn too_short() -> SqlError {
+    SqlError::new(SqlState::ProtocolViolation, "insufficient data left in message")
+}
+
+/// Implements [`ByteCodec::receive`] for a type whose values are any `N` bytes.
+pub(crate) fn receive_fixed<const N: usize>(bytes: &[u8]) -> SqlResult<Vec<u8>> {
+    fixed::<N>(bytes).map(Vec::from)
+}
+
+/// Implements [`ByteCodec::send`] for a type whose values are any `N` bytes.
+pub(crate) fn send_fixed<const N: usize>(bytes: &[u8], out: &mut Vec<u8>) -> SqlResult<()> {
+    fixed::<N>(bytes).map(|bytes| out.extend(bytes))
+}
