@@ -2,11 +2,21 @@
 
 use basalt_base::BucketId;
 use basalt_cluster::activity::ColdStatistics;
+use basalt_cluster::governor::DiskUse;
 use basalt_types::schema::TableRef;
 
 use crate::state::State;
 
 impl State {
+    /// Returns the disk use for the governor, or `None` without cold tables or a measurement.
+    pub fn disk_use(&self) -> Option<DiskUse> {
+        let store = &self.shard.as_ref().filter(|shard| shard.store.has_cold_tables())?.store;
+        let sharded = store.tables().filter(|table| !table.is_global());
+        let sharded = sharded.map(|table| store.table_size(table.id) - store.table_bytes(table.id));
+        let available = self.cold.free_space?.saturating_sub(self.disk_reserve());
+        Some(DiskUse { sharded: sharded.sum(), available })
+    }
+
     /// Returns this instance's statistics, or `None` if it has neither buckets of a cold table nor
     /// files.
     pub fn cold_statistics(&self) -> Option<ColdStatistics> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, LogIndex, Term};
+use basalt_cluster::governor::DiskUse;
 use basalt_cluster::governor::{ObservedGroup, ObservedInstance, RESTART_GRACE, Step};
 use basalt_runtime::Mono;
 use basalt_runtime::memory::MemoryUse;
@@ -99,6 +100,15 @@ impl GovernorState {
         liveness.last_report = now;
         self.dirty |= liveness.memory.is_nearly_full() != report.memory.is_nearly_full();
         liveness.memory = report.memory;
+        // Plan again whenever the available disk space has grown by an eighth.
+        let available = report.disk.map_or(u64::MAX, |disk| disk.available);
+        let has_grown =
+            available > liveness.disk_low_mark.saturating_add(liveness.disk_low_mark / 8);
+        self.dirty |= has_grown;
+        if has_grown || available < liveness.disk_low_mark {
+            liveness.disk_low_mark = available;
+        }
+        liveness.disk = report.disk;
         // Reachability is recomputed by `update_reachability`.
         liveness.leaving = report.leaving;
         for group in report.groups {
@@ -182,6 +192,7 @@ impl GovernorState {
             reachable: h.reachable,
             unchanged_for: now.since(h.since),
             memory: h.memory,
+            disk: h.disk,
         };
         self.liveness.iter().map(|(id, liveness)| (*id, facts(liveness))).collect()
     }
@@ -216,6 +227,10 @@ struct InstanceLiveness {
     is_past_grace: bool,
     /// The memory use in the latest report.
     memory: MemoryUse,
+    /// The disk use in the latest report.
+    disk: Option<DiskUse>,
+    /// The least disk space that was available since its growth last caused planning, in bytes.
+    disk_low_mark: u64,
 }
 
 impl InstanceLiveness {
@@ -232,6 +247,8 @@ impl InstanceLiveness {
             lost: false,
             is_past_grace: false,
             memory,
+            disk: None,
+            disk_low_mark: u64::MAX,
         }
     }
 }
@@ -305,7 +322,7 @@ mod tests {
     /// Returns a report from the instance `from`.
     fn report_of(from: u64, groups: Vec<GroupReport>) -> Report {
         let memory = MemoryUse::default();
-        Report { from: InstanceId(from), leaving: false, memory, groups }
+        Report { from: InstanceId(from), leaving: false, memory, disk: None, groups }
     }
 
     fn group_report(term: u64, committed: u64) -> GroupReport {

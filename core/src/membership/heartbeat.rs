@@ -66,7 +66,8 @@ impl State {
         let groups = self.local_groups().map(|(group, applied)| self.group_report(group, applied));
         let groups = groups.collect();
         let leaving = self.phase == Phase::ShuttingDown;
-        Report { from: self.instance_id(), leaving, memory: self.memory_use(), groups }
+        let (memory, disk) = (self.memory_use(), self.disk_use());
+        Report { from: self.instance_id(), leaving, memory, disk, groups }
     }
 
     fn group_report(&self, group: &Group, applied: LogIndex) -> GroupReport {

@@ -2,6 +2,7 @@
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_struct};
+use basalt_cluster::governor::DiskUse;
 use basalt_cluster::tiers::TierDefinitions;
 use basalt_consensus::raft;
 use basalt_runtime::Lane;
@@ -159,6 +160,8 @@ pub struct Report {
     /// Whether the instance is shutting down gracefully.
     pub leaving: bool,
     pub memory: MemoryUse,
+    /// The disk use, or `None` if the instance has no cold tables.
+    pub disk: Option<DiskUse>,
     pub groups: Vec<GroupReport>,
 }
 
@@ -167,6 +170,7 @@ impl Report {
         w.varint(self.from.0);
         w.bool(self.leaving);
         self.memory.write(w);
+        self.disk.write(w);
         w.list(&self.groups, |w, g| {
             w.varint(g.group.0);
             w.varint(g.term.0);
@@ -191,6 +195,7 @@ impl Report {
             from: InstanceId(r.varint()?),
             leaving: r.bool()?,
             memory: Wire::read(r)?,
+            disk: Wire::read(r)?,
             groups: r.list(|r| {
                 Ok(GroupReport {
                     group: GroupId(r.varint()?),

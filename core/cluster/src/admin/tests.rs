@@ -37,8 +37,12 @@ fn sample() -> Sample {
         ..ObservedGroup::default()
     };
     let memory = MemoryUse { limit: 1 << 30, counted: 700, held: 800, resident: 900 };
-    let reachable =
-        ObservedInstance { reachable: true, unchanged_for: Duration::from_secs(1), memory };
+    let reachable = ObservedInstance {
+        reachable: true,
+        unchanged_for: Duration::from_secs(1),
+        memory,
+        disk: None,
+    };
     Sample {
         ring,
         instances: [(InstanceId(1), reachable)].into(),

@@ -35,7 +35,7 @@ use basalt_base::{GroupId, InstanceId};
 
 use crate::ring_entry::RingEntry;
 pub use cluster_view::{
-    GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
+    DiskUse, GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
 };
 pub use leader_balancing::{balance_leaders, balancing_period};
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Every replica set with a surplus moves buckets at the same time, one step each. A replica set
-//! whose leader is nearly out of memory keeps its buckets but receives no more, and the others
-//! share the rest.
+//! whose leader is nearly out of memory, or of which any replica lacks the disk space for another
+//! bucket, keeps its buckets but receives no more. The others share the rest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use basalt_catalog::tier::Tier;
 use basalt_runtime::memory::MemoryUse;
 
 use super::Step;
-use super::cluster_view::GovernorView;
+use super::cluster_view::{DiskUse, GovernorView};
 use crate::topology::ReplicasetState;
 use crate::{RingEntry, RingState, parameters};
 
@@ -28,6 +28,9 @@ const STEP_BYTES_MAX: u64 = 128 << 20;
 /// The concurrent steps together bring a destination at most its memory limit divided by this
 /// number, because its memory use is checked only between steps.
 const STEP_MEMORY_DIVISOR: u64 = 16;
+/// The concurrent steps together bring a destination at most its available disk space divided by this
+/// number, because the rows pass through the WAL and are not compacted yet.
+const STEP_DISK_DIVISOR: u64 = 4;
 
 /// Plans giving the buckets of each new tier to its first replica set that has the global tables.
 pub(super) fn plan_assignments(ring: &RingState, steps: &mut Vec<Step>) {
@@ -69,12 +72,18 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
             share.owned += u32::from(range.count());
         }
     }
+    let bucket_files =
+        |(set, share): (&GroupId, &Share)| bucket_file_bytes(view, *set, share.owned);
+    let senders = shares.values().filter(|share| share.owned > 0).count() as u64;
+    // Each source may send one bucket, however small the steps are meant to be.
+    let needed = shares.iter().map(bucket_files).max().unwrap_or(0) * senders * STEP_DISK_DIVISOR;
     // Excluding a full replica set raises the others' quotas, which can make another full replica
     // set a destination. Repeat until no destination is full.
     loop {
         assign_quotas(&mut shares, u32::from(tier.buckets.count()));
         let is_full_destination = |(set, share): &(&GroupId, &Share)| {
-            share.owned < share.quota && is_nearly_full(view, **set)
+            share.owned < share.quota
+                && (is_nearly_full(view, **set) || available_disk(view, **set) < needed)
         };
         let Some((&excluded, _)) = shares.iter().find(is_full_destination) else { break };
         shares.remove(&excluded);
@@ -85,7 +94,11 @@ fn plan_tier(view: &GovernorView<'_>, tier: &Tier, steps: &mut Vec<Step>) {
         let senders = transfers.iter().filter(|other| other.to == to).count() as u64;
         let capacity = leader_memory(view, to).map_or(0, |memory| memory.limit);
         let bytes = STEP_BYTES_MAX.min(capacity / STEP_MEMORY_DIVISOR / senders);
-        let count = step_buckets(view, from, shares[&from].owned, bytes)
+        let owned = shares[&from].owned;
+        let file_bytes = STEP_BYTES_MAX.min(available_disk(view, to) / STEP_DISK_DIVISOR / senders);
+        let fitting = file_bytes.checked_div(bucket_file_bytes(view, from, owned));
+        let count = step_buckets(view, from, owned, bytes)
+            .min(fitting.map_or(u32::MAX, |count| count as u32))
             .clamp(1, buckets.min(at_once)) as u16;
         let (first, last) = (range.last.0 - (count.min(range.count()) - 1), range.last.0);
         steps.push(Step::MoveBuckets { from, to, first, last });
@@ -155,6 +168,22 @@ fn pair_transfers(shares: &Shares) -> Vec<Transfer> {
 /// Returns the memory use that the leader of a replica set has last reported.
 fn leader_memory(view: &GovernorView<'_>, set: GroupId) -> Option<MemoryUse> {
     Some(view.instances.get(&view.groups.get(&set)?.leader?)?.memory)
+}
+
+/// Returns the disk use of each replica of `set` that has reported one.
+fn disks(view: &GovernorView<'_>, set: GroupId) -> impl Iterator<Item = DiskUse> {
+    view.ring.members(set).filter_map(|member| view.instances.get(&member.id)?.disk)
+}
+
+/// Returns the disk space, in bytes, that every replica of `set` has for further rows.
+fn available_disk(view: &GovernorView<'_>, set: GroupId) -> u64 {
+    disks(view, set).map(|disk| disk.available).min().unwrap_or(u64::MAX)
+}
+
+/// Returns the average bytes that each of the `owned` buckets of `set` has in cold tables.
+fn bucket_file_bytes(view: &GovernorView<'_>, set: GroupId, owned: u32) -> u64 {
+    let bytes = disks(view, set).map(|disk| disk.sharded).max().unwrap_or(0);
+    if owned == 0 { 0 } else { bytes.div_ceil(u64::from(owned)) }
 }
 
 /// Returns whether a replica set's leader is too low on memory to accept more rows.

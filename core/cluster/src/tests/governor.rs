@@ -28,6 +28,7 @@ struct ModelCluster {
     stored: u64,
     /// The instances whose memory is nearly full.
     full: BTreeSet<InstanceId>,
+    disks: BTreeMap<InstanceId, crate::governor::DiskUse>,
     /// How long every instance has been in its current up or down state.
     unchanged_for: Duration,
 }
@@ -41,6 +42,7 @@ impl ModelCluster {
             joined: 1,
             stored: 0,
             full: BTreeSet::new(),
+            disks: BTreeMap::new(),
             unchanged_for: Duration::from_secs(60),
         };
         let ring = ObservedGroup {
@@ -85,6 +87,7 @@ impl ModelCluster {
                 held: if self.full.contains(id) { 840 << 20 } else { 0 },
                 resident: 0,
             },
+            disk: self.disks.get(id).copied(),
         };
         GovernorView {
             now: Now::default(),
@@ -485,6 +488,24 @@ fn full_replica_set_does_not_block_rebalancing() {
     assert_eq!(rebalance(&mut world), [(1, 3000)], "a leaving replica set is still drained");
     world.full.clear();
     assert_eq!(rebalance(&mut world), [(1, 1500), (3, 1500)]);
+}
+
+#[test]
+fn buckets_move_only_as_far_as_the_disks_allow() {
+    let mut world = three_sets();
+    let disk = |sharded, available| crate::governor::DiskUse { sharded, available };
+    world.disks.insert(InstanceId(1), disk(3_000 << 20, 1 << 40));
+    world.disks.insert(InstanceId(2), disk(0, 40 << 20));
+    world.disks.insert(InstanceId(3), disk(0, 3 << 20));
+    world.ring.global_copies.extend([GroupId(2), GroupId(3)]);
+    let moves = world.plan().into_iter().filter_map(|step| match step {
+        Step::MoveBuckets { to, first, last, .. } => Some((to, last - first + 1)),
+        _ => None,
+    });
+    assert_eq!(moves.collect::<Vec<_>>(), [(GroupId(2), 10)]);
+    assert_eq!(rebalance(&mut world), [(1, 1500), (2, 1500)]);
+    world.disks.insert(InstanceId(3), disk(0, 1 << 40));
+    assert_eq!(rebalance(&mut world), [(1, 1000), (2, 1000), (3, 1000)]);
 }
 
 /// Checks that rebalancing sends no buckets to a replica set that is low on memory, even when
