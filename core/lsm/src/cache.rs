@@ -7,6 +7,10 @@
 //! Blocks are evicted by the CLOCK algorithm. Those that a scan reads first pass through a separate
 //! probation queue, and stay only if a lookup uses them, so that a scan of a large table does not
 //! displace the working set.
+//!
+//! A crate such as `quick_cache` would replace only the two queues. The files' maps would still be
+//! needed for pinned blocks and for those that compaction reads past the cache, and shrinking must
+//! proceed in bounded steps.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

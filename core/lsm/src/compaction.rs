@@ -208,7 +208,7 @@ impl Tree {
             || basalt_runtime::canary!(DropTombstoneEarly)
     }
 
-    fn with_runs(&self, runs: Vec<Rc<Run>>) -> Tree {
+    pub(crate) fn with_runs(&self, runs: Vec<Rc<Run>>) -> Tree {
         Tree { young: runs, levels: Vec::new(), dropped: self.dropped.clone(), ..*self }
     }
 

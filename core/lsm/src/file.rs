@@ -285,6 +285,41 @@ impl SortedFile {
         Ok(block)
     }
 
+    /// Returns the offset of the data block with the first key from `key` on, or the length of the file
+    /// if there is none.
+    pub(crate) fn offset_of(self: &Rc<Self>, key: &[u8]) -> Result<u64, Miss> {
+        if key <= self.meta.first_key.as_slice() {
+            return Ok(0);
+        }
+        if key > self.meta.last_key.as_slice() {
+            return Ok(self.bytes());
+        }
+        let root = self.block(self.meta.root, BlockKind::Index, Access::Lookup)?;
+        let handle =
+            (root.lower_bound(key) < root.count()).then(|| root.handle(root.lower_bound(key)));
+        let Some(handle) = handle else { return Ok(self.bytes()) };
+        let partition = self.block(handle, BlockKind::Index, Access::Lookup)?;
+        let at = partition.lower_bound(key).max(1);
+        Ok(if at < partition.count() { partition.handle(at).offset } else { handle.offset })
+    }
+
+    /// Returns the partition with the first key from `key` on, unless there is none or its filter
+    /// excludes `hash`.
+    pub(crate) fn partition_with(
+        self: &Rc<Self>,
+        key: &[u8],
+        hash: u64,
+        access: Access,
+    ) -> Result<Option<Rc<CachedBlock>>, Miss> {
+        let root = self.block(self.meta.root, BlockKind::Index, access)?;
+        let at = root.lower_bound(key);
+        if at == root.count() {
+            return Ok(None);
+        }
+        let partition = self.block(root.handle(at), BlockKind::Index, access)?;
+        Ok(filter::may_contain(partition.value(0).unwrap_or_default(), hash).then_some(partition))
+    }
+
     /// Looks up `key`, whose filter hash is `hash`. Returns `None` if the file has no entry for it,
     /// and `Some(None)` if it has a tombstone.
     pub(crate) fn get(
@@ -293,15 +328,7 @@ impl SortedFile {
         hash: u64,
         access: Access,
     ) -> Result<Option<Option<Bytes>>, Miss> {
-        let root = self.block(self.meta.root, BlockKind::Index, access)?;
-        let at = root.lower_bound(key);
-        if at == root.count() {
-            return Ok(None);
-        }
-        let partition = self.block(root.handle(at), BlockKind::Index, access)?;
-        if !filter::may_contain(partition.value(0).unwrap_or_default(), hash) {
-            return Ok(None);
-        }
+        let Some(partition) = self.partition_with(key, hash, access)? else { return Ok(None) };
         let at = partition.lower_bound(key).max(1);
         if at == partition.count() {
             return Ok(None);

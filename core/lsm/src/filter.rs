@@ -3,6 +3,9 @@
 //! A filter is a bit array with ten bits per key, of which each key sets seven. About 0.8% of absent
 //! keys pass. The positions derive from one 64-bit hash by double hashing (Kirsch and Mitzenmacher,
 //! 2006). They are part of the file format and must not change.
+//!
+//! A filter is probed in place, in the bytes of its cached block. The `fastbloom` crate is not used
+//! because it needs a copy that it owns, and because its bit layout has changed between releases.
 
 const BITS_PER_KEY: usize = 10;
 const PROBES: u64 = 7;

@@ -50,5 +50,5 @@ pub use cursor::{Cursor, Entry, ScanOptions};
 pub use file::{Access, Archive, COLD_DIR, Counters, FileName, Miss, SortedFile};
 pub use space::{Disk, DiskFuture, FileSpace, LsmError, Options};
 pub use transfer::FileReceiver;
-pub use tree::{Tree, TreeKind};
+pub use tree::{Tree, TreeKind, VERSION_BYTES};
 pub use writer::RunWriter;

@@ -31,13 +31,29 @@ pub enum TreeKind {
     Rows,
     /// Values begin with their bucket. Files have no Bloom filters, because they are only scanned.
     Index,
+    /// Like `Rows`, but keys end with a version of [`VERSION_BYTES`], which the filters ignore. No key
+    /// without its version may be a prefix of another.
+    Versions,
 }
 
+/// The length of the suffix of a key in a tree of [`TreeKind::Versions`].
+pub const VERSION_BYTES: usize = 12;
+
 impl TreeKind {
+    /// Returns the part of `key` that Bloom filters record, or `None` if the tree has no filters.
+    #[inline]
+    pub(crate) fn filtered_part(self, key: &[u8]) -> Option<&[u8]> {
+        match self {
+            TreeKind::Rows => Some(key),
+            TreeKind::Index => None,
+            TreeKind::Versions => Some(&key[..key.len() - VERSION_BYTES]),
+        }
+    }
+
     /// Returns the bucket of the entry with `key` and `value`.
     #[inline]
     pub fn bucket_of(self, key: &[u8], value: &[u8]) -> BucketId {
-        let bytes = if self == TreeKind::Rows { key } else { value };
+        let bytes = if self == TreeKind::Index { value } else { key };
         BucketId(bytes.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)))
     }
 }
@@ -170,6 +186,51 @@ impl Tree {
             }
         }
         Ok(None)
+    }
+
+    /// Returns a tree with only the runs that may have a version of `key`, which has no version
+    /// suffix. Returns `None` if the Bloom filters exclude all of them.
+    ///
+    /// # Errors
+    /// The blocks with the filters that are not in memory.
+    pub fn with_versions_of(&self, key: &[u8], access: Access) -> Result<Option<Tree>, Vec<Miss>> {
+        let (hash, mut young, mut misses) = (filter::hash(key), Vec::new(), Vec::new());
+        for run in self.runs() {
+            let Some(file) = run.files.get(run.lower_bound(key)) else { continue };
+            match file.partition_with(key, hash, access) {
+                Ok(partition) => young.extend(partition.map(|_| run.clone())),
+                Err(miss) => misses.push(miss),
+            }
+        }
+        if !misses.is_empty() {
+            return Err(misses);
+        }
+        Ok((!young.is_empty()).then(|| self.with_runs(young)))
+    }
+
+    /// Returns the number of entries, including tombstones and replaced ones.
+    pub fn entries(&self) -> u64 {
+        self.runs().map(|run| run.entries).sum()
+    }
+
+    /// Estimates the number of entries from `start` up to `end`, or to the last for `None`. It reads no
+    /// data blocks, so the result can be off by a block per run.
+    ///
+    /// # Errors
+    /// The next index block that the estimate needs.
+    pub fn estimate_entries(&self, start: &[u8], end: Option<&[u8]>) -> Result<u64, Miss> {
+        let mut entries = 0;
+        for run in self.runs() {
+            let files = run.files[run.lower_bound(start)..].iter();
+            for file in
+                files.take_while(|file| end.is_none_or(|end| &file.meta.first_key[..] < end))
+            {
+                let to = end.map_or(Ok(file.bytes()), |end| file.offset_of(end))?;
+                let bytes = to.saturating_sub(file.offset_of(start)?);
+                entries += file.meta.entries.saturating_mul(bytes) / file.bytes();
+            }
+        }
+        Ok(entries)
     }
 
     /// Encodes the tree's structure and the descriptions of its files.

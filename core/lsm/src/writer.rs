@@ -44,9 +44,7 @@ impl RunWriter {
             Some(value) => file.add_bucket(self.kind.bucket_of(key, value).0),
             None => file.meta.tombstones += 1,
         }
-        if self.kind == TreeKind::Rows {
-            file.hashes.push(filter::hash(key));
-        }
+        file.hashes.extend(self.kind.filtered_part(key).map(filter::hash));
         file.data.add(key, value);
         if file.data.bytes() >= self.space.options().block_bytes {
             file.end_block();
