@@ -121,6 +121,10 @@ pub struct ColdLimits {
     pub flush_at: u64,
     /// The total size of the write buffers at which writes stop. They slow down from half of it on.
     pub write_buffer: u64,
+    /// The total size of the write buffers from which staged intents are flushed too.
+    pub stage_at: u64,
+    /// The size of a transaction's buffered writes to cold tables at which they are spilled to disk.
+    pub spill_at: u64,
     /// The largest size of the block cache. It is smaller while other uses need the memory.
     pub cache: u64,
     /// The size of a block before compression.
@@ -140,6 +144,8 @@ impl ColdLimits {
         ColdLimits {
             flush_at: write_buffer / 3,
             write_buffer,
+            stage_at: write_buffer / 2,
+            spill_at: (memory / 16).clamp(4 << 20, 64 << 20),
             cache: memory / 100 * 40,
             block: 8 << 10,
             partition_blocks: 32,
@@ -153,6 +159,8 @@ impl ColdLimits {
         ColdLimits {
             flush_at: 2 << 10,
             write_buffer: 256 << 10,
+            stage_at: 128 << 10,
+            spill_at: 4 << 20,
             cache: 4 << 10,
             block: 256,
             partition_blocks: 4,

@@ -112,9 +112,6 @@ impl Instance {
             }
             Event::LinkDown { peer } => state.on_link_down(&peer),
             Event::DiskDone { op, result } => {
-                if matches!(result, Ok(DiskOk::Read(_))) {
-                    state.cold.read_progress_at = state.now.mono;
-                }
                 if let Some(result) = state.disk.complete(op, result) {
                     state.on_wal_io_done(&self.state, op, &result);
                 }

@@ -81,7 +81,7 @@ impl<'p> DmlExec<'p> {
                 (DmlKind::Insert(plan), &plan.source, changes)
             }
             Plan::Update(plan) => {
-                let (keeps_keys, updates) = (preserves_keys(plan), Vec::new());
+                let (keeps_keys, updates) = (plan.preserves_keys(), Vec::new());
                 let changes = WriteSet::new(&plan.table, &plan.layout, &plan.checks);
                 let kind = DmlKind::Update { plan, keeps_keys, updates, reinserted: 0, sent: 0 };
                 (kind, &plan.source, changes)
@@ -404,19 +404,6 @@ struct PendingUpdate {
     new: Row,
     /// The input row for RETURNING, or an empty row if there is no such clause.
     returned: Row,
-}
-
-/// Returns whether an UPDATE cannot change any primary or unique key column, so that rows neither
-/// move nor conflict.
-fn preserves_keys(plan: &Update) -> bool {
-    let table = &plan.table;
-    let unique = table.indexes.iter().filter(|index| index.unique);
-    let mut keys = unique.flat_map(|index| index.columns.iter().map(|indexed| indexed.column));
-    let is_assigned = |key: ColumnIndex| {
-        table.columns[usize::from(key)].generated.is_some()
-            || plan.assignments.iter().any(|(column, _)| *column == key)
-    };
-    !table.primary_key.iter().any(|key| is_assigned(*key)) && !keys.any(is_assigned)
 }
 
 /// Applies an UPDATE that changes no primary or unique key to one row, and sends its RETURNING row

@@ -108,7 +108,8 @@ pub use prefetch::announce_inserted_nextval;
 pub use sink::{NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
-    FirstRows, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    FirstRows, IndexUse, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,
+    ScanSource,
 };
 pub use time_slice::Slice;
 

@@ -327,6 +327,10 @@ impl<'p> TableScanExec<'p> {
                 let is_filtered = request.filter.is_some() || self.plan.filter.is_none();
                 position.first_rows =
                     self.first_rows.filter(|_| is_filtered && is_in_key_order(request));
+                let is_unordered = self.top_n.is_none() && self.first_rows.is_none();
+                if position.after.is_none() && is_unordered && !self.plan.skips_locked {
+                    position.index_use = crate::IndexUse::Optional;
+                }
                 let mut limit = context.slice.batch_rows();
                 if let Some(first) = &mut self.top_n {
                     limit = limit.min(first.batch_rows);

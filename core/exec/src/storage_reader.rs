@@ -269,6 +269,19 @@ pub struct ScanPosition {
     /// The rows that suffice from each replica set, if the rest of the range is not needed. A
     /// reader may ignore this hint.
     pub first_rows: Option<FirstRows>,
+    pub index_use: IndexUse,
+}
+
+/// The way in which a reader finds the rows of an index range.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IndexUse {
+    /// It scans the index.
+    #[default]
+    Scan,
+    /// The order of the rows does not matter, so it may choose with the first batch.
+    Optional,
+    /// It filters a scan of the table, and the position is one in that scan.
+    Replaced,
 }
 
 /// The leading rows of a key range: the first `count` that satisfy the scan's filter.

@@ -31,6 +31,7 @@
 //! either.
 
 pub mod access_path;
+pub mod batched;
 mod call;
 pub mod catalog;
 mod columns_read;

@@ -11,6 +11,7 @@
 //!
 //! A table with an uncommitted schema change is left for later. Once its definition has changed, it
 //! is copied again, because a rewrite or `TRUNCATE` replaces its rows without writing to its keys.
+//! The same applies after a commit of staged intents, whose keys are too many to track.
 //! Other tables are not affected, so frequent DDL does not keep a long copy from finishing.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +103,12 @@ impl BucketCopy {
     /// Takes note of the tables that were created, changed or dropped since the last call.
     pub fn refresh(&mut self, shard: &ShardReplica) {
         self.tables.retain(|id, _| shard.store.table(*id).is_some());
+        for id in self.changes.take_replaced_tables() {
+            if let Some(copy) = self.tables.get_mut(&id) {
+                basalt_runtime::sometimes!("buckets: a table is copied again after staged intents");
+                (copy.scan, copy.must_clear) = (ScanProgress::NotStarted, true);
+            }
+        }
         for table in shard.store.tables() {
             let (version, scan) = (table.version, ScanProgress::NotStarted);
             let new = TableCopy { version, scan, is_deferred: false, must_clear: false };
@@ -123,6 +130,7 @@ impl BucketCopy {
     /// Returns whether every table has been scanned under its current definition.
     pub fn is_scanned(&self) -> bool {
         self.tables.values().all(|copy| copy.scan == ScanProgress::Done && !copy.is_deferred)
+            && !self.changes.has_replaced_tables()
     }
 
     /// Returns whether a scan can make progress now.

@@ -15,7 +15,7 @@ use std::iter::{Peekable, Rev};
 use std::ops::Bound;
 
 use basalt_base::{
-    BucketId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, UserId,
+    BucketId, IndexId, LogIndex, SqlError, SqlResult, TableId, Timestamp, TransactionId, UserId,
 };
 use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
@@ -496,6 +496,15 @@ impl StoreReader<'_> {
         })
     }
 
+    /// Returns the columns of `table` that a scan of the index `id` depends on.
+    fn columns_with_index(&self, table: &TableDef, id: IndexId) -> ColumnSet {
+        let index = table.indexes.iter().find(|index| index.id == id);
+        let indexed = index.map_or(ColumnSet::ALL, |index| {
+            ColumnSet::new(index.columns.iter().map(|indexed| indexed.column))
+        });
+        self.columns_of(table.id) | indexed
+    }
+
     /// Adds the key range that one scan batch covered, from `after` to `position`, to the read set.
     fn record_range(
         &self,
@@ -510,11 +519,8 @@ impl StoreReader<'_> {
         let by_key = ReadSource { table, index: None, columns: self.columns_of(table) };
         let source = match request.source {
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
-                let index = request.table.indexes.iter().find(|index| index.id == id);
-                let indexed = index.map_or(ColumnSet::ALL, |index| {
-                    ColumnSet::new(index.columns.iter().map(|indexed| indexed.column))
-                });
-                ReadSource { table, index: Some(id), columns: by_key.columns | indexed }
+                let columns = self.columns_with_index(request.table, id);
+                ReadSource { table, index: Some(id), columns }
             }
             ScanSource::Bucket(_) => by_key,
             ScanSource::AllBuckets => {

@@ -222,7 +222,7 @@ impl ShardReplica {
             backlog: VecDeque::new(),
             replay_target,
             rollback_target: None,
-            intents_term: Term(0),
+            intents_term: applied_term,
             snapshot_is_due: false,
             is_apply_paused: false,
             budget: ApplyBudget::PER_TURN,
@@ -317,6 +317,21 @@ impl ShardReplica {
         let index = self.append(now, ShardEntry::encode_intents(writes))?;
         self.intents_term = self.group.term();
         self.store.put_intents(index, writes);
+        Ok(index)
+    }
+
+    /// Like [`ShardReplica::write_intents`], for intents that are [staged](Store::put_staged_intents).
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
+    pub fn write_staged_intents(
+        &mut self,
+        now: Now,
+        writes: &[RowWrite],
+    ) -> Result<LogIndex, ProposeError> {
+        let index = self.append(now, ShardEntry::encode_staged_intents(writes))?;
+        self.intents_term = self.group.term();
+        self.store.put_staged_intents(index, writes);
         Ok(index)
     }
 
@@ -564,11 +579,14 @@ impl ShardReplica {
     /// Returns whether a snapshot may start at `applied`: log replay is complete, no index build is
     /// running, and no large transaction is partly written or partly applied. A prepared
     /// transaction does not block snapshots, because its primary participant may be unavailable for
-    /// a long time.
+    /// a long time. Neither does one with staged intents, which the log could not hold.
     pub fn can_snapshot(&self) -> bool {
-        let is_prepared =
-            || self.store.has_undecided_intents() && self.ledger.has_committed_intent_prepare();
-        let is_half_written = self.store.has_intents() && !is_prepared();
+        let is_staged = || self.store.staged_since().is_some_and(|since| since <= self.applied);
+        let may_include_intents = || {
+            self.store.has_undecided_intents()
+                && (self.ledger.has_committed_intent_prepare() || is_staged())
+        };
+        let is_half_written = self.store.has_intents() && !may_include_intents();
         // A leader resolves intents once a quorum has the decision, which may be before its own
         // disk has persisted all of them.
         let is_half_applied = self.applied < self.store.last_resolved_decision();
@@ -661,7 +679,7 @@ impl ShardReplica {
         self.ledger = position.ledger;
         self.clock.observe(position.applied_at);
         self.applied = index;
-        self.applied_term = term;
+        (self.applied_term, self.intents_term) = (term, term);
         self.applied_at = position.applied_at;
         self.schema = position.schema;
         self.speculated = index;

@@ -455,6 +455,17 @@ impl RowLocks {
         }
     }
 
+    /// Releases the locks of `transaction` that `is_selected` accepts.
+    pub fn release_if(
+        &mut self,
+        transaction: TransactionId,
+        is_selected: impl Fn(&LockRequest) -> bool,
+    ) {
+        let Some(held) = self.held.get_mut(&transaction) else { return };
+        let selected: Vec<HeldLock> = held.extract_if(.., |(_, lock)| is_selected(lock)).collect();
+        selected.iter().for_each(|(_, request)| self.release_row(request, transaction));
+    }
+
     /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
     /// removes it if unused.
     fn release_row(&mut self, LockRequest { key, mode }: &LockRequest, transaction: TransactionId) {

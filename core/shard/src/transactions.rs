@@ -51,6 +51,7 @@ mod global_writes;
 mod locking;
 mod read_committed;
 mod shared_snapshot;
+mod spill;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -73,6 +74,7 @@ use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
+pub use spill::{SpillLimits, SpillTask};
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
@@ -196,6 +198,7 @@ struct OpenTransaction {
     writes: Store,
     /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
+    spill: spill::SpillState,
     /// The foreign key checks deferred until commit, each with the number of the statement that
     /// caused it.
     deferred_checks: Vec<(u64, DeferredFkCheck)>,
@@ -277,6 +280,7 @@ impl OpenTransaction {
             bucket_changes: shard.ledger.changes(),
             writes: Store::with_work(shard.store.work()),
             write_bytes: 0,
+            spill: spill::SpillState::default(),
             deferred_checks: Vec::new(),
             constraint_modes: Vec::new(),
             last: 0,
@@ -383,7 +387,10 @@ impl OpenTransaction {
             return false;
         }
         let last = self.last.min(done);
-        self.writes.undo_above(LogIndex(write_position(last + 1, 0).0 - 1), usize::MAX);
+        let position = LogIndex(write_position(last + 1, 0).0 - 1);
+        self.writes.undo_above(position, usize::MAX);
+        self.writes.undo_spilled_above(position);
+        self.spill.note_change();
         self.write_bytes = self.writes.writes().map(|write| size_of_write(&write)).sum();
         self.deferred_checks.retain(|(statement, _)| *statement <= last);
         self.constraint_modes.retain(|(statement, _)| *statement <= last);
@@ -421,6 +428,7 @@ impl OpenTransaction {
                 "transaction: buffered writes follow a concurrent schema change"
             );
             self.writes.alter_table(table);
+            self.spill.note_change();
         }
         Ok(())
     }
@@ -578,7 +586,9 @@ impl Transactions {
                 writes.tables().map(|table| writes.table_keys(table.id)).sum()
             };
             let entry_rows = self.entry_rows.unwrap_or(TURN_ROWS);
-            open.write_bytes > TURN_BYTES || keys(&open.writes) > entry_rows as u64
+            open.write_bytes > TURN_BYTES
+                || open.writes.has_spilled_writes()
+                || keys(&open.writes) > entry_rows as u64
         };
         self.open.get(&id).is_some_and(is_large)
     }
@@ -975,6 +985,7 @@ impl Transactions {
         let position = write_position(number, part);
         open.writes.apply(position, Timestamp(position.0), writes);
         open.lock_writes(&mut self.locks, &shard.store, progress, writes);
+        open.spill.note_writes(&shard.store, writes);
         Ok(())
     }
 
@@ -1084,6 +1095,7 @@ impl Transactions {
             return Err(conflict("a table that it used was changed"));
         }
         open.check_copies(shard)?;
+        open.spill.check_unlocked_tables(shard)?;
         let reads =
             [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
         if shard.conflicting_prepared(Some(progress.id), reads).is_some() {

@@ -1,7 +1,9 @@
 //! The task that compacts the files of cold tables, one compaction at a time.
 //!
 //! It runs on the instance's thread, because no core is spare and because the simulator can then
-//! observe it. Its time slices are short while it keeps up, and grow as it falls behind.
+//! observe it. Its time slices are short while it keeps up, and grow as it falls behind, but
+//! only in proportion to the other work of a turn. Between short turns, short slices get enough of the
+//! thread, and longer ones would only delay statements.
 
 use std::time::Duration;
 
@@ -19,8 +21,12 @@ use crate::wait;
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The factor by which a time slice grows at most.
 const SLICE_GROWTH_MAX: u64 = 16;
+/// The number of rows of other work in a turn for which a time slice may grow by its initial size.
+const FOREGROUND_ROWS_PER_GROWTH: u64 = 64;
+/// The assumed growth of a write buffer per written row, in bytes.
+const BYTES_PER_WRITE: u64 = 128;
 /// The bytes of a compaction's time slice for each key of a flush's.
-const BYTES_PER_KEY: usize = 256;
+pub const BYTES_PER_KEY: usize = 256;
 
 /// Starts the task if a compaction is due and none is running.
 pub fn start(instance: &InstanceHandle) {
@@ -94,8 +100,21 @@ impl State {
     /// Returns the number of keys in a time slice of work that is behind by `backlog`, which is at most
     /// [`FULL`].
     pub fn slice_keys(&self, backlog: u64) -> usize {
-        let growth = 1 + (SLICE_GROWTH_MAX - 1) * backlog / FULL;
+        let wanted = (SLICE_GROWTH_MAX - 1) * backlog / FULL;
+        // At the full backlog, writes have stopped and only wait for this work.
+        let is_urgent = self.are_cold_buffers_full();
+        let allowed = self.cold.foreground_rows / FOREGROUND_ROWS_PER_GROWTH;
+        let growth = 1 + if is_urgent { wanted } else { wanted.min(allowed) };
         self.config.limits.cold.slice_keys.max(1) * growth as usize
+    }
+
+    /// Records how much work other than flushes and compactions the last turn did.
+    pub fn measure_foreground_work(&mut self) {
+        let growth = self.shard.as_ref().map_or(0, |shard| shard.store.cold_growth());
+        let written =
+            growth.saturating_sub(std::mem::replace(&mut self.cold.growth_at_turn, growth));
+        self.cold.foreground_rows =
+            (written / BYTES_PER_WRITE).max(self.query.scheduler.rows_last_turn as u64);
     }
 
     /// Refuses further growth until the next measurement if `error` shows that the disk is full.

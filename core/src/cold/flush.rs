@@ -73,6 +73,10 @@ async fn flush_all(instance: &InstanceHandle) -> Result<bool, LsmError> {
             result = result.and(flush_table(instance, flush).await);
         }
     }
+    // Intents that a snapshot has restored, or that follow those of a later table, can be left over.
+    if with_store(instance, |store| store.has_flushed_intents()) {
+        evict(instance, Eviction::default()).await;
+    }
     let written = with_store(instance, |store| store.cold_growth()).saturating_sub(growth);
     let state = &mut *instance.borrow_mut();
     state.cold.flush_rounds += 1;
@@ -194,9 +198,12 @@ impl State {
         let may_pass_readers = self.cold_buffer_bytes() >= self.config.limits.cold.write_buffer / 2
             || self.is_under_memory_pressure()
             || basalt_runtime::buggify!("cold: a flush passes readers early");
+        let may_stage =
+            may_pass_readers || self.cold_buffer_bytes() >= self.config.limits.cold.stage_at;
         let shard = self.shard.as_mut()?;
         let applied = AsOf { ts: shard.applied_at, log_index: shard.applied };
-        shard.store.begin_flush(table, FlushHorizon { applied, may_pass_readers }, &self.cold.space)
+        let horizon = FlushHorizon { applied, may_pass_readers, may_stage };
+        shard.store.begin_flush(table, horizon, &self.cold.space)
     }
 
     /// Starts the next step of an index build, unless there is none or the disk has no room for it.

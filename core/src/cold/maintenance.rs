@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use basalt_runtime::{DiskOk, DiskOp};
 
-use super::{compaction, flush, read, repair};
+use super::{compaction, flush, read, repair, spill};
 use crate::membership::phase::Phase;
 use crate::state::{InstanceHandle, State};
 
@@ -22,6 +22,7 @@ pub fn advance(instance: &InstanceHandle) {
         }
         read::transfer_if_disk_stalled(state);
         state.update_cold_throttle();
+        state.measure_foreground_work();
         state.resize_block_cache();
         state.cold.space.remove_obsolete_files(REMOVALS_PER_TURN);
         state.cold.unflushable_bytes = state.cold.unflushable_bytes.min(state.cold_buffer_bytes());
@@ -35,6 +36,9 @@ pub fn advance(instance: &InstanceHandle) {
     let has_work = checks_tables && instance.borrow_mut().check_cold_tables();
     if is_flush_due || has_work {
         flush::start(instance);
+    }
+    if checks_tables {
+        spill::resume_idle(instance);
     }
     if checks_files {
         check_files(instance);
@@ -60,9 +64,12 @@ async fn check_disk(instance: InstanceHandle) {
     let (disk, space) = (instance.borrow().disk.clone(), instance.borrow().cold.space.clone());
     let is_damaged = space.recheck_damaged_files().await;
     let measured = disk.run(DiskOp::FreeSpace).await;
-    let cold = &mut instance.borrow_mut().cold;
+    let state = &mut *instance.borrow_mut();
+    let (reserve, cold) = (state.disk_reserve(), &mut state.cold);
     (cold.is_checking_disk, cold.is_damage_confirmed) = (false, is_damaged);
     cold.free_space = if let Ok(DiskOk::FreeSpace(bytes)) = measured { Some(bytes) } else { None };
+    // A quota that is proportional to the memory would not suffice for the rows of a cold table.
+    state.temporary.allow_growth(cold.free_space.unwrap_or(0).saturating_sub(reserve) / 2);
 }
 
 impl State {

@@ -7,6 +7,7 @@
 //! | [`maintenance`] | starting the background work that is due |
 //! | [`flush`], [`compaction`] | the two background tasks, which run in short time slices |
 //! | [`admission`] | write throttling, the disk space reserve and the size of the cache |
+//! | [`spill`] | the task that moves the writes of a large transaction to disk |
 //! | [`snapshot_files`], [`transfer`] | the files that snapshots refer to, and sending them |
 //! | [`repair`] | replacing damaged files with the leader's |
 //! | [`state`], [`statistics`], [`message`] | shared state, statistics, and requests between replicas |
@@ -19,6 +20,7 @@ pub mod message;
 pub mod read;
 pub mod repair;
 pub mod snapshot_files;
+pub mod spill;
 pub mod state;
 pub mod statistics;
 pub mod transfer;

@@ -13,7 +13,7 @@ use crate::wait;
 
 /// The number of disk reads that one request has in flight at most.
 pub const CONCURRENT_READS: usize = 64;
-/// The disk is stalled if no read completes for this many election timeouts.
+/// The disk is stalled if the oldest load makes no progress for this many election timeouts.
 const STALLED_TIMEOUTS: u32 = 2;
 
 /// Starts the disk reads of `wait`, and returns a future for their blocks. The reads fill the cache
@@ -35,25 +35,38 @@ pub fn load(
         if let Some(pause) = pause {
             pause.await;
         }
-        begin_load(&mut instance.borrow_mut());
+        let number = begin_load(&mut instance.borrow_mut());
         resolver.resolve(wait.load(&space).await);
-        instance.borrow_mut().cold.pending_loads -= 1;
+        end_load(&mut instance.borrow_mut(), number);
     });
     async { loaded.await.ok_or_else(starting)?.map_err(read_error) }
 }
 
-fn begin_load(state: &mut State) {
-    if state.cold.pending_loads == 0 {
+/// Registers a load, and returns its number.
+fn begin_load(state: &mut State) -> u64 {
+    let number = state.cold.pending_loads.last().map_or(0, |last| last + 1);
+    if number == 0 {
         state.cold.read_progress_at = state.now.mono;
     }
-    state.cold.pending_loads += 1;
+    state.cold.pending_loads.insert(number);
+    number
+}
+
+/// Only the end of the oldest load counts as progress, because the operating system's cache can serve
+/// later ones while the disk hangs. On a disk that is merely overloaded, the oldest ones keep ending.
+fn end_load(state: &mut State, number: u64) {
+    if state.cold.pending_loads.first() == Some(&number) {
+        state.cold.read_progress_at = state.now.mono;
+    }
+    state.cold.pending_loads.remove(&number);
 }
 
 /// Transfers leadership if the disk has stopped answering reads. Raft cannot detect this, because
 /// the statements that wait for blocks append nothing to the log.
 pub fn transfer_if_disk_stalled(state: &mut State) {
     let timeout = state.config.times.group.election_timeout() * STALLED_TIMEOUTS;
-    if state.cold.pending_loads == 0 || state.now.mono < state.cold.read_progress_at + timeout {
+    if state.cold.pending_loads.is_empty() || state.now.mono < state.cold.read_progress_at + timeout
+    {
         return;
     }
     let Some(shard) = state.shard.as_mut().filter(|shard| shard.group.is_leader()) else { return };

@@ -1,6 +1,6 @@
 //! The state of an instance's work on cold tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use basalt_base::LogIndex;
@@ -38,11 +38,15 @@ pub struct ColdState {
     pub young_runs: u64,
     /// When a flush or compaction last completed.
     pub changed_at: Mono,
-    /// The number of block loads that statements have in flight.
-    pub pending_loads: u64,
-    /// When a disk read last completed, or a load began while none was pending.
+    /// The block loads that statements have in flight, numbered in the order of their starts.
+    pub pending_loads: BTreeSet<u64>,
+    /// When the oldest of these loads became the oldest.
     pub read_progress_at: Mono,
     pub throttle: Throttle,
+    /// The value of `Store::cold_growth` at the start of this turn.
+    pub growth_at_turn: u64,
+    /// The approximate number of rows that statements and the log processed in the last turn.
+    pub foreground_rows: u64,
     /// The last measurement of the free disk space, in bytes.
     pub free_space: Option<u64>,
     /// Whether the task that measures it and rechecks damaged files is running.
@@ -102,9 +106,11 @@ impl ColdState {
             compaction_not_before: Mono::default(),
             young_runs: 0,
             changed_at: Mono::default(),
-            pending_loads: 0,
+            pending_loads: BTreeSet::new(),
             read_progress_at: Mono::default(),
             throttle: Throttle::default(),
+            growth_at_turn: 0,
+            foreground_rows: 0,
             free_space: None,
             is_checking_disk: false,
             next_table_check: Mono::default(),

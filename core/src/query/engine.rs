@@ -33,7 +33,7 @@ use super::route::Route;
 use super::shared_resources::WaitReason;
 use super::side_effects::SideEffects;
 use super::statement::Statement;
-use super::{forward, local, login, sequence_prefetch};
+use super::{batched, forward, local, login, sequence_prefetch};
 use crate::advisory::service;
 use crate::ddl;
 use crate::ddl::owners::Owners;
@@ -167,7 +167,7 @@ impl Engine for InstanceEngine {
         Box::pin(async move {
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
-            let mut outcome = execute(&self.instance, call, rows).await;
+            let mut outcome = execute_any_size(&self.instance, call, rows).await;
             // Only a read on this follower leaves the session's next read free to share its read index.
             let state = self.instance.borrow();
             if reads.followers_used.borrow().is_empty() {
@@ -388,6 +388,37 @@ fn try_execute_on_leader(
     }
     let began = state.now.mono;
     FastPathResult::Done(state.outcome(local_result, call, began))
+}
+
+/// Executes a statement as a whole or, if its writes do not fit in memory, in [batches](batched).
+async fn execute_any_size(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    rows: &mut dyn RowSink,
+) -> Outcome {
+    let run_part = async |call: &Call<'_>, rows: &mut dyn RowSink| {
+        let (effects, route) = (SideEffects::default(), Cell::new(None));
+        let count = |tag: Tag| tag.rows.unwrap_or(0);
+        match run_and_finish(instance, call, &effects, &route, rows).await {
+            ExecutionResult::Local((tag, wait)) => (tag.map(|tag| count(tag.into())), wait),
+            ExecutionResult::Remote(outcome) => (outcome.result.map(|done| count(done.tag)), None),
+        }
+    };
+    if let Some(plan) = batched::plan_at_random(call) {
+        let outcome = Box::pin(batched::run(instance, call, plan, rows, &run_part)).await;
+        // The whole statement would have been retried after a conflict.
+        let is_conflict = |error: &SqlError| {
+            matches!(error.state, SqlState::SerializationFailure | SqlState::DeadlockDetected)
+        };
+        if call.context.transaction.is_some() || !outcome.result.as_ref().is_err_and(is_conflict) {
+            return outcome;
+        }
+    }
+    let outcome = execute(instance, call, rows).await;
+    match batched::plan_after(call, &outcome) {
+        Some(plan) => Box::pin(batched::run(instance, call, plan, rows, &run_part)).await,
+        None => outcome,
+    }
 }
 
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other

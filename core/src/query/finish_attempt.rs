@@ -13,6 +13,7 @@ use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::attempt::{AttemptOutcome, StatementAttempt};
+use crate::cold::spill::wait_until_spilled;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
 use crate::txn::large_commit::{LargeCommit, LargeCommitOutcome, is_large};
@@ -227,6 +228,10 @@ impl State {
         if !self.owns_all_of(&outcome.writes) {
             return AttemptOutcome::Finished((Err(SqlError::bucket_not_owned()), wait));
         }
+        // The commit checks again, but only this error can be caught by a handler around the statement.
+        if let Err(error) = self.check_disk_space(&outcome.writes) {
+            return AttemptOutcome::Finished((Err(error), wait));
+        }
         if attempt.locks_many_rows() || is_large(&outcome.writes, self.config.limits.entry_rows) {
             return match self.yields_to_handover(attempt) {
                 true => AttemptOutcome::HeldBack,
@@ -309,6 +314,9 @@ async fn buffer_batch(
     let access = &attempt.statement.prepared.access;
     let buffered = loop {
         next_turn(instance).await;
+        if let Err(error) = wait_until_spilled(instance, progress.id, interrupt).await {
+            break Err(error);
+        }
         let blocked = {
             let state = &mut *instance.borrow_mut();
             if state.shard.as_ref().and_then(ShardReplica::leader_term) != attempt.term

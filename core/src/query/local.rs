@@ -39,6 +39,7 @@ use super::attempt::{AttemptOutcome, StatementAttempt, StatementResult};
 use super::finish_attempt::{buffer_large_writes, commit_large};
 use super::local_slice;
 use super::statement::Statement;
+use crate::cold::spill;
 use crate::rebalance::admission;
 use crate::rpc::message::WaitingSession;
 use crate::state::{InstanceHandle, State};
@@ -62,7 +63,7 @@ pub fn try_run(
     statement: Statement<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<StatementResult> {
-    if needs_fiber(statement) {
+    if needs_fiber(statement) || state.transaction_to_spill(statement.context).is_some() {
         return Poll::Pending;
     }
     match StatementAttempt::begin(state, statement, None) {
@@ -117,6 +118,13 @@ pub async fn run(
     let (mut outdated, mut memory_retries, mut in_doubt_waits, mut deadlocks) = (0, 0, 0, 0);
     let mut locks = None;
     loop {
+        let spilling = instance.borrow().transaction_to_spill(statement.context);
+        if let Some(id) = spilling {
+            if let Err(error) = spill::wait_until_spilled(instance, id, interrupt).await {
+                return Some((Err(error), None));
+            }
+            deadline = instance.borrow().now.mono + timeout;
+        }
         if let Err(error) = statement.begin_attempt(instance, interrupt).await {
             return Some((Err(error), None));
         }

@@ -11,6 +11,8 @@
 //! | [`forward`] | another instance is that leader |
 //! | [`distributed`] | the statement accesses several replica sets |
 //!
+//! A statement whose writes do not fit in memory runs again as several, which [`batched`] derives.
+//!
 //! If the session's `read_preference` allows it, a query is first offered to
 //! [followers](crate::follower).
 //!
@@ -18,6 +20,7 @@
 //! only after a conflict, once its [`side_effects`] have been rolled back.
 
 pub mod attempt;
+mod batched;
 mod bucket_function;
 pub mod call_context;
 pub mod catalog_view;

@@ -15,6 +15,8 @@ pub struct SliceScheduler {
     queue: VecDeque<Resolver<()>>,
     /// The number of rows processed in the current turn.
     pub rows_this_turn: Cell<usize>,
+    /// The value that `rows_this_turn` reached in the last turn.
+    pub rows_last_turn: usize,
     /// The table sets that are locked against other writers. Each lock lasts as long as its guard.
     pub exclusive: Vec<Weak<BTreeSet<TableId>>>,
 }
@@ -30,7 +32,7 @@ impl SliceScheduler {
     /// Starts a turn: resets the row count and gives a time slice to the task that has waited
     /// longest.
     pub fn begin_turn(&mut self) {
-        self.rows_this_turn.set(0);
+        self.rows_last_turn = self.rows_this_turn.replace(0);
         if let Some(statement) = self.queue.pop_front() {
             statement.resolve(());
         }

@@ -185,6 +185,8 @@ impl State {
             && shard.schema >= schema
             && (part.is_last || !self.is_cold_write_delayed(part.rows.iter().map(|row| row.table)))
             && !shard.has_pending_schema_change()
+            // The staged files would replace those that get the rows.
+            && !part.rows.iter().any(|row| shard.store.has_staged_intents_in(row.table))
             && versions.keys().all(|table| shard.fenced_by(*table).is_none())
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of cold tables in the situations where LSM engines are prone to bugs.
 
-use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits};
+use super::cold_tables::{LOADED, OTHER, TOTALS, change_limits, statistics};
 use super::golden::Session;
 use super::*;
 
@@ -197,4 +197,45 @@ fn queue_does_not_accumulate_tombstones() {
         "select sum(disk_bytes) < sum(flushed_bytes) / 5 from basalt_stat_cold_storage",
         "\nt\n",
     );
+}
+
+/// Validation cannot read the disk, and must not assume that an uncached row was in an index range.
+#[test]
+fn index_range_conflicts_only_with_its_own_rows() {
+    let mut session = Session::new();
+    session.load();
+    change_limits(&mut session.world, |limits| limits.cold.cache = 0);
+    session.world.connect(0, OTHER);
+    session.world.run(Duration::from_secs(1));
+    let changes = [
+        ("update t set v = 9000 where id = 400", "COMMIT"),
+        ("update t set v = 9001 where id = 6", "ERROR 40001"),
+        ("update t set v = 6 where id = 401", "ERROR 40001"),
+    ];
+    for (change, outcome) in changes {
+        session.run("begin");
+        session.expect("select count(*) > 0 from t where v between 5 and 7", "\nt\n");
+        session.expect("update t set v = v where id = 1", "UPDATE 1");
+        session.world.expect(0, OTHER, &[(change, "UPDATE 1")]);
+        session.expect("commit", outcome);
+    }
+}
+
+#[test]
+fn large_index_range_is_read_by_a_table_scan() {
+    let mut session = Session::new();
+    change_limits(&mut session.world, |limits| limits.cold = ColdLimits::for_memory(8 << 20));
+    session.run("create table t (id int primary key, v int) using vinyl; create index on t (v)");
+    session.expect("insert into t select g, g from generate_series(1, 8000) g", "INSERT 0 8000");
+    session.world.run(Duration::from_secs(1));
+    let mut blocks_for = |condition: &str, count: &str| {
+        let used =
+            |world: &World| statistics(world, 0).cache_hits + statistics(world, 0).cache_misses;
+        let before = used(&session.world);
+        session.expect(&format!("select count(id) from t where {condition}"), count);
+        used(&session.world) - before
+    };
+    // An index scan uses a block for each row, and a table scan about one for each bucket.
+    assert!(blocks_for("v > 1000", "\n7000\n") < 3_500);
+    assert!(blocks_for("v > 7990", "\n10\n") < 30);
 }

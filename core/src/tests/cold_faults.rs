@@ -5,7 +5,7 @@ use super::golden::Session;
 use super::*;
 
 /// Returns a session on the leader of three replicas that take snapshots often and hold the table `t`.
-fn loaded_replica_set() -> Session {
+pub(super) fn loaded_replica_set() -> Session {
     let mut world = three_instances();
     change_limits(&mut world, |limits| limits.log_before_snapshot = 8 << 10);
     if world.leaders(GroupId(1)) != [0] {
@@ -125,6 +125,9 @@ fn full_disk_refuses_rows_until_some_are_deleted() {
     session.world.nodes[0].disk.capacity = Some(used as u64 + reserve - (8 << 10));
     session.world.run(Duration::from_secs(1));
     session.expect("insert into t values (0, 0, '')", "ERROR 53100");
+    let caught = "do $$ begin insert into t values (0, 0, '');
+                  exception when disk_full then raise notice 'caught'; end $$";
+    session.expect(caught, "NOTICE caught");
     session.expect("select is_disk_low from basalt_stat_cold_storage", "\nt\n");
     session.expect(TOTALS, LOADED);
     session.expect("create table m (id int primary key); insert into m values (1)", "INSERT 0 1");
@@ -151,4 +154,45 @@ fn full_disk_reclaims_the_space_of_a_few_rows() {
     session.world.run(Duration::from_secs(5));
     assert!(file_bytes(&session.world) < loaded, "{} of {loaded}", file_bytes(&session.world));
     session.world.check_stores();
+}
+
+/// The operating system's cache can serve some reads while the disk hangs.
+#[test]
+fn leader_steps_down_if_a_read_hangs_while_others_complete() {
+    let mut session = loaded_replica_set();
+    change_limits(&mut session.world, |limits| limits.cold.cache = 0);
+    session.world.run(Duration::from_secs(3));
+    session.world.connect(0, OTHER);
+    session.world.nodes[0].hung_reads = 1;
+    session.world.query(0, OTHER, "select v from t where id = 1");
+    session.world.run(Duration::from_millis(10));
+    let has_stepped_down = (0..50).any(|_| {
+        session.expect("select v from t where id = 500", "\n500\n");
+        session.world.run(Duration::from_millis(100));
+        session.world.leaders(GroupId(1)) != [0]
+    });
+    assert!(has_stepped_down);
+}
+
+/// The allocator returns the memory of a flush to the operating system only after a delay.
+#[test]
+fn write_waits_for_the_memory_that_a_flush_has_freed() {
+    let mut session = Session::new();
+    session.load();
+    change_limits(&mut session.world, |limits| limits.cold.flush_at = 1);
+    session.expect("insert into t values (0, 0, '')", "INSERT 0 1");
+    let world = &mut session.world;
+    world.connect(0, OTHER);
+    world.run(Duration::from_millis(200));
+    let set_resident = |world: &World, resident| {
+        let mut state = world.nodes[0].instance.as_ref().unwrap().state.borrow_mut();
+        state.memory_sample.resident = resident;
+    };
+    set_resident(world, world.state(0, |s| s.config.limits.memory));
+    world.query(0, OTHER, "insert into t values (-1, 0, 'late')");
+    world.run(Duration::from_millis(200));
+    assert_eq!(world.response(0, OTHER), None);
+    set_resident(world, 0);
+    world.run(Duration::from_millis(200));
+    assert!(world.received(0, OTHER, "INSERT 0 1"));
 }

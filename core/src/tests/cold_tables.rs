@@ -102,6 +102,13 @@ fn scripts_give_the_same_results_on_two_replica_sets() {
 }
 
 #[test]
+fn scripts_give_the_same_results_if_transactions_spill() {
+    let mut session = Session::new();
+    super::cold_large_writes::spill_early(&mut session.world, 1);
+    check_scripts(session, &[DML_SCRIPTS, DDL_SCRIPTS].concat());
+}
+
+#[test]
 fn cold_tables_script() {
     let mut session = Session::new();
     let script = include_str!("scripts/cold_tables.txt");

@@ -13,6 +13,7 @@ mod catalog_changes;
 mod closed_drafts;
 mod cold_edge_cases;
 mod cold_faults;
+mod cold_large_writes;
 mod cold_tables;
 mod cold_tiers;
 mod commit_cost;
@@ -128,6 +129,8 @@ struct Node {
     write_time: u64,
     /// Whether opening a spill file fails with "no space".
     fail_spill_open: bool,
+    /// The number of further reads of cold files that never complete.
+    hung_reads: usize,
     /// Whether opening the peer file fails with an I/O error.
     fail_peer_file_open: bool,
     /// The number of `WaitRingApplied` requests that this node has sent to each other node.
@@ -240,6 +243,7 @@ impl World {
             snapshot_failures: Vec::new(),
             write_time: MS / 5,
             fail_spill_open: false,
+            hung_reads: 0,
             fail_peer_file_open: false,
             ring_reached_requests: BTreeMap::new(),
             inspect_response: String::new(),
@@ -357,6 +361,10 @@ impl World {
             }
             Effect::Disk { op, operation: kind } => {
                 let slow = matches!(kind, DiskOp::WriteAt { .. } | DiskOp::Sync { .. });
+                if matches!(kind, DiskOp::ReadSealed { .. }) && self.nodes[from].hung_reads > 0 {
+                    self.nodes[from].hung_reads -= 1;
+                    return;
+                }
                 let result = self.nodes[from].disk(self.now, kind);
                 let delay = if slow { self.nodes[from].write_time } else { MS / 50 };
                 self.push(from, delay, NodeInput::Event(Box::new(Event::DiskDone { op, result })));

@@ -12,6 +12,9 @@
 //! writers of these tables wait. This cannot deadlock, because a large transaction waits for no
 //! other transaction once it has its tables. Readers are not blocked.
 //!
+//! The writes that a transaction has [spilled](crate::cold::spill) come first. They are read from disk
+//! as they are logged, as *staged* intents that replicas can flush before the decision.
+//!
 //! If the statement is canceled or the leader changes before the decision is logged, the intents
 //! are aborted, either by this leader ([`State::abort_orphaned_intents`]) or by the next leader's
 //! first entry.
@@ -30,10 +33,12 @@ use basalt_shard::row_locks::{LockRequest, write_locks};
 use basalt_shard::txn::receipts::Receipt;
 use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use basalt_storage::Store;
+use basalt_storage::cold::SpilledRows;
 use basalt_types::RowWrite;
 
 use super::leader_state::LockedTables;
-use super::write_admission;
+use super::write_admission::{self, WriteDelay};
+use crate::cold::{self, spill::wait_until_spilled};
 use crate::memory::wait_for_memory;
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn, unless_interrupted};
@@ -88,6 +93,8 @@ pub struct LargeCommit<'a> {
     /// The leader term in which the tables were locked.
     term: Term,
     interrupt: &'a Interrupt,
+    /// The transaction that commits and its spilled writes, if it has any.
+    spilled: Option<(TransactionProgress, Vec<SpilledRows>)>,
 }
 
 impl<'a> LargeCommit<'a> {
@@ -109,7 +116,7 @@ impl<'a> LargeCommit<'a> {
         loop {
             interrupt.check().map_err(LargeCommitOutcome::Failed)?;
             if instance.borrow_mut().try_lock_for_large_commit(term, &tables)? {
-                return Ok(LargeCommit { instance, tables, term, interrupt });
+                return Ok(LargeCommit { instance, tables, term, interrupt, spilled: None });
             }
             wait::pause(instance).await;
             if instance.borrow().now.mono >= since + LOCK_WAIT_MAX {
@@ -187,10 +194,13 @@ impl<'a> LargeCommit<'a> {
     /// Appends `writes` as intents in batches, and then calls `end` to append the commit or prepare
     /// entry. Returns that entry's index.
     async fn write(
-        &self,
+        mut self,
         writes: Vec<RowWrite>,
         end: impl FnOnce(&mut ShardReplica, Now) -> Result<LogIndex, ProposeError>,
     ) -> Result<LogIndex, LargeCommitOutcome> {
+        if let Some((progress, tables)) = self.spilled.take() {
+            Box::pin(self.stage(progress, tables)).await?;
+        }
         let mut wanted = MemoryRequest { bytes: 0, demand: MemoryDemand::Delete };
         for batch in writes.chunks(ROWS_CHECKED_PER_TURN) {
             self.next_turn().await?;
@@ -240,6 +250,85 @@ impl<'a> LargeCommit<'a> {
         Ok(shard.wait_committed(&state.spawner, index))
     }
 
+    /// Appends the spilled writes of the transaction that `progress` identifies as staged intents.
+    async fn stage(
+        &self,
+        progress: TransactionProgress,
+        tables: Vec<SpilledRows>,
+    ) -> Result<(), LargeCommitOutcome> {
+        let entry_rows = self.instance.borrow().config.limits.entry_rows;
+        let mut in_flight: VecDeque<Completion<EntryOutcome>> = VecDeque::new();
+        for mut rows in tables {
+            let mut is_done = false;
+            while !is_done {
+                let mut writes = Vec::new();
+                match rows.read(&mut writes, entry_rows, TURN_BYTES) {
+                    Ok(has_ended) => is_done = has_ended,
+                    Err(wait) => {
+                        let pins = cold::read::load(self.instance, wait).await;
+                        rows.hold(&pins.map_err(LargeCommitOutcome::Failed)?);
+                    }
+                }
+                if in_flight.len() >= ENTRIES_IN_FLIGHT_MAX
+                    && let Some(oldest) = in_flight.pop_front()
+                {
+                    unless_interrupted(self.interrupt, oldest).await;
+                }
+                self.admit_staged(&writes).await?;
+                in_flight.extend(self.append_staged(progress, writes)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for a turn in which the write buffers, the memory and the log have room for `writes`.
+    async fn admit_staged(&self, writes: &[RowWrite]) -> Result<(), LargeCommitOutcome> {
+        let admitted = wait_for_memory(self.instance, Store::memory_for(writes), self.interrupt);
+        admitted.await.map_err(LargeCommitOutcome::Failed)?;
+        let deadline = self.instance.borrow().leader_wait_deadline();
+        loop {
+            self.next_turn().await?;
+            {
+                let state = self.instance.borrow();
+                state.check_disk_space(writes).map_err(LargeCommitOutcome::Failed)?;
+                if !state.is_cold_write_delayed(writes.iter().map(|write| write.table)) {
+                    return Ok(());
+                }
+                if state.cold.has_flush_failed && state.now.mono >= deadline {
+                    return Err(LargeCommitOutcome::Failed(WriteDelay::ColdBuffersFull.error()));
+                }
+            }
+            write_admission::pause(self.instance).await;
+        }
+    }
+
+    /// Checks and appends spilled `writes`. Returns `None` if none of them has an effect.
+    fn append_staged(
+        &self,
+        progress: TransactionProgress,
+        writes: Vec<RowWrite>,
+    ) -> Result<Option<Completion<EntryOutcome>>, LargeCommitOutcome> {
+        let state = &mut *self.instance.borrow_mut();
+        let (now, spawner, id) = (state.now, state.spawner.clone(), progress.id);
+        let (transactions, shard) =
+            state.transactions_and_shard().map_err(LargeCommitOutcome::Failed)?;
+        if !transactions.contains(id) {
+            return Err(LargeCommitOutcome::LeadershipLost);
+        }
+        // An old snapshot would retain garbage and hold back flushes for as long as this takes.
+        if !progress.is_read_committed && transactions.may_write(shard, id) {
+            transactions.advance_snapshot(shard, id);
+        }
+        let writes = shard.without_noop_deletes(writes);
+        transactions.check_writes(shard, &writes, id).map_err(LargeCommitOutcome::Failed)?;
+        if writes.is_empty() {
+            return Ok(None);
+        }
+        let index = shard.write_staged_intents(now, &writes);
+        let index = index.map_err(|_| LargeCommitOutcome::LeadershipLost)?;
+        Ok(Some(shard.wait_committed(&spawner, index)))
+    }
+
     /// Yields until a later turn in which this leader may append to the log. Fails if it is
     /// interrupted or loses leadership.
     pub async fn next_turn(&self) -> Result<(), LargeCommitOutcome> {
@@ -286,8 +375,12 @@ pub async fn lock_and_collect_writes<'a>(
     progress: TransactionProgress,
     interrupt: &'a Interrupt,
 ) -> Result<(LargeCommit<'a>, Vec<RowWrite>), LargeCommitOutcome> {
+    instance.borrow_mut().transactions.complete_spills(progress.id);
+    wait_until_spilled(instance, progress.id, interrupt)
+        .await
+        .map_err(LargeCommitOutcome::Failed)?;
     let tables = instance.borrow().transactions.tables_of(progress.id);
-    let commit = LargeCommit::begin(instance, tables, interrupt).await?;
+    let mut commit = LargeCommit::begin(instance, tables, interrupt).await?;
     // Validating once is enough, because the table locks prevent later conflicts.
     let may_commit = {
         let state = &mut *instance.borrow_mut();
@@ -297,6 +390,15 @@ pub async fn lock_and_collect_writes<'a>(
         validated.and_then(|()| state.check_deferred_fks(progress.id, &[])).map(drop)
     };
     may_commit.map_err(LargeCommitOutcome::Failed)?;
+    let spilled = {
+        let state = instance.borrow();
+        let read_ahead = state.cold.space.options().read_ahead_blocks;
+        let buffered = state.transactions.writes_of(progress.id);
+        buffered
+            .and_then(|own| own.spilled_rows(read_ahead))
+            .ok_or(LargeCommitOutcome::LeadershipLost)?
+    };
+    commit.spilled = (!spilled.is_empty()).then_some((progress, spilled));
     let mut writes = Vec::new();
     let mut last = None;
     loop {

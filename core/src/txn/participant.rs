@@ -25,6 +25,7 @@ use super::large_commit::{LargeCommitOutcome, lock_and_collect_writes};
 use super::lock_wait::{LOCK_POLL_INTERVAL, LockAcquirer, LockConflict, lock_deferred_parents};
 use super::remote_read::{ReadMode, read};
 use super::write_admission::{self, WriteDelay};
+use crate::cold::spill::wait_until_spilled;
 use crate::memory::wait_for_memory;
 use crate::query::distributed::fragment;
 use crate::rebalance::{admission, destination, migration};
@@ -69,6 +70,9 @@ pub async fn handle_request(
             is_last,
             mut writes,
         } => {
+            if let Err(error) = wait_until_spilled(instance, transaction.id, interrupt).await {
+                return ResponseKind::Failed(error);
+            }
             instance.borrow().redirect_to_draft_storage(transaction.id, &mut writes);
             let buffer = |state: &mut State| {
                 state.try_buffer_writes(transaction, batch_number, is_last, &writes)
@@ -415,6 +419,7 @@ impl State {
             return Ok(Some(LockConflict::Prepared(id)));
         }
         self.check_valid(progress)?;
+        self.check_disk_space(writes)?;
         self.charge_rows(WRITE_COST_ROWS * writes.len());
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_batch(shard, progress, batch_number, writes)?;

@@ -259,6 +259,7 @@ impl LookupExecutor<'_, '_> {
                     done: false,
                     backwards: first_rows.is_some_and(|first| first.backwards),
                     first_rows: *first_rows,
+                    ..ScanPosition::default()
                 };
                 let skips_locked = skips_validation && state.transactions.locks.count() > 0;
                 let retain = |rows: &mut Vec<Bytes>| match mode {

@@ -25,6 +25,8 @@ struct ChangedKeys {
     row_bytes: usize,
     /// The memory that `keys` uses, in bytes.
     memory: u64,
+    /// The tables whose written keys were too many to record.
+    replaced: BTreeSet<TableId>,
 }
 
 /// Returns the approximate memory that a recorded key uses. B-tree nodes are about half full.
@@ -72,6 +74,16 @@ impl ChangeTracker {
         Some(key)
     }
 
+    /// Returns whether any table has been written without its keys being recorded.
+    pub fn has_replaced_tables(&self) -> bool {
+        !self.0.borrow().replaced.is_empty()
+    }
+
+    /// Takes those tables, which must be copied again.
+    pub fn take_replaced_tables(&self) -> BTreeSet<TableId> {
+        std::mem::take(&mut self.0.borrow_mut().replaced)
+    }
+
     /// Stops recording, and frees up to `budget` keys. Returns whether any remain.
     pub fn free(&self, budget: usize) -> bool {
         self.0.borrow_mut().buckets.clear();
@@ -111,6 +123,13 @@ impl ChangeRecorder {
         match changed.keys.insert((table, bucket, key), bytes) {
             Some(replaced) => changed.row_bytes -= replaced,
             None => changed.memory += memory,
+        }
+    }
+
+    /// Records that any row of `table` may have been written.
+    pub fn record_all(&self, table: TableId) {
+        if let Some(changed) = self.0.upgrade() {
+            changed.borrow_mut().replaced.insert(table);
         }
     }
 

@@ -12,7 +12,8 @@
 //!
 //! A store has intents of at most one transaction, and no other transaction may write to a table
 //! that contains intents ([`Store::has_intents_in`]). An intent is therefore always the newest
-//! version of its key.
+//! version of its key. The intents of a [cold table](crate::cold) can also be *staged* on disk, and
+//! those are not resolved individually.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ struct Decision {
 /// The unresolved intents of a store.
 #[derive(Debug, Default)]
 pub(super) struct Intents {
-    tables: BTreeSet<TableId>,
+    pub tables: BTreeSet<TableId>,
     decision: Option<Decision>,
     /// The keys with an unresolved intent, in log order.
     pub keys: SegmentedQueue<WrittenKey>,
@@ -189,6 +190,7 @@ impl Store {
             self.last_resolved_decision = decision.at;
         }
         let commit = intents.commit();
+        intents.tables.iter().for_each(|table| self.resolve_staged_intents(*table, commit));
         let mut resolved = 0;
         while resolved < budget
             && let Some(touched) = intents.keys.pop_front()
@@ -199,6 +201,9 @@ impl Store {
                 self.remove_versions(touched, |version| !version.is_intent());
                 continue;
             };
+            if self.has_cold_tables() && self.resolve_flushed_intent(&touched, commit) {
+                continue;
+            }
             let WrittenKey { table, bucket, key, .. } = &touched;
             if !basalt_runtime::canary!(CatchUpOmitsIntents) {
                 let newest = || self.versions(*table, *bucket, key.as_slice()).next_back()?.row;
@@ -235,7 +240,7 @@ impl Store {
     pub(super) fn undo_intent_above(&mut self, index: LogIndex) -> bool {
         let Some(intents) = &mut self.intents else { return false };
         let Some(touched) = pop_above(&mut intents.keys, index) else { return false };
-        if intents.keys.is_empty() && intents.resolved.is_empty() {
+        if intents.keys.is_empty() && intents.resolved.is_empty() && self.staged_since().is_none() {
             self.intents = None;
         }
         self.queued_bytes -= touched.bytes();

@@ -24,11 +24,12 @@ pub struct SortedRuns<V> {
     /// The merge heap, which holds the smallest remaining entry of each run. Filled by the first
     /// `pop`.
     heads: BinaryHeap<RunHead<V>>,
+    run_entries: usize,
 }
 
 impl<V> Default for SortedRuns<V> {
     fn default() -> SortedRuns<V> {
-        SortedRuns { current: Vec::new(), runs: Vec::new(), heads: BinaryHeap::new() }
+        SortedRuns::with_run_entries(RUN_ENTRIES)
     }
 }
 
@@ -61,10 +62,15 @@ impl<V> PartialEq for RunHead<V> {
 impl<V> Eq for RunHead<V> {}
 
 impl<V> SortedRuns<V> {
+    /// Creates a sorter that sorts at most `run_entries` entries in one call.
+    pub fn with_run_entries(run_entries: usize) -> SortedRuns<V> {
+        SortedRuns { current: Vec::new(), runs: Vec::new(), heads: BinaryHeap::new(), run_entries }
+    }
+
     /// Adds an entry. Must not be called between the first [`SortedRuns::pop`] and the last.
     pub fn add(&mut self, key: Key, value: V) {
         self.current.push((key, value));
-        if self.current.len() == RUN_ENTRIES {
+        if self.current.len() == self.run_entries {
             self.end_run();
         }
     }

@@ -39,6 +39,8 @@ struct SpillUsage {
     disk: DiskHandle,
     bytes: Cell<u64>,
     bytes_max: u64,
+    /// A quota that replaces `bytes_max` if it is higher.
+    extended_bytes_max: Cell<u64>,
     /// The number that names the next file.
     next_name: Cell<u64>,
     has_dir: Cell<bool>,
@@ -48,8 +50,14 @@ impl SpillSpace {
     /// Creates a space whose files may use `bytes_max` bytes in total.
     pub fn new(disk: &DiskHandle, bytes_max: u64) -> SpillSpace {
         let (disk, bytes, has_dir) = (disk.clone(), Cell::new(0), Cell::new(false));
-        let next_name = Cell::new(1);
-        SpillSpace { shared: Rc::new(SpillUsage { disk, bytes, bytes_max, next_name, has_dir }) }
+        let (next_name, extended_bytes_max) = (Cell::new(1), Cell::new(0));
+        let usage = SpillUsage { disk, bytes, bytes_max, extended_bytes_max, next_name, has_dir };
+        SpillSpace { shared: Rc::new(usage) }
+    }
+
+    /// Lets the files grow by `bytes` from their current size, even beyond the initial quota.
+    pub fn allow_growth(&self, bytes: u64) {
+        self.shared.extended_bytes_max.set(self.shared.bytes.get().saturating_add(bytes));
     }
 
     /// Returns an empty spill file, which is created on disk before its first write.
@@ -140,8 +148,9 @@ impl SpillFile {
         else {
             return Err(disk_error(DiskErrorKind::Io, "block size exceeds 4 GiB".into()));
         };
-        if all > space.bytes_max {
-            let message = format!("temporary files need more than {} bytes", space.bytes_max);
+        let bytes_max = space.bytes_max.max(space.extended_bytes_max.get());
+        if all > bytes_max {
+            let message = format!("temporary files need more than {bytes_max} bytes");
             return Err(disk_error(DiskErrorKind::NoSpace, message));
         }
         space.bytes.set(all);

@@ -252,10 +252,11 @@ impl Store {
         self.cold_table_count > 0
     }
 
-    /// Returns the bytes in the write buffers of the cold tables, except for the tables with intents,
-    /// which cannot be flushed.
+    /// Returns the bytes in the write buffers of the cold tables, except for the tables whose
+    /// intents prevent a flush.
     pub fn cold_buffer_bytes(&self) -> u64 {
-        let with_intents = self.tables_with_intents().into_iter().filter(|id| self.is_cold(*id));
+        let is_blocked = |id: &TableId| self.is_cold(*id) && !self.is_flushable(*id);
+        let with_intents = self.tables_with_intents().into_iter().filter(is_blocked);
         self.cold_bytes - with_intents.map(|id| self.table_bytes(id)).sum::<u64>()
     }
 
@@ -358,6 +359,22 @@ impl Store {
         let Some(def) = self.table(id).cloned() else { return };
         self.drop_table(id);
         self.create_table(def);
+    }
+
+    /// Frees all rows of a table and their write history at once. It is meant for the write buffer of
+    /// a transaction, which has no garbage collection.
+    pub(super) fn clear_table(&mut self, id: TableId) -> Option<&mut Table> {
+        for queue in [&mut self.undo, &mut self.superseded] {
+            let mut all = std::mem::take(queue);
+            while let Some(written_key) = all.pop_front() {
+                match written_key.table == id {
+                    true => self.queued_bytes -= written_key.bytes(),
+                    false => queue.push_back(written_key),
+                }
+            }
+        }
+        self.change(id, |table| *table = Table::new(table.def().clone(), table.storage_id()))?;
+        self.tables.get_mut(&id)
     }
 
     /// Replaces a table's definition with `def` and its rows with those of the table `rows`, which
@@ -920,6 +937,7 @@ impl Store {
             self.committed
         );
         self.undo_decision_above(index);
+        self.undo_staging_above(index);
         for _ in 0..budget {
             let queued = pop_above(&mut self.superseded, index);
             if let Some(written_key) =

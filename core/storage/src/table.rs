@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 use super::secondary::SecondaryIndex;
 use super::version::{AsOf, Version, VersionRef};
 use crate::bucket_trees::SparseBuckets;
-use crate::cold::ColdTable;
+use crate::cold::{ColdTable, SpilledWrites};
 use crate::detached_bucket::{DetachedBucket, ReferencingIndexes};
 use crate::inline_key::{Key, KeyRef};
 use crate::mvcc_tree::{MvccTree, VersionChain};
@@ -93,6 +93,8 @@ pub struct Table {
     storage_id: u64,
     /// The files of a cold table, for which the fields above are only the write buffer.
     pub(crate) cold: Option<Box<ColdTable>>,
+    /// The older writes of an open transaction, whose newer ones the fields above buffer.
+    pub(crate) spilled: Option<Box<SpilledWrites>>,
 }
 
 /// The cached per-bucket digests of a table. It stays empty until a digest is first requested.
@@ -140,6 +142,7 @@ impl Table {
             digests: RefCell::default(),
             storage_id,
             cold: None,
+            spilled: None,
         }
     }
 
@@ -161,13 +164,12 @@ impl Table {
     /// Returns the buckets that have a tree or rows on disk, in ascending order from `first`.
     pub fn used_buckets_from(&self, first: BucketId) -> impl Iterator<Item = BucketId> {
         let buffered = self.buckets_from(first).map(|(bucket, _)| bucket);
-        match &self.cold {
-            None => Either::Left(buffered),
-            Some(cold) => {
-                let flushed = cold.counts().range(first..).map(|(bucket, _)| *bucket);
-                Either::Right(flushed.merge(buffered).dedup())
-            }
+        if self.cold.is_none() && self.spilled.is_none() {
+            return Either::Left(buffered);
         }
+        let flushed = self.cold.iter().flat_map(move |cold| cold.buckets_from(first));
+        let spilled = self.spilled.iter().flat_map(move |spilled| spilled.buckets_from(first));
+        Either::Right(flushed.chain(spilled).merge(buffered).dedup())
     }
 
     /// Returns the number of keys in `bucket`, including uncollected tombstones. A key of a cold
@@ -547,6 +549,11 @@ impl Table {
             cache.set(bucket, self.bucket_digest(bucket, None, buffer));
         }
         self.digest_with(cache.sum)
+    }
+
+    /// Discards the cached digests, because any bucket may have changed.
+    pub(crate) fn forget_digests(&mut self) {
+        self.digests.take();
     }
 
     /// Returns whether the cached digests match the rows, which a flush or compaction must not change.

@@ -2,15 +2,22 @@
 //!
 //! A scan returns the rows that it finds in memory and ends its batch at the first missing block. It
 //! asks for a wait only if it has made no progress.
+//!
+//! Each row that an index finds costs a disk read, so a scan of the table replaces the scan of a large
+//! index range. The reader makes this choice instead of the planner, because the files tell the size of
+//! the actual range, whereas a plan is shared by all values and has no statistics.
+
+use std::ops::RangeBounds;
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, TableId, Timestamp};
-use basalt_exec::{ScanPosition, ScanRequest, ScanSink, ScanSource};
+use basalt_exec::{IndexUse, ScanPosition, ScanRequest, ScanSink, ScanSource};
+use basalt_plan::ColumnSet;
 use basalt_storage::cold::{ColdEntry, ColdError, ColdReader, ColdRow, ColdWait, ScanPlan};
 use basalt_storage::inline_key::Key;
 use basalt_storage::lsm::Access;
 use basalt_storage::{KeyRange, Store, VisibleVersion};
 use bytes::Bytes;
-use itertools::Itertools;
+use itertools::{Either, Itertools};
 
 use super::{StoreReader, in_direction, remaining_range};
 use crate::replica::ShardReplica;
@@ -51,10 +58,13 @@ impl StoreReader<'_> {
 
     fn cold_reader<'s>(&self, store: &'s Store, table: TableId) -> SqlResult<ColdReader<'s>> {
         let reader = store.cold_reader(table, self.snapshot_ts, Access::Lookup);
-        reader.expect("the table is cold").map_err(|error| self.fail(error))
+        let reader = reader.expect("the table is cold").map_err(|error| self.fail(error))?;
+        self.observe(reader.log_index);
+        Ok(reader)
     }
 
-    /// Returns the stored row of a cold `table` that is visible to the statement.
+    /// Returns the row of a cold `table` that the statement sees, unless its transaction has a buffered
+    /// write to it.
     pub(super) fn get_cold(
         &self,
         store: &Store,
@@ -62,6 +72,11 @@ impl StoreReader<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
+        if let Some(spilled) = self.overlay.and_then(|own| own.writes.spilled_writes(table))
+            && let Some(row) = spilled.get(bucket, key).map_err(|wait| self.fail(wait.into()))?
+        {
+            return Ok(row);
+        }
         let seen = self.cold_reader(store, table)?.get(bucket, key);
         let seen = seen.map_err(|wait| self.fail(wait.into()))?;
         self.observe(seen.log_index);
@@ -79,9 +94,35 @@ impl StoreReader<'_> {
         rows: &mut dyn ScanSink<'_>,
     ) -> SqlResult<usize> {
         let cold = self.cold_reader(&shard.store, request.table.id)?;
-        let scan = ColdScan { reader: self, shard, cold, request, position };
-        let mut batch = Batch { reader: self, rows, limit, cost: 0, bytes: 0, last: None };
-        let ended = match request.source {
+        let (table, range) = (request.table.id, remaining_range(&request.range, None, false));
+        let replaced = match (request.source, position.index_use) {
+            (ScanSource::Index(index), IndexUse::Replaced) => Some(index),
+            (ScanSource::Index(index), IndexUse::Optional) => {
+                let is_unselective = cold.is_unselective(index, range);
+                is_unselective.map_err(|wait| self.fail(wait.into()))?.then_some(index)
+            }
+            _ => None,
+        };
+        let is_wanted = |key: &[u8], row: &[u8]| {
+            let listed = |index| shard.store.index_key(table, index, row, key);
+            replaced.is_none_or(|index| {
+                listed(index).is_some_and(|key| RangeBounds::<[u8]>::contains(&range, &key[..]))
+            })
+        };
+        let whole_table = replaced.map(|_| {
+            basalt_runtime::sometimes!("cold: the table is scanned instead of an index");
+            ScanRequest {
+                source: ScanSource::AllBuckets,
+                range: Default::default(),
+                ..request.clone()
+            }
+        });
+        let scanned = whole_table.as_ref().unwrap_or(request);
+        let scan = ColdScan { reader: self, shard, cold, request: scanned, position };
+        let (recorded, is_wanted) = (self.recorded_rows(request), &is_wanted);
+        let mut batch =
+            Batch { reader: self, rows, is_wanted, recorded, limit, cost: 0, bytes: 0, last: None };
+        let ended = match scanned.source {
             ScanSource::Bucket(bucket) => scan.bucket(bucket, &mut batch).map_err(ColdError::Wait),
             ScanSource::AllBuckets => scan.all_buckets(&mut batch).map_err(ColdError::Wait),
             ScanSource::Index(index) | ScanSource::IndexInBucket(index, _) => {
@@ -97,22 +138,42 @@ impl StoreReader<'_> {
             batch.last.filter(|_| !is_done).map(|(bucket, key)| (bucket, key.as_slice().to_vec()));
         let resumed = std::mem::replace(&mut position.after, last);
         position.done = is_done;
-        if !request.skips_validation {
-            self.record_range(request, resumed.as_ref().map(|(_, key)| key.as_slice()), position);
+        position.index_use = if replaced.is_some() { IndexUse::Replaced } else { IndexUse::Scan };
+        match resumed.as_ref().map(|(_, key)| key.as_slice()) {
+            _ if request.skips_validation => {}
+            _ if replaced.is_some() => self.record_range(request, None, &ScanPosition::default()),
+            resumed => self.record_range(request, resumed, position),
         }
         Ok(batch.cost.min(limit))
     }
+
+    /// Returns the table and columns under which the keys of the rows that `request` finds must join the
+    /// read set, or `None` if its range suffices.
+    fn recorded_rows(&self, request: &ScanRequest<'_>) -> Option<(TableId, ColumnSet)> {
+        let (ScanSource::Index(index) | ScanSource::IndexInBucket(index, _)) = request.source
+        else {
+            return None;
+        };
+        let is_recorded = !request.skips_validation && !basalt_runtime::canary!(ForgetIndexedRows);
+        is_recorded.then(|| (request.table.id, self.columns_with_index(request.table, index)))
+    }
 }
+
+/// A function that accepts or rejects a row, given its primary key and the row.
+type RowFilter<'a> = dyn Fn(&[u8], &[u8]) -> bool + 'a;
 
 /// The output of one `scan` call.
 struct Batch<'b, 's> {
     reader: &'b StoreReader<'b>,
     rows: &'b mut dyn ScanSink<'s>,
+    is_wanted: &'b RowFilter<'b>,
     limit: usize,
     cost: usize,
     bytes: usize,
     /// The position after which the scan resumes. An empty key is the start of its bucket.
     last: Option<(BucketId, Key)>,
+    /// The table and columns under which the key of each found row joins the read set, if it must.
+    recorded: Option<(TableId, ColumnSet)>,
 }
 
 impl Batch<'_, '_> {
@@ -143,14 +204,24 @@ impl Batch<'_, '_> {
                 }
                 None => next.take(),
             };
-            let Some(ColdEntry { bucket, key, seen }) = entry else { return Ok(true) };
-            self.reader.observe(seen.log_index);
-            if let Some(row) = &seen.row {
+            let Some(entry) = entry else { return Ok(true) };
+            self.reader.observe(entry.seen.log_index);
+            if let Some(row) = &entry.seen.row
+                && (self.is_wanted)(entry.primary_key(), row)
+            {
                 self.bytes += row.len();
                 self.rows.add_shared(row);
+                if let Some(((table, columns), own)) = self.recorded.zip(self.reader.overlay) {
+                    own.reads.borrow_mut().add_key(
+                        table,
+                        entry.bucket,
+                        entry.primary_key(),
+                        columns,
+                    );
+                }
             }
             self.cost += 1;
-            self.last = Some((bucket, key));
+            self.last = Some((entry.bucket, entry.key));
         }
         Ok(false)
     }
@@ -191,8 +262,13 @@ impl<'c> ColdScan<'c> {
         let (table, range, plan) = (self.request.table.id, self.rest_of(Some(bucket)), self.plan());
         let own = self.own_writes().map(|own| own.scan(table, bucket, range, Timestamp::MAX));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
-        let own = own.map(|(key, seen)| own_entry(bucket, key.to_key(), seen));
-        batch.add_all(self.cold.scan(bucket, range, plan), own, plan.is_backward)
+        let own = own.map(|(key, seen)| ColdEntry::of_row(bucket, key.to_key(), own_row(seen)));
+        let stored = self.cold.scan(bucket, range, plan);
+        let stored = match self.own_writes() {
+            Some(own) => Either::Left(own.with_spilled_rows(table, bucket, range, plan, stored)),
+            None => Either::Right(stored),
+        };
+        batch.add_all(stored, own, plan.is_backward)
     }
 
     fn all_buckets(&self, batch: &mut Batch<'_, '_>) -> Result<bool, ColdWait> {
@@ -232,14 +308,24 @@ impl<'c> ColdScan<'c> {
                 && writes.is_none_or(|own| own.get(table, bucket, key, Timestamp::MAX).is_none())
         };
         let stored = self.cold.index_scan(index, range, plan, is_wanted)?;
+        let stored = match writes {
+            Some(own) => {
+                Either::Left(own.with_spilled_index(table, index, range, plan, is_wanted, stored)?)
+            }
+            None => Either::Right(stored),
+        };
         let own = writes.map(|own| own.index_scan(table, index, range, Timestamp::MAX));
         let own = own.into_iter().flat_map(|own| in_direction(own, plan.is_backward));
-        let own = own.map(|hit| own_entry(hit.bucket, Key::new(hit.index_key), hit.seen));
+        let own = own.map(|hit| ColdEntry {
+            bucket: hit.bucket,
+            key: Key::new(hit.index_key),
+            primary_key_len: hit.primary_key.len(),
+            seen: own_row(hit.seen),
+        });
         Ok(batch.add_all(stored, own, plan.is_backward)?)
     }
 }
 
-fn own_entry(bucket: BucketId, key: Key, seen: VisibleVersion<'_>) -> ColdEntry {
-    let row = seen.row.map(Bytes::copy_from_slice);
-    ColdEntry { bucket, key, seen: ColdRow { row, ..ColdRow::ABSENT } }
+fn own_row(seen: VisibleVersion<'_>) -> ColdRow {
+    ColdRow { row: seen.row.map(Bytes::copy_from_slice), ..ColdRow::ABSENT }
 }

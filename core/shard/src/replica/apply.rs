@@ -215,6 +215,11 @@ impl ShardReplica {
                 self.store.put_intents(index, &writes);
                 writes.len()
             }
+            Ok(ShardEntry::StagedIntents { writes }) => {
+                self.intents_term = entry.term;
+                self.store.put_staged_intents(index, &writes);
+                writes.len()
+            }
             Ok(ShardEntry::Decision { commit }) => {
                 if let Some(timestamp) = commit {
                     self.clock.observe(timestamp);

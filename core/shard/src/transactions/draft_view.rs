@@ -61,6 +61,7 @@ impl Transactions {
             open.draft.storage.remove(&table);
             return Ok(true);
         };
+        open.spill.note_change();
         if !open.build_indexes(definition) {
             return Ok(false);
         }
@@ -98,6 +99,7 @@ impl Transactions {
         let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
             open.writes.drop_table(*table);
+            open.spill.forget_table(*table);
         }
         let is_current =
             |check: &DeferredFkCheck| check.tables().all(|t| !tables.contains_key(&t.id));

@@ -3,10 +3,10 @@
 //! ```text
 //! version   u8       1
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
-//!                    8 buckets · 9 prepare intents · 20 forwarded
+//!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents
 //! write     timestamp u64, writes
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
-//! intents   writes
+//! intents, staged intents    writes
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, writes
 //! end       option<timestamp u64>, transaction, list<group varint>
@@ -38,6 +38,7 @@ use super::receipts::Receipt;
 
 const VERSION: u8 = 1;
 const FORWARDED: u8 = 20;
+const STAGED_INTENTS: u8 = 60;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +49,8 @@ pub enum ShardEntry {
     Schema { version: CatalogVersion, change: Bytes },
     /// A batch of a large transaction's writes, which a later entry commits or aborts.
     Intents { writes: Vec<RowWrite> },
+    /// Like `Intents`, for rows of cold tables that replicas may flush before the decision.
+    StagedIntents { writes: Vec<RowWrite> },
     /// Commits all preceding intents at the timestamp `commit`, or aborts them if it is `None`.
     Decision { commit: Option<Timestamp> },
     /// Prepares this replica set's writes of a distributed transaction. `primary` decides the
@@ -112,6 +115,13 @@ impl ShardEntry {
         r.u64().and_then(|_| Receipt::read(&mut r)).ok()
     }
 
+    /// Encodes a `StagedIntents` entry from borrowed writes.
+    pub fn encode_staged_intents(writes: &[RowWrite]) -> Bytes {
+        let mut w = write_header(STAGED_INTENTS, encoded_capacity(writes) + 16);
+        w.list(writes, |w, write| write.write(w));
+        w.into_bytes()
+    }
+
     /// Encodes an `Intents` entry from borrowed writes.
     pub fn encode_intents(writes: &[RowWrite]) -> Bytes {
         let mut w = write_header(3, encoded_capacity(writes) + 16);
@@ -129,9 +139,9 @@ impl ShardEntry {
         bytes.get(1) == Some(&8)
     }
 
-    /// Returns whether an encoded entry, which may be empty, is an `Intents` entry.
+    /// Returns whether an encoded entry, which may be empty, has intents.
     pub fn is_intents(bytes: &[u8]) -> bool {
-        bytes.get(1) == Some(&3)
+        matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS)))
     }
 
     /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
@@ -158,6 +168,7 @@ impl ShardEntry {
                 w.into_bytes()
             }
             ShardEntry::Intents { writes } => Self::encode_intents(writes),
+            ShardEntry::StagedIntents { writes } => Self::encode_staged_intents(writes),
             ShardEntry::Decision { commit } => {
                 let mut w = write_header(4, 12);
                 w.option(*commit, |w, commit| w.u64(commit.0));
@@ -212,6 +223,7 @@ impl ShardEntry {
             }
             2 => ShardEntry::Schema { version: CatalogVersion(r.varint()?), change: r.bytes()? },
             3 => ShardEntry::Intents { writes: Wire::read(&mut r)? },
+            STAGED_INTENTS => ShardEntry::StagedIntents { writes: Wire::read(&mut r)? },
             4 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
                 ShardEntry::Decision { commit }
@@ -272,7 +284,10 @@ mod tests {
         assert_eq!(ShardEntry::decode(entry.encode()).unwrap(), entry);
         assert_eq!(ShardEntry::timestamp(&entry.encode()), Some(Timestamp(0x0102)));
         let ShardEntry::Write { writes, .. } = entry else { unreachable!() };
+        let staged = ShardEntry::StagedIntents { writes: writes.clone() };
         let intents = ShardEntry::Intents { writes };
+        assert_eq!(staged.encode(), [&[1, 60], &intents.encode()[2..]].concat());
+        assert_eq!(ShardEntry::decode(staged.encode()).unwrap(), staged);
         let hex: String = intents.encode().iter().map(|b| format!("{b:02x}")).collect();
         assert_eq!(hex, "010302808001b817016b0103726f7780800101016c00");
         assert_eq!(ShardEntry::decode(intents.encode()).unwrap(), intents);

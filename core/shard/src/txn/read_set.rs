@@ -10,6 +10,9 @@
 //!                                        keys of row 7 since then: 4, 9; 4 conflicts
 //! ```
 //!
+//! The old version of a cold row may be on disk, where validation cannot read it. An index scan of a
+//! cold table therefore also records the primary keys of the rows that it finds.
+//!
 //! Each range also has the set of [columns](basalt_plan::ColumnsRead) that the read used. An update
 //! of a row in the range is a conflict only if it changes one of them. Some reads only check that a
 //! row exists, such as the lookup of a foreign key's parent, and conflict with no update.
@@ -257,19 +260,12 @@ impl ReadSet {
 type RowLocation<'a> = (BucketId, &'a [u8]);
 
 impl ReadSource {
-    /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`.
+    /// Returns whether `row` has been in `ranges` at any time since the snapshot `at`. An index range of
+    /// a cold table can miss the version at the snapshot, for which the row's key was recorded.
     fn covers(self, ranges: &RangeSet, store: &Store, row: RowLocation<'_>, at: Timestamp) -> bool {
         let (bucket, key) = row;
         let Some(index) = self.index else { return ranges.contains(key) };
-        // The version at the snapshot may be on disk.
-        let was_in_range = || {
-            store.cached_row(self.table, bucket, key, at).map_or(true, |row| {
-                let listed = row.and_then(|row| store.index_key(self.table, index, &row, key));
-                listed.is_some_and(|key| ranges.contains(&key))
-            })
-        };
         store.index_keys_since(self.table, index, bucket, key, at).any(|key| ranges.contains(&key))
-            || store.is_cold(self.table) && was_in_range()
     }
 
     /// Returns whether one of the `versions` of `row` differs from the version at the snapshot `at`

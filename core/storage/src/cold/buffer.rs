@@ -55,7 +55,16 @@ impl Table {
         let Some(chain) = self.chain(bucket, key) else { return };
         let Some(on_disk) = rank_at(chain, flushed) else { return };
         let has_newer = chain.newest.rank() > on_disk;
-        let is_needed = |version: VersionRef<'_>| has_newer && version.rank() >= on_disk;
+        self.evict_unless(bucket, key, |version| has_newer && version.rank() >= on_disk);
+    }
+
+    /// Frees the versions of `key` that `is_needed` rejects, and then its bucket's tree if it is empty.
+    pub(super) fn evict_unless(
+        &mut self,
+        bucket: BucketId,
+        key: &[u8],
+        is_needed: impl Fn(VersionRef<'_>) -> bool,
+    ) {
         self.take_versions(bucket, key, |tree, key| tree.remove_unless(key, is_needed));
         if self.bucket(bucket).is_some_and(MvccTree::is_empty) {
             self.free_empty_bucket(bucket);

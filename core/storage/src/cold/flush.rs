@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{BucketId, TableId, Timestamp};
+use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
 use basalt_lsm::{Access, FileSpace, LsmError, RunWriter, SortedFile};
 use basalt_runtime::WorkKind;
 
@@ -27,6 +27,8 @@ use crate::version::AsOf;
 
 /// The number of further keys whose replaced rows are requested together with a missing one.
 const LOOKAHEAD_KEYS: usize = 64;
+/// The number of index entries that are sorted at once, which takes about as long as a short slice.
+const SORTED_ENTRIES: usize = 512;
 
 /// The limits on the position up to which a table is flushed.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +37,8 @@ pub struct FlushHorizon {
     pub applied: AsOf,
     /// Whether the flush may pass the readers at whose snapshot the previous flush stopped.
     pub may_pass_readers: bool,
+    /// Whether the flush may be the first of staged intents. Their commit then passes all readers.
+    pub may_stage: bool,
 }
 
 /// The changes to one index tree, which are sorted in memory and then written as a run.
@@ -43,6 +47,8 @@ pub(super) struct IndexChanges {
     pub index: IndexFiles,
     pub entries: SortedRuns<Option<IndexValue>>,
     writer: Option<RunWriter>,
+    /// The key of the last written entry.
+    last: Key,
     pub written: Vec<Rc<SortedFile>>,
 }
 
@@ -51,19 +57,38 @@ impl IndexChanges {
         let writer = Some(RunWriter::new(space, &index.tree));
         IndexChanges {
             index: index.clone(),
-            entries: SortedRuns::default(),
+            entries: SortedRuns::with_run_entries(SORTED_ENTRIES),
             writer,
+            last: Key::new(&[]),
             written: vec![],
         }
     }
 
-    /// Writes up to `budget` entries, and returns whether the run is complete.
+    /// Writes up to `budget` entries of the first incomplete run of `all`, and returns whether there
+    /// was none.
+    pub async fn write_next(
+        all: &mut [IndexChanges],
+        space: &FileSpace,
+        budget: usize,
+    ) -> Result<bool, LsmError> {
+        match all.iter_mut().find(|changes| changes.writer.is_some()) {
+            Some(changes) => changes.write(space, budget).await.map(|_| false),
+            None => Ok(true),
+        }
+    }
+
+    /// Writes up to `budget` entries, and returns whether the run is complete. Of equal entries, which
+    /// the versions of a spilled row can have, only one is written.
     pub async fn write(&mut self, space: &FileSpace, budget: usize) -> Result<bool, LsmError> {
         let Some(writer) = &mut self.writer else { return Ok(true) };
         let (mut count, mut is_done) = (0, false);
         while !is_done && count < budget && !writer.is_full() {
             match self.entries.pop() {
-                Some((key, value)) => writer.add(key.as_slice(), value.as_ref().map(|v| &v[..])),
+                Some((key, _)) if key == self.last => {}
+                Some((key, value)) => {
+                    writer.add(key.as_slice(), value.as_ref().map(|v| &v[..]));
+                    self.last = key;
+                }
                 None => is_done = true,
             }
             count += 1;
@@ -84,6 +109,9 @@ pub struct Flush {
     table: TableHandle,
     /// The position as of which the table is written. Garbage collection keeps its versions.
     horizon: Rc<AsOf>,
+    /// If the flush writes staged intents instead of committed rows, the log index after which they
+    /// begin.
+    intents_after: Option<LogIndex>,
     /// The epoch of the tree of rows at the start.
     epoch: u64,
     /// The last key that was examined.
@@ -106,7 +134,7 @@ struct RowChange<'a> {
 }
 
 /// Returns the buffered keys of `table` that follow `after`, in bucket and key order.
-fn buffered_after<'a>(
+pub(super) fn buffered_after<'a>(
     table: &'a Table,
     after: Option<&(BucketId, Key)>,
 ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
@@ -120,15 +148,25 @@ fn buffered_after<'a>(
 impl Store {
     /// Returns the position up to which `cold` can be flushed, if that would be progress.
     fn flush_horizon(&self, cold: &ColdTable, limits: FlushHorizon) -> Option<AsOf> {
-        let flushed = cold.files.flushed;
+        let (flushed, is_complete) = (cold.files.flushed, cold.files.is_complete());
+        if limits.applied.log_index < cold.files.complete_at {
+            return None;
+        }
         let holds_back = |at: &Timestamp| {
-            (*at > flushed.ts || *at == flushed.ts && !limits.may_pass_readers)
+            (*at > flushed.ts || *at == flushed.ts && !(limits.may_pass_readers && is_complete))
                 && !basalt_runtime::canary!(FlushPastPin)
         };
         let ts =
             self.reader_timestamps().filter(holds_back).fold(limits.applied.ts, Timestamp::min);
-        let is_progress = ts > flushed.ts || cold.last_ingest > flushed.log_index;
+        let is_progress = ts > flushed.ts || cold.last_ingest > flushed.log_index || !is_complete;
         is_progress.then_some(AsOf { ts: ts.max(flushed.ts), log_index: limits.applied.log_index })
+    }
+
+    /// Returns whether the write buffer of `table` can be flushed. Intents prevent that unless they
+    /// are staged, because they get their position only when they are resolved.
+    pub(crate) fn is_flushable(&self, table: TableId) -> bool {
+        !self.has_intents_in(table)
+            || self.has_staged_intents_in(table) && self.has_undecided_intents()
     }
 
     /// Starts flushing the table `id`. Returns `None` if it has nothing that can be flushed now.
@@ -138,32 +176,41 @@ impl Store {
         mut limits: FlushHorizon,
         space: &FileSpace,
     ) -> Option<Flush> {
-        let table = self.tables.get(&id).filter(|table| table.bucket_count() > 0)?;
-        // The versions of a large transaction get their position only when they are resolved.
-        let cold = table.cold.as_deref().filter(|_| !self.has_intents_in(id))?;
+        let is_flushable = self.is_flushable(id);
+        let table = self.tables.get_mut(&id).filter(|_| is_flushable)?;
+        if limits.may_stage {
+            let newest_write = table.newest_write();
+            table.cold.as_deref_mut()?.try_copy_files(limits.applied, newest_write);
+        }
+        let table = self.tables.get(&id)?;
+        let cold = table.cold.as_deref();
+        let cold = cold.filter(|cold| table.bucket_count() > 0 || !cold.files.is_complete())?;
         assert_eq!(cold.flushing.strong_count(), 0, "table {id} is already being flushed");
         if basalt_runtime::canary!(FlushUncommitted) {
             let AsOf { ts, log_index } = limits.applied;
             let (ts, log_index) = (ts.max(table.newest_write()), log_index.max(self.applied()));
             limits.applied = AsOf { ts, log_index };
         }
-        let horizon = self.flush_horizon(cold, limits)?;
+        let staged = cold.staging.as_ref().zip(cold.staged());
+        let (files, horizon) = match staged {
+            None => (&cold.files, self.flush_horizon(cold, limits)?),
+            Some((staging, files)) if staging.has_unflushed(limits.applied.log_index) => {
+                (files, AsOf { log_index: limits.applied.log_index, ..files.flushed })
+            }
+            Some(_) => return None,
+        };
         let flush = Flush {
             space: space.clone(),
-            table: TableHandle { id, identity: cold.identity.clone() },
+            table: TableHandle { id, identity: files.identity.clone() },
             horizon: Rc::new(horizon),
-            epoch: cold.files.rows.epoch(),
+            intents_after: staged.map(|(staging, _)| staging.flushed),
+            epoch: files.rows.epoch(),
             after: None,
-            rows: Some(RunWriter::new(space, &cold.files.rows)),
+            rows: Some(RunWriter::new(space, &files.rows)),
             written: Vec::new(),
-            indexes: cold
-                .files
-                .indexes
-                .iter()
-                .map(|index| IndexChanges::new(space, index))
-                .collect(),
+            indexes: files.indexes.iter().map(|index| IndexChanges::new(space, index)).collect(),
             counts: BTreeMap::new(),
-            newest: cold.files.newest_flushed,
+            newest: files.newest_flushed,
         };
         self.tables.get_mut(&id)?.cold.as_deref_mut()?.flushing = Rc::downgrade(&flush.horizon);
         Some(flush)
@@ -171,16 +218,28 @@ impl Store {
 }
 
 impl Flush {
+    /// Returns the table, unless it is gone or the intents that the flush writes are resolved.
+    fn find_table<'s>(&self, store: &'s Store) -> Option<(&'s Table, &'s ColdTable)> {
+        store.find_cold(&self.table).filter(|(_, cold)| {
+            self.intents_after.is_some() == (cold.files.identity != self.table.identity)
+        })
+    }
+
     /// Examines up to `budget` more buffered keys, and returns whether that was the last of them.
     /// The caller must then call [`Flush::write_rows`].
     ///
     /// # Errors
     /// The next key replaces a row that is not cached.
     pub fn scan(&mut self, store: &Store, budget: usize) -> Result<bool, ColdWait> {
-        let Some((table, cold)) = store.find_cold(&self.table) else { return Ok(true) };
+        let Some((table, cold)) = self.find_table(store) else { return Ok(true) };
+        // A key has only one intent, so the row that it replaces is also in the current files.
         let reader = ColdReader::current(table, cold, None, Access::Background);
         let (horizon, flushed, after) = (*self.horizon, cold.files.flushed, self.after.clone());
-        let unflushed = |chain| unflushed_version(chain, horizon, flushed);
+        let intents_after = self.intents_after;
+        let unflushed = |chain| match intents_after {
+            None => unflushed_version(chain, horizon, flushed),
+            Some(after) => unflushed_intent(chain, after, horizon.log_index),
+        };
         let mut keys = buffered_after(table, after.as_ref());
         for examined in 0..budget {
             if self.rows.as_ref().is_some_and(RunWriter::is_full) {
@@ -260,22 +319,24 @@ impl Flush {
 
     /// Writes up to `budget` index entries after the last rows, and returns whether all are written.
     pub async fn write_indexes(&mut self, budget: usize) -> Result<bool, LsmError> {
-        match self.indexes.iter_mut().find(|changes| changes.writer.is_some()) {
-            Some(changes) => changes.write(&self.space, budget).await.map(|_| false),
-            None => Ok(true),
-        }
+        IndexChanges::write_next(&mut self.indexes, &self.space, budget).await
     }
 
     /// Makes the new files part of the table. Returns the eviction that must follow, or `None` if the
     /// table no longer exists.
     pub fn install(self, store: &mut Store) -> Option<Eviction> {
         let readers: Vec<Timestamp> = store.reader_timestamps().collect();
+        self.find_table(store)?;
         let cold = store.find_cold_mut(&self.table)?;
-        let files = &mut cold.files;
-        if readers.iter().any(|at| *at < self.newest && files.is_snapshot_at(*at)) {
+        if readers.iter().any(|at| *at < self.newest && cold.files.is_snapshot_at(*at)) {
             basalt_runtime::sometimes!("cold: a flush passes a reader");
-            cold.retained.push(files.clone());
+            cold.retained.push(cold.files.clone());
         }
+        if let Some(staging) = cold.staging.as_mut().filter(|_| self.intents_after.is_some()) {
+            basalt_runtime::sometimes!("cold: intents are flushed");
+            staging.flushed = self.horizon.log_index;
+        }
+        let files = store.find_files_mut(&self.table)?;
         files.rows.add_run(self.written);
         for changes in self.indexes {
             if let Some(index) = files.index_mut(&changes.index.identity) {
@@ -290,7 +351,7 @@ impl Flush {
             }
         }
         (files.flushed, files.newest_flushed) = (*self.horizon, self.newest);
-        Some(Eviction { table: self.table, after: None })
+        Some(Eviction { table: self.intents_after.is_none().then_some(self.table), after: None })
     }
 }
 
@@ -305,10 +366,23 @@ fn unflushed_version(
     (!flushed.includes(written)).then_some((version.row, written.ts))
 }
 
-/// The removal of flushed versions from a table's write buffer.
-#[derive(Debug)]
+/// Returns the row of the intent in `chain`, if it was logged after `after` and not after `last`. An
+/// intent has no timestamp, so it comes with 0.
+fn unflushed_intent(
+    chain: VersionChain<'_>,
+    after: LogIndex,
+    last: LogIndex,
+) -> Option<(Option<&[u8]>, Timestamp)> {
+    let newest = chain.newest;
+    let is_due = newest.is_intent() && after < newest.log_index && newest.log_index <= last;
+    is_due.then_some((newest.row, Timestamp(0)))
+}
+
+/// The removal of flushed versions from a table's write buffer. The default removes the flushed
+/// intents of all tables.
+#[derive(Debug, Default)]
 pub struct Eviction {
-    table: TableHandle,
+    table: Option<TableHandle>,
     /// The last key that was examined.
     after: Option<(BucketId, Key)>,
 }
@@ -317,7 +391,8 @@ impl Eviction {
     /// Examines up to `budget` more keys, and returns whether that was the last of them. Must not be
     /// called while [`Store::is_eviction_blocked`].
     pub fn advance(&mut self, store: &mut Store, budget: usize) -> bool {
-        let Some((table, cold)) = store.find_cold(&self.table) else { return true };
+        let Some(table) = &self.table else { return store.evict_flushed_intents(budget) };
+        let Some((table, cold)) = store.find_cold(table) else { return true };
         let (id, flushed) = (table.def().id, cold.files.flushed);
         let keys = buffered_after(table, self.after.as_ref()).take(budget);
         let mut keys: Vec<_> = keys.map(|(bucket, key, _)| (bucket, key.to_key())).collect();

@@ -18,7 +18,7 @@ use crate::inline_key::Key;
 use crate::store::Store;
 
 /// The memory that a collected entry takes besides its key, in bytes.
-const ENTRY_BYTES: u64 = 40;
+pub(super) const ENTRY_BYTES: u64 = 40;
 
 /// One step of an index build. It has no effect unless it is installed.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Store {
         let options = ScanOptions { start: index.unbuilt_from.clone()?, ..all };
         Some(IndexBuildStep {
             space: space.clone(),
-            table: TableHandle { id, identity: cold.identity.clone() },
+            table: TableHandle { id, identity: cold.files.identity.clone() },
             rows: Cursor::new(&cold.files.rows, options),
             changes: IndexChanges::new(space, index),
             rest: index.unbuilt_from.clone(),
@@ -107,8 +107,8 @@ impl IndexBuildStep {
     /// Adds the written entries to the index, if it still exists.
     pub fn install(self, store: &mut Store) {
         let IndexChanges { index, written, .. } = self.changes;
-        let cold = store.find_cold_mut(&self.table);
-        if let Some(index) = cold.and_then(|cold| cold.files.index_mut(&index.identity)) {
+        let files = store.find_files_mut(&self.table);
+        if let Some(index) = files.and_then(|files| files.index_mut(&index.identity)) {
             if self.rest.is_some() {
                 basalt_runtime::sometimes!("cold: an index is built in several steps");
             }

@@ -1,12 +1,13 @@
 //! Operations on all cold tables of a store: compaction, manifests and statistics.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{TableId, Timestamp, Wire};
 use basalt_lsm::{Compaction, FileSpace, Options, SortedFile, Tree};
 
-use super::files::{ColdTable, Identity, TableHandle};
+use super::files::{ColdTable, Identity, TableFiles, TableHandle};
 use crate::store::Store;
 use crate::table::Table;
 
@@ -22,20 +23,20 @@ pub struct TreeCompaction {
 impl TreeCompaction {
     /// Returns whether the tree still exists in `store`.
     pub fn is_wanted(&self, store: &Store) -> bool {
-        store.find_cold(&self.table).is_some_and(|(_, cold)| {
-            let exists = |wanted: &Identity| {
-                cold.files.indexes.iter().any(|index| index.identity == *wanted)
-            };
+        let all = store.find_cold(&self.table).into_iter().flat_map(|(_, cold)| cold.all_files());
+        all.filter(|files| files.identity == self.table.identity).any(|files| {
+            let exists =
+                |wanted: &Identity| files.indexes.iter().any(|index| index.identity == *wanted);
             self.index.as_ref().is_none_or(exists)
         })
     }
 
     /// Replaces the input files with `outputs`, if the tree still exists.
     pub fn install(self, store: &mut Store, outputs: Vec<Rc<SortedFile>>) {
-        let Some(cold) = store.find_cold_mut(&self.table) else { return };
+        let Some(files) = store.find_files_mut(&self.table) else { return };
         let tree = match &self.index {
-            Some(index) => cold.files.index_mut(index).map(|index| &mut index.tree),
-            None => Some(&mut cold.files.rows),
+            Some(index) => files.index_mut(index).map(|index| &mut index.tree),
+            None => Some(&mut files.rows),
         };
         if let Some(tree) = tree {
             tree.install(&self.plan, outputs);
@@ -61,6 +62,11 @@ impl Store {
         self.tables.values().filter_map(|table| Some((table, table.cold.as_deref()?)))
     }
 
+    /// Returns the current and the staged files of each cold table.
+    fn each_files(&self) -> impl Iterator<Item = (&Table, &TableFiles)> {
+        self.each_cold().flat_map(|(table, cold)| cold.all_files().map(move |files| (table, files)))
+    }
+
     /// Returns the IDs of the cold tables.
     pub fn cold_tables(&self) -> impl Iterator<Item = TableId> {
         self.each_cold().map(|(table, _)| table.def().id)
@@ -68,7 +74,12 @@ impl Store {
 
     pub(super) fn find_cold(&self, handle: &TableHandle) -> Option<(&Table, &ColdTable)> {
         let by_id = self.tables.get(&handle.id).and_then(|t| Some((t, t.cold.as_deref()?)));
-        by_id.into_iter().chain(self.each_cold()).find(|(_, cold)| cold.identity == handle.identity)
+        let mut tables = by_id.into_iter().chain(self.each_cold());
+        tables.find(|(_, cold)| cold.all_files().any(|files| files.identity == handle.identity))
+    }
+
+    pub(super) fn find_files_mut(&mut self, handle: &TableHandle) -> Option<&mut TableFiles> {
+        self.find_cold_mut(handle)?.all_files_mut().find(|files| files.identity == handle.identity)
     }
 
     pub(super) fn find_cold_mut(&mut self, handle: &TableHandle) -> Option<&mut ColdTable> {
@@ -76,14 +87,15 @@ impl Store {
         self.tables.get_mut(&id)?.cold.as_deref_mut()
     }
 
-    /// Returns the current files of all cold tables.
+    /// Returns the current and the staged files of all cold tables.
     pub fn cold_files(&self) -> impl Iterator<Item = &Rc<SortedFile>> {
-        self.each_cold().flat_map(|(_, cold)| cold.files.trees()).flat_map(Tree::files)
+        let (trees, mut seen) = (self.each_files().flat_map(|(_, of)| of.trees()), BTreeSet::new());
+        trees.flat_map(Tree::files).filter(move |file| seen.insert(file.name()))
     }
 
     /// Returns the highest number of runs in one tree that have not been compacted.
     pub fn young_runs(&self) -> u64 {
-        let trees = self.each_cold().flat_map(|(_, cold)| cold.files.trees());
+        let trees = self.each_files().flat_map(|(_, files)| files.trees());
         trees.map(|tree| tree.young_runs() as u64).max().unwrap_or(0)
     }
 
@@ -108,12 +120,11 @@ impl Store {
         plan: &dyn Fn(&Tree) -> Option<Compaction>,
         max_bytes: u64,
     ) -> Option<TreeCompaction> {
-        let planned = self.each_cold().flat_map(|(table, cold)| {
-            let indexes =
-                cold.files.indexes.iter().map(|index| (&index.tree, Some(&index.identity)));
-            indexes.chain([(&cold.files.rows, None)]).filter_map(move |(tree, index)| {
+        let planned = self.each_files().flat_map(|(table, files)| {
+            let indexes = files.indexes.iter().map(|index| (&index.tree, Some(&index.identity)));
+            indexes.chain([(&files.rows, None)]).filter_map(move |(tree, index)| {
                 let plan = plan(tree)?;
-                let table = TableHandle { id: table.def().id, identity: cold.identity.clone() };
+                let table = TableHandle { id: table.def().id, identity: files.identity.clone() };
                 Some(TreeCompaction { plan, table, index: index.cloned() })
             })
         });
@@ -154,6 +165,9 @@ impl Store {
                 return r.invalid("files belong to an unknown table");
             }
             cold.read_manifest(r, space)?;
+            if cold.staging.is_some() {
+                self.intents.get_or_insert_default().tables.insert(*id);
+            }
         }
         Ok(())
     }

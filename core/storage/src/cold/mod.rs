@@ -25,6 +25,10 @@
 //! it, the reader keeps those files, which costs disk space instead of memory. The versions that
 //! validation would compare are then gone, so its reads of the table count as outdated.
 //!
+//! **A transaction that is larger than memory** has its buffered writes [spilled](Spill) to private
+//! files on the leader. Its commit logs them as intents, which replicas flush to a copy of the
+//! table's files that the `staging` module keeps invisible until the decision.
+//!
 //! **Recovery** needs no log or manifest file of its own. A Raft snapshot holds the manifests of the
 //! trees and the buffered rows, and keeps its files from being removed. The flushes and compactions
 //! after the snapshot are simply repeated.
@@ -35,6 +39,9 @@ mod flush;
 mod index_build;
 mod maintenance;
 mod read;
+mod spill;
+mod spilled_writes;
+mod staging;
 mod verify;
 
 pub(crate) use files::ColdTable;
@@ -42,3 +49,5 @@ pub use flush::{Eviction, Flush, FlushHorizon};
 pub use index_build::IndexBuildStep;
 pub use maintenance::{ColdUsage, TreeCompaction};
 pub use read::{ColdEntry, ColdError, ColdReader, ColdRow, ColdWait, NotCached, RowScan, ScanPlan};
+pub use spill::{Spill, SpillWork};
+pub use spilled_writes::{SpilledRows, SpilledWrites};

@@ -20,6 +20,11 @@ use crate::version::AsOf;
 /// The number of further index entries whose rows are requested together with a missing one.
 const INDEX_LOOKAHEAD: usize = 24;
 
+/// The cost of fetching the row of an index entry from disk, in sequentially scanned rows.
+const SCANNED_ROWS_PER_FETCH: u64 = 25;
+/// The fewest index entries for which a scan of the table is considered. Smaller estimates are imprecise.
+const UNSELECTIVE_ENTRIES_MIN: u64 = 2_000;
+
 /// The blocks that must be read from disk before a read can continue.
 #[derive(Debug, Default)]
 pub struct ColdWait {
@@ -44,6 +49,12 @@ impl From<Vec<Miss>> for ColdWait {
 }
 
 impl ColdWait {
+    /// Returns the wait for an index that is still being built.
+    pub(super) fn for_index() -> ColdWait {
+        basalt_runtime::sometimes!("cold: a read waits for an index build");
+        ColdWait { needs_index: true, ..ColdWait::default() }
+    }
+
     /// Returns the number of disk reads that can be started at once.
     pub fn reads(&self) -> usize {
         self.blocks.len() + self.lookups.len()
@@ -104,7 +115,7 @@ pub struct ColdRow {
 impl ColdRow {
     pub const ABSENT: ColdRow = ColdRow { row: None, log_index: LogIndex(0) };
 
-    fn flushed(row: Option<Bytes>) -> ColdRow {
+    pub(super) fn flushed(row: Option<Bytes>) -> ColdRow {
         ColdRow { row, log_index: LogIndex(0) }
     }
 }
@@ -115,7 +126,21 @@ pub struct ColdEntry {
     pub bucket: BucketId,
     /// The primary key, or the index key in an index scan.
     pub key: Key,
+    /// The length of the primary key, with which `key` ends.
+    pub primary_key_len: usize,
     pub seen: ColdRow,
+}
+
+impl ColdEntry {
+    /// Creates the entry of a scan by primary key.
+    pub fn of_row(bucket: BucketId, key: Key, seen: ColdRow) -> ColdEntry {
+        ColdEntry { bucket, primary_key_len: key.as_slice().len(), key, seen }
+    }
+
+    pub fn primary_key(&self) -> &[u8] {
+        let key = self.key.as_slice();
+        &key[key.len() - self.primary_key_len..]
+    }
 }
 
 /// The direction and expected length of a scan.
@@ -129,6 +154,27 @@ pub struct ScanPlan {
     pub spans_buckets: bool,
 }
 
+impl ScanPlan {
+    /// Returns the options for scanning `range` of the keys that begin with `prefix`, for a reader with
+    /// the purpose `access`.
+    pub(super) fn options(self, prefix: &[u8], range: KeyRange<'_>, access: Access) -> ScanOptions {
+        let start = match range.0 {
+            Bound::Included(key) => [prefix, key].concat(),
+            Bound::Excluded(key) => [prefix, key, &[0]].concat(),
+            Bound::Unbounded => prefix.to_vec(),
+        };
+        let end = match range.1 {
+            Bound::Included(key) => Some([prefix, key, &[0]].concat()),
+            Bound::Excluded(key) => Some([prefix, key].concat()),
+            Bound::Unbounded => None,
+        };
+        let is_long = access == Access::Lookup && self.read_ahead > 1;
+        let access = if is_long { Access::Scan } else { access };
+        let ScanPlan { is_backward, read_ahead, .. } = self;
+        ScanOptions { start, end, is_backward, access, read_ahead }
+    }
+}
+
 /// A cold table as of one timestamp.
 #[derive(Clone, Copy, Debug)]
 pub struct ColdReader<'a> {
@@ -139,6 +185,8 @@ pub struct ColdReader<'a> {
     at: AsOf,
     /// The commit position of the table's intents, if their transaction has committed.
     commit: Option<AsOf>,
+    /// The index of the entry that has made `files` visible, or 0 if it is certain to be committed.
+    pub log_index: LogIndex,
     access: Access,
 }
 
@@ -159,7 +207,8 @@ impl Store {
     ) -> Option<Result<ColdReader<'_>, ColdError>> {
         let table = self.tables.get(&table)?;
         let cold = table.cold.as_deref()?;
-        let reader = ColdReader::current(table, cold, self.commit_of_intents(), access);
+        let commit = self.commit_of_intents().filter(|commit| commit.ts <= at);
+        let reader = ColdReader::current(table, cold, commit, access);
         let reader = ColdReader { at: AsOf::ts(at), ..reader };
         if at >= cold.files.newest_flushed || basalt_runtime::canary!(FlushPastPin) {
             return Some(Ok(reader));
@@ -197,8 +246,11 @@ impl Store {
     /// missing from [`Store::written_after`], so reads at `at` cannot be validated.
     pub fn is_flushed_after(&self, table: TableId, at: Timestamp) -> bool {
         let cold = self.tables.get(&table).and_then(|table| table.cold.as_deref());
-        cold.is_some_and(|cold| cold.files.newest_flushed > at)
-            && !basalt_runtime::canary!(ValidatePastFlush)
+        let is_committed_after = || self.commit_of_intents().is_some_and(|commit| commit.ts > at);
+        cold.is_some_and(|cold| {
+            cold.files.newest_flushed > at
+                || cold.with_flushed_intents().is_some() && is_committed_after()
+        }) && !basalt_runtime::canary!(ValidatePastFlush)
     }
 }
 
@@ -211,7 +263,11 @@ impl<'a> ColdReader<'a> {
         access: Access,
     ) -> ColdReader<'a> {
         let at = AsOf::ts(Timestamp::MAX);
-        ColdReader { table, files: &cold.files, has_buffer: true, at, commit, access }
+        let (files, log_index) = match cold.with_flushed_intents().zip(commit) {
+            Some((staged, commit)) => (staged, commit.log_index),
+            None => (&cold.files, LogIndex(0)),
+        };
+        ColdReader { table, files, has_buffer: true, at, commit, log_index, access }
     }
 
     /// Returns the visible version of `key` in the write buffer, or `None` if the files decide.
@@ -264,29 +320,6 @@ impl<'a> ColdReader<'a> {
         self.files.counts.range(first..).map(|(bucket, _)| *bucket).merge(buffered).dedup()
     }
 
-    /// Returns the options for scanning `range` of the keys that begin with `prefix`.
-    fn scan_options(self, prefix: &[u8], range: KeyRange<'_>, plan: ScanPlan) -> ScanOptions {
-        let start = match range.0 {
-            Bound::Included(key) => [prefix, key].concat(),
-            Bound::Excluded(key) => [prefix, key, &[0]].concat(),
-            Bound::Unbounded => prefix.to_vec(),
-        };
-        let end = match range.1 {
-            Bound::Included(key) => Some([prefix, key, &[0]].concat()),
-            Bound::Excluded(key) => Some([prefix, key].concat()),
-            Bound::Unbounded => None,
-        };
-        let is_long = self.access == Access::Lookup && plan.read_ahead > 1;
-        let access = if is_long { Access::Scan } else { self.access };
-        ScanOptions {
-            start,
-            end,
-            is_backward: plan.is_backward,
-            access,
-            read_ahead: plan.read_ahead,
-        }
-    }
-
     /// Scans a range of primary keys in one bucket. Deleted keys are included.
     pub fn scan(self, bucket: BucketId, range: KeyRange<'_>, plan: ScanPlan) -> RowScan<'a> {
         let tree = self.table.bucket(bucket).filter(|_| self.has_buffer);
@@ -295,13 +328,28 @@ impl<'a> ColdReader<'a> {
         let buffered: BufferedRows<'a> =
             if plan.is_backward { Box::new(chains.rev()) } else { Box::new(chains) };
         let cursor = self.files.counts.contains_key(&bucket).then(|| {
-            let mut options = self.scan_options(&bucket.0.to_be_bytes(), range, plan);
+            let mut options = plan.options(&bucket.0.to_be_bytes(), range, self.access);
             if options.end.is_none() && (plan.is_backward || !plan.spans_buckets) {
                 options.end = bucket.0.checked_add(1).map(|next| next.to_be_bytes().to_vec());
             }
             Cursor::new(&self.files.rows, options)
         });
         RowScan { bucket, buffered: buffered.peekable(), cursor, is_backward: plan.is_backward }
+    }
+
+    /// Returns whether `range` of the index `id` has so many entries that scanning the whole table is
+    /// cheaper than fetching their rows one by one. Only the files are considered.
+    pub fn is_unselective(self, id: IndexId, range: KeyRange<'_>) -> Result<bool, ColdWait> {
+        let index = self.files.index(id).filter(|index| index.unbuilt_from.is_none());
+        let Some(index) = index.filter(|index| index.tree.entries() >= UNSELECTIVE_ENTRIES_MIN)
+        else {
+            return Ok(basalt_runtime::buggify!("cold: a table scan replaces an index scan"));
+        };
+        let ScanOptions { start, end, .. } = ScanPlan::default().options(&[], range, self.access);
+        let entries =
+            index.tree.estimate_entries(&start, end.as_deref()).map_err(|miss| vec![miss])?;
+        Ok(entries
+            >= UNSELECTIVE_ENTRIES_MIN.max(self.files.rows.entries() / SCANNED_ROWS_PER_FETCH))
     }
 
     /// Scans a range of a secondary index. Entries that do not match a visible row are included, and
@@ -318,10 +366,7 @@ impl<'a> ColdReader<'a> {
             self.files.index(id).filter(|f| current.is_some_and(|c| c.identity == f.identity));
         let (index, files) = self.table.index(id).zip(files).ok_or(ColdError::SnapshotTooOld)?;
         match files.unbuilt_from {
-            Some(_) if self.has_buffer => {
-                basalt_runtime::sometimes!("cold: a read waits for an index build");
-                return Err(ColdWait { needs_index: true, ..ColdWait::default() }.into());
-            }
+            Some(_) if self.has_buffer => return Err(ColdWait::for_index().into()),
             Some(_) => return Err(ColdError::SnapshotTooOld),
             None => {}
         }
@@ -339,7 +384,7 @@ impl<'a> ColdReader<'a> {
             reader: self,
             index,
             buffered: buffered.peekable(),
-            cursor: Cursor::new(&files.tree, self.scan_options(&[], range, plan)),
+            cursor: Cursor::new(&files.tree, plan.options(&[], range, self.access)),
             is_backward: plan.is_backward,
             is_wanted,
         })
@@ -359,7 +404,7 @@ impl<'a> ColdReader<'a> {
 
 /// Returns the order in which a scan visits the next key of the buffer and that of the files, of
 /// which a missing one comes last. Returns `None` if both are missing.
-fn scan_order(
+pub(super) fn scan_order(
     buffered: Option<&[u8]>,
     flushed: Option<&[u8]>,
     is_backward: bool,
@@ -404,7 +449,7 @@ impl Iterator for RowScan<'_> {
         if order.is_ge() {
             self.cursor.as_mut()?.step();
         }
-        Some(Ok(ColdEntry { bucket, key, seen }))
+        Some(Ok(ColdEntry::of_row(bucket, key, seen)))
     }
 }
 
@@ -448,8 +493,9 @@ impl<F: Fn(BucketId, &[u8]) -> bool> IndexScan<'_, F> {
     fn resolve(&self, pointer: IndexPointer) -> Result<ColdEntry, ColdWait> {
         let IndexPointer { key, bucket, primary_key, is_flushed } = pointer;
         let (reader, primary_key) = (self.reader, primary_key.as_slice());
+        let primary_key_len = primary_key.len();
         if !(self.is_wanted)(bucket, primary_key) {
-            return Ok(ColdEntry { bucket, key, seen: ColdRow::ABSENT });
+            return Ok(ColdEntry { bucket, key, primary_key_len, seen: ColdRow::ABSENT });
         }
         let seen = match reader.buffered(bucket, primary_key) {
             Some(ColdRow { row, log_index }) => {
@@ -461,7 +507,7 @@ impl<F: Fn(BucketId, &[u8]) -> bool> IndexScan<'_, F> {
             None if is_flushed => ColdRow::flushed(reader.flushed_row(bucket, primary_key)?),
             None => ColdRow::ABSENT,
         };
-        Ok(ColdEntry { bucket, key, seen })
+        Ok(ColdEntry { bucket, key, primary_key_len, seen })
     }
 }
 

@@ -7,7 +7,7 @@ use basalt_base::{BucketId, TableId, Timestamp};
 use basalt_lsm::{Access, Cursor, ScanOptions, Tree};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::files::{index_value, split_row_key};
+use super::files::{TableFiles, index_value, split_row_key};
 use super::read::ColdReader;
 use crate::ordered_map::ALL_KEYS;
 use crate::store::Store;
@@ -52,7 +52,11 @@ impl Table {
 
     /// Verifies that the row counts and the index trees of a cold table match its tree of rows.
     pub(crate) fn check_files(&self) -> Result<(), String> {
-        let Some(files) = self.cold.as_deref().map(|cold| &cold.files) else { return Ok(()) };
+        let mut all = self.cold.iter().flat_map(|cold| cold.all_files());
+        all.try_for_each(|files| self.check_trees(files))
+    }
+
+    fn check_trees(&self, files: &TableFiles) -> Result<(), String> {
         if files.trees().any(|tree| tree.run_count() - tree.young_runs() > LEVELS_MAX) {
             return Err("a tree has too many levels".into());
         }

@@ -6,7 +6,7 @@
 //! another table by a rewrite.
 //!
 //! A cold table contributes only the writes that are not in its files as of the start of the scan.
-//! Cold tables come first, because their flushed rows cannot be evicted until they have been read.
+//! Intents and cold tables come first, because flushed rows cannot be evicted until they have been read.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -50,8 +50,8 @@ pub enum ScanStep {
     Empty,
     /// The scan is finished, and the previous chunk was the last.
     Done,
-    /// The transaction that was prepared when the scan started has since been decided. The snapshot
-    /// must be abandoned and retaken.
+    /// The transaction whose intents the scan was reading has been decided. The snapshot must be
+    /// abandoned and retaken.
     Outdated,
 }
 
@@ -71,7 +71,7 @@ pub struct SnapshotScan {
     /// The last key examined in the first of `tables`.
     after: Option<(BucketId, Key)>,
     /// The log index of the first intent in the snapshot, and the number of intents emitted so far.
-    /// `None` if the snapshot has no intents.
+    /// `None` if no intents are left.
     intents: Option<(LogIndex, usize)>,
     /// The number of the next chunk.
     number: u64,
@@ -111,15 +111,18 @@ impl SnapshotScan {
     }
 
     /// Advances the scan of `store` by as much work as `limits` allows. Returns the next snapshot
-    /// chunk, or the reason that there is none. Rows are emitted before intents (provisional rows).
+    /// chunk, or the reason that there is none. Intents (provisional rows) precede the rows.
     pub fn next_chunk(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         if let Some((first, _)) = self.intents
             && store.first_undecided_intent() != Some(first)
         {
             return ScanStep::Outdated;
         }
+        if let Some(chunk) = self.next_intents(store, limits) {
+            return ScanStep::Chunk(chunk);
+        }
         let (chunk, last) = self.next_rows(store, limits);
-        let Some(last) = last else { return self.next_intents(store, limits) };
+        let Some(last) = last else { return ScanStep::Done };
         self.move_to(last);
         let Some(chunk) = chunk else { return ScanStep::Empty };
         self.number += 1;
@@ -161,10 +164,11 @@ impl SnapshotScan {
         self.after = Some((bucket, key));
     }
 
-    fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
-        let Some((_, done)) = &mut self.intents else { return ScanStep::Done };
+    fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> Option<Bytes> {
+        let ((_, done), last) = (self.intents.as_mut()?, self.at.log_index);
         let mut w = begin();
-        for (log_index, write) in store.intents_after(*done).take(limits.keys.max(1)) {
+        let intents = store.intents_after(*done).take_while(|(at, _)| *at <= last);
+        for (log_index, write) in intents.take(limits.keys.max(1)) {
             store.work().add(WorkKind::Snapshot, 1);
             *done += 1;
             w.varint(log_index.0);
@@ -174,11 +178,12 @@ impl SnapshotScan {
             }
         }
         if w.len() == HEADER {
-            return ScanStep::Done;
+            self.intents = None;
+            return None;
         }
         let chunk = seal(w, ChunkKind::Intents, self.number);
         self.number += 1;
-        ScanStep::Chunk(chunk)
+        Some(chunk)
     }
 }
 

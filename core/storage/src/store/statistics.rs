@@ -34,7 +34,8 @@ impl Store {
     pub fn table_keys(&self, table: TableId) -> u64 {
         let Some(table) = self.tables.get(&table) else { return 0 };
         let flushed = table.cold.iter().flat_map(|cold| cold.counts().values().copied());
-        table.buckets().map(|(_, tree)| tree.len() as u64).chain(flushed).sum()
+        let spilled = table.spilled.as_ref().map(|spilled| spilled.versions());
+        table.buckets().map(|(_, tree)| tree.len() as u64).chain(flushed).chain(spilled).sum()
     }
 
     /// Returns the number of keys of all tables in `bucket`, including uncollected tombstones.

@@ -1,0 +1,232 @@
+//! The policy by which open transactions [spill](basalt_storage::cold::Spill) their writes to cold
+//! tables, so that their size is not limited by memory.
+//!
+//! One task per transaction does the work. Further writes wait while a spill is due.
+//!
+//! At READ COMMITTED, the locks on the written rows would still grow without bound. Beyond a limit,
+//! the transaction releases those on the rows that it spills. It can then commit only if no other
+//! transaction has written to their table since, much like a serializable one.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
+
+use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId};
+use basalt_exec::constraint_locks::UNIQUE_VALUES;
+use basalt_plan::RowLock;
+use basalt_storage::Store;
+use basalt_storage::cold::{Spill, SpillWork};
+use basalt_storage::lsm::FileSpace;
+use basalt_types::RowWrite;
+
+use super::{LOCK_BYTES, OpenTransaction, Transactions, conflict};
+use crate::replica::ShardReplica;
+use crate::row_locks::LockRequest;
+
+/// The memory that a buffered write takes outside its table, in bytes.
+const WRITE_OVERHEAD_BYTES: u64 = 128;
+/// A transaction that has too many locks spills at the usual size divided by this number.
+const LOCKED_SPILL_DIVISOR: u64 = 4;
+
+/// The sizes, in bytes, at which a transaction frees memory.
+#[derive(Clone, Copy, Debug)]
+pub struct SpillLimits {
+    /// The size of the buffered writes to cold tables at which they are spilled.
+    pub writes: u64,
+    /// The size of the locks at which those on spilled rows are released.
+    pub locks: u64,
+}
+
+/// The handle of the task that works on one transaction's spilled writes.
+#[derive(Debug)]
+pub struct SpillTask {
+    id: TransactionId,
+    /// Whether the write buffer has changed since the current piece of work began.
+    is_outdated: Cell<bool>,
+    /// The error with which the task has ended, if any.
+    pub error: RefCell<Option<SqlError>>,
+}
+
+impl SpillTask {
+    /// Returns whether the current [`Spill`] must be abandoned, because the write buffer has changed.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.get()
+    }
+}
+
+/// The spilling of one transaction.
+#[derive(Debug, Default)]
+pub(super) struct SpillState {
+    /// The number of writes to each cold table since it was last spilled.
+    writes: BTreeMap<TableId, u64>,
+    task: Weak<SpillTask>,
+    /// Whether the transaction is committing, and so must not leave a table partly spilled.
+    is_final: bool,
+    /// The tables with released locks. Each has a timestamp after which it must not have been written,
+    /// and the number of bucket ownership changes at that time.
+    unlocked: BTreeMap<TableId, (Timestamp, u64)>,
+}
+
+impl SpillState {
+    /// Makes the running task start over, because the write buffer has changed.
+    pub fn note_change(&self) {
+        self.task.upgrade().inspect(|task| task.is_outdated.set(true));
+    }
+
+    /// Counts `writes`, which were just buffered. `store` has their tables.
+    pub fn note_writes(&mut self, store: &Store, writes: &[RowWrite]) {
+        for write in writes.iter().filter(|write| store.is_cold(write.table)) {
+            *self.writes.entry(write.table).or_default() += 1;
+        }
+        self.note_change();
+    }
+
+    /// Forgets the writes to `table`, which have been discarded.
+    pub fn forget_table(&mut self, table: TableId) {
+        self.writes.remove(&table);
+        self.unlocked.remove(&table);
+        self.note_change();
+    }
+
+    /// Checks that releasing locks has not let another transaction change a written row. Fails with
+    /// SQLSTATE `40001` otherwise.
+    pub fn check_unlocked_tables(&self, shard: &ShardReplica) -> SqlResult<()> {
+        let is_changed = |(table, (at, changes)): (&TableId, &(Timestamp, u64))| {
+            shard.store.newest_write(*table) > *at || shard.ledger.changes() != *changes
+        };
+        match self.unlocked.iter().any(is_changed) {
+            true => {
+                Err(conflict("it wrote too many rows to lock them, and their table has changed"))
+            }
+            false => Ok(()),
+        }
+    }
+}
+
+impl OpenTransaction {
+    /// Returns the table whose buffered writes must be spilled next, if any.
+    fn table_to_spill(&self, limit: u64) -> Option<TableId> {
+        let bytes = |(table, writes): (&TableId, &u64)| {
+            (self.writes.table_bytes(*table) + writes * WRITE_OVERHEAD_BYTES, *table)
+        };
+        let tables = || self.spill.writes.iter().map(bytes);
+        if tables().map(|(bytes, _)| bytes).sum::<u64>() >= limit {
+            return tables().max().map(|(_, table)| table);
+        }
+        let is_partly_spilled = |table: &TableId| self.writes.spilled_writes(*table).is_some();
+        self.spill.writes.keys().copied().filter(|_| self.spill.is_final).find(is_partly_spilled)
+    }
+}
+
+impl Transactions {
+    fn has_too_many_locks(&self, id: TransactionId, limits: SpillLimits) -> bool {
+        self.open.get(&id).is_some_and(|open| open.is_read_committed)
+            && (self.locks.held_by(id) * LOCK_BYTES) as u64 >= limits.locks
+    }
+
+    fn table_to_spill(&self, id: TransactionId, limits: SpillLimits) -> Option<TableId> {
+        let open = self.open.get(&id).filter(|open| !open.spill.writes.is_empty())?;
+        let divisor = if self.has_too_many_locks(id, limits) { LOCKED_SPILL_DIVISOR } else { 1 };
+        // A coordinator must know from the number and size of the writes that their commit is large.
+        open.table_to_spill(limits.writes / divisor).filter(|_| self.is_large(id))
+    }
+
+    /// Returns whether the transaction `id` must spill before it buffers more writes or commits.
+    pub fn is_spill_due(&self, id: TransactionId, limits: SpillLimits) -> bool {
+        self.table_to_spill(id, limits).is_some()
+    }
+
+    /// Makes a spill due for every table of which the transaction `id` has spilled only some writes.
+    pub fn complete_spills(&mut self, id: TransactionId) {
+        self.open.entry(id).and_modify(|open| open.spill.is_final = true);
+    }
+
+    /// Returns the running task of the transaction `id` and `false`, or a new one and `true`. Returns
+    /// `None` if the transaction is not open. A task counts as running until its handles are dropped.
+    pub fn spill_task(&mut self, id: TransactionId) -> Option<(Rc<SpillTask>, bool)> {
+        let spill = &mut self.open.get_mut(&id)?.spill;
+        if let Some(task) = spill.task.upgrade() {
+            return Some((task, false));
+        }
+        let task =
+            Rc::new(SpillTask { id, is_outdated: Cell::new(false), error: RefCell::default() });
+        spill.task = Rc::downgrade(&task);
+        Some((task, true))
+    }
+
+    /// Returns the transactions that have spilled writes and no running task.
+    pub fn with_idle_spills(&self) -> Vec<TransactionId> {
+        let is_idle = |open: &OpenTransaction| {
+            open.spill.task.strong_count() == 0 && open.writes.has_spilled_writes()
+        };
+        self.open.iter().filter(|(_, open)| is_idle(open)).map(|(id, _)| *id).collect()
+    }
+
+    fn open_for(&mut self, task: &Rc<SpillTask>) -> Option<&mut OpenTransaction> {
+        self.open.get_mut(&task.id).filter(|open| open.spill.task.as_ptr() == Rc::as_ptr(task))
+    }
+
+    /// Returns the write buffer that `task` works on, or `None` if its transaction has ended.
+    pub fn spilling_buffer(&mut self, task: &Rc<SpillTask>) -> Option<&mut Store> {
+        self.open_for(task).map(|open| &mut open.writes)
+    }
+
+    /// Ends `task`, so that another can start even while handles of it remain.
+    pub fn end_spill_task(&mut self, task: &Rc<SpillTask>) {
+        self.open_for(task).into_iter().for_each(|open| open.spill.task = Weak::new());
+    }
+
+    /// Begins the next piece of work for `task`, and returns it with its table. Compactions come first,
+    /// so that they slow down the writes instead of falling behind.
+    pub fn next_spill_work(
+        &mut self,
+        task: &Rc<SpillTask>,
+        space: &FileSpace,
+        limits: SpillLimits,
+    ) -> Option<(TableId, SpillWork)> {
+        task.is_outdated.set(false);
+        let table = self.table_to_spill(task.id, limits);
+        let buffer = self.spilling_buffer(task)?;
+        let spill = || Some((table?, buffer.begin_spill(table?, space)?));
+        buffer.plan_spill_maintenance(space).or_else(spill)
+    }
+
+    /// Installs the finished `spill` of `table`, unless `task` is outdated.
+    pub fn install_spill(
+        &mut self,
+        shard: &ShardReplica,
+        task: &Rc<SpillTask>,
+        table: TableId,
+        spill: Spill,
+        limits: SpillLimits,
+    ) {
+        if task.is_outdated() || self.open_for(task).is_none() {
+            return;
+        }
+        if spill.empties_buffer() && self.has_too_many_locks(task.id, limits) {
+            self.unlock_buffered_rows(shard, task.id, table);
+        }
+        let Some(open) = self.open_for(task) else { return };
+        if spill.empties_buffer() {
+            basalt_runtime::sometimes!("cold: a transaction spills its writes");
+            open.spill.writes.remove(&table);
+        }
+        spill.install(&mut open.writes);
+    }
+
+    /// Releases the locks that the transaction `id` has for its buffered writes to `table`.
+    fn unlock_buffered_rows(&mut self, shard: &ShardReplica, id: TransactionId, table: TableId) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        // A new child of a removed key is in another table, so only the lock can prevent it.
+        let is_referenced =
+            open.writes.table(table).is_some_and(|def| !def.constraints.referenced_by.is_empty());
+        self.locks.release_if(id, |LockRequest { key: (of, bucket, key), mode }| {
+            let is_written =
+                || open.writes.versions(table, *bucket, key.as_slice()).next().is_some();
+            let may_remove_key = is_referenced && *mode == RowLock::Update;
+            *of == table && (*bucket == UNIQUE_VALUES || !may_remove_key && is_written())
+        });
+        open.has_unlocked_writes = true;
+        open.spill.unlocked.entry(table).or_insert((open.snapshot_ts, shard.ledger.changes()));
+    }
+}

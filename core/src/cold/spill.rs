@@ -1,0 +1,177 @@
+//! The task that [spills](basalt_storage::cold::Spill) the writes of a large transaction to disk on its
+//! leader, and compacts and indexes the resulting files.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
+use basalt_runtime::DiskErrorKind;
+use basalt_session::{Interrupt, SessionContext};
+use basalt_shard::transactions::{SpillLimits, SpillTask};
+use basalt_storage::cold::{Spill, SpillWork};
+use basalt_storage::lsm::{Compaction, LsmError, Merge};
+
+use super::compaction::{BYTES_PER_KEY, next_slice};
+use super::read::read_error;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The interval at which a write checks whether its transaction's spill has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The factor by which a time slice exceeds that of a flush, because a statement waits for the result.
+const SLICE_FACTOR: usize = 4;
+
+/// Waits until the transaction `id` has no spill due, so that it may buffer more writes.
+///
+/// # Errors
+/// `53100` or `58030` if the writes cannot be written to disk, or the error of `interrupt`.
+pub async fn wait_until_spilled(
+    instance: &InstanceHandle,
+    id: TransactionId,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    while instance.borrow().is_spill_due(id) {
+        interrupt.check()?;
+        let Some(task) = start(instance, id) else { break };
+        wait::pause_for(instance, POLL_INTERVAL).await;
+        task.error.take().map_or(Ok(()), Err)?;
+    }
+    Ok(())
+}
+
+/// Starts the tasks of transactions whose spilled writes need work that no write waits for, such as a
+/// new index.
+pub fn resume_idle(instance: &InstanceHandle) {
+    let idle = instance.borrow().transactions.with_idle_spills();
+    idle.into_iter().for_each(|id| drop(start(instance, id)));
+}
+
+/// Returns the task of the transaction `id`, which is started unless it is running.
+fn start(instance: &InstanceHandle, id: TransactionId) -> Option<Rc<SpillTask>> {
+    let state = &mut *instance.borrow_mut();
+    let (task, is_new) = state.transactions.spill_task(id)?;
+    if is_new {
+        state.spawner.spawn(Spiller { instance: instance.clone(), task: task.clone() }.run());
+    }
+    Some(task)
+}
+
+struct Spiller {
+    instance: InstanceHandle,
+    task: Rc<SpillTask>,
+}
+
+impl Spiller {
+    async fn run(self) {
+        let result = self.work().await;
+        let state = &mut *self.instance.borrow_mut();
+        state.transactions.end_spill_task(&self.task);
+        self.task.error.replace(result.err().map(|error| state.spill_error(error)));
+    }
+
+    async fn work(&self) -> Result<(), LsmError> {
+        loop {
+            let next = {
+                let state = &mut *self.instance.borrow_mut();
+                let limits = state.spill_limits();
+                state.transactions.next_spill_work(&self.task, &state.cold.space, limits)
+            };
+            match next {
+                Some((table, SpillWork::Write(spill))) => self.write(table, *spill).await?,
+                Some((table, SpillWork::Compact(plan, at))) => {
+                    self.compact(table, &plan, at).await?
+                }
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits for the next time slice, and returns its number of keys, or `None` if the transaction has
+    /// ended.
+    async fn next_slice(&self) -> Option<usize> {
+        next_slice(&self.instance).await;
+        let state = &mut *self.instance.borrow_mut();
+        state.transactions.spilling_buffer(&self.task)?;
+        Some(SLICE_FACTOR * state.slice_keys(0))
+    }
+
+    async fn write(&self, table: TableId, mut spill: Spill) -> Result<(), LsmError> {
+        let (space, limits) = {
+            let state = self.instance.borrow();
+            (state.cold.space.clone(), state.spill_limits())
+        };
+        let mut is_last = false;
+        while !is_last {
+            let budget = self.next_slice().await.filter(|_| !self.task.is_outdated());
+            let scanned = budget.and_then(|budget| {
+                let transactions = &mut self.instance.borrow_mut().transactions;
+                Some(spill.scan(transactions.spilling_buffer(&self.task)?, budget, limits.writes))
+            });
+            match scanned {
+                None => return Ok(()),
+                Some(Ok(has_ended)) => is_last = has_ended,
+                Some(Err(wait)) => spill.hold(&wait.load(&space).await?),
+            }
+            spill.write_rows(is_last).await?;
+        }
+        while let Some(budget) = self.next_slice().await {
+            if spill.write_indexes(budget).await? {
+                if let Ok((transactions, shard)) =
+                    self.instance.borrow_mut().transactions_and_shard()
+                {
+                    transactions.install_spill(shard, &self.task, table, spill, limits);
+                }
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn compact(&self, table: TableId, plan: &Compaction, at: usize) -> Result<(), LsmError> {
+        let mut merge = Merge::new(&self.instance.borrow().cold.space, plan);
+        loop {
+            let Some(budget) = self.next_slice().await else { return Ok(()) };
+            if merge.advance(budget * BYTES_PER_KEY).await? {
+                break;
+            }
+        }
+        let outputs = merge.finish().await?;
+        if let Some(buffer) = self.instance.borrow_mut().transactions.spilling_buffer(&self.task) {
+            basalt_runtime::sometimes!("cold: spilled writes are compacted");
+            buffer.install_spill_compaction(table, plan, at, outputs);
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    fn spill_limits(&self) -> SpillLimits {
+        let limits = &self.config.limits;
+        SpillLimits { writes: limits.cold.spill_at, locks: limits.statement_memory as u64 / 3 }
+    }
+
+    fn is_spill_due(&self, id: TransactionId) -> bool {
+        self.transactions.is_spill_due(id, self.spill_limits())
+    }
+
+    /// Returns the transaction of `context` if it must spill before it buffers more writes.
+    #[inline]
+    pub fn transaction_to_spill(&self, context: &SessionContext) -> Option<TransactionId> {
+        let has_cold_tables =
+            self.shard.as_ref().is_some_and(|shard| shard.store.has_cold_tables());
+        let id = context.transaction.as_ref().filter(|_| has_cold_tables)?.id();
+        self.is_spill_due(id).then_some(id)
+    }
+
+    /// Converts the failure of a spill to the error that the waiting statement reports.
+    fn spill_error(&mut self, error: LsmError) -> SqlError {
+        self.note_write_error(&error);
+        match &error {
+            LsmError::Disk(disk) if disk.kind == DiskErrorKind::NoSpace => self.disk_full_error(),
+            LsmError::Disk(_) => {
+                SqlError::new(SqlState::IoError, format!("could not spill rows to disk: {error}"))
+            }
+            _ => read_error(error),
+        }
+    }
+}
