@@ -31,7 +31,8 @@ use crate::node::{
     RING_WAITERS, SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS, VoterConfig,
 };
 use crate::plan::{
-    BUCKETS, ENTRY_ROWS, FLUSH_BYTES, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier, PAGE_ROWS, SLICE_ROWS,
+    BUCKETS, COLD_SPILL_BYTES, ENTRY_ROWS, FLUSH_BYTES, IN_DOUBT_MS, LEADER_WAIT_MS, NodeTier,
+    PAGE_ROWS, SLICE_ROWS,
 };
 use crate::plugin::SimLoader;
 use crate::workload::{ClientProtocol, NoWire, Op, PgWire};
@@ -495,18 +496,22 @@ fn limits(identity: &NodeConfig) -> Limits {
         entry_rows: size(ENTRY_ROWS, default.entry_rows),
         page_rows: size(PAGE_ROWS, default.page_rows),
         buckets: u16::try_from(limit(BUCKETS, default.buckets.into())).expect("the count fits"),
-        cold: identity.limits.get(FLUSH_BYTES).map_or(default.cold, |bytes| cold_limits(*bytes)),
+        cold: identity.limits.get(FLUSH_BYTES).map_or(default.cold, |bytes| {
+            cold_limits(*bytes, identity.limits.get(COLD_SPILL_BYTES).copied())
+        }),
     }
 }
 
 /// Returns the limits of cold tables that are flushed at `flush_at` bytes. They keep the proportions of
-/// the tiny limits from there on.
-fn cold_limits(flush_at: u64) -> ColdLimits {
+/// the tiny limits from there on. `spill_at` replaces the limit at which transactions spill.
+fn cold_limits(flush_at: u64, spill_at: Option<u64>) -> ColdLimits {
     let tiny = ColdLimits::tiny();
     let factor = (flush_at / tiny.flush_at).max(1);
     ColdLimits {
         flush_at,
         write_buffer: tiny.write_buffer.max(3 * flush_at),
+        stage_at: spill_at.map_or(tiny.stage_at.max(3 * flush_at / 2), |_| 0),
+        spill_at: spill_at.unwrap_or(tiny.spill_at),
         cache: 2 * flush_at,
         block: (tiny.block * factor as usize).min(4 << 10),
         file: (flush_at / 2).max(512),

@@ -54,6 +54,9 @@ pub const COLD_TABLES: &str = "cold_tables";
 /// The [`Plan::limits`] key for the size of the write buffers at which cold tables are flushed. It
 /// also makes their blocks, files and cache small.
 pub const FLUSH_BYTES: &str = "flush_bytes";
+/// The [`Plan::limits`] key for the size at which a large transaction spills its writes to cold tables.
+/// Their intents are then flushed as early as other writes.
+pub const COLD_SPILL_BYTES: &str = "cold_spill_bytes";
 
 /// The [`Plan::limits`] key that makes two clients in three read from followers.
 pub const FOLLOWER_READS: &str = "follower_reads";

@@ -12,6 +12,7 @@
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
 //! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
+//! | a concurrent write whose intents may be flushed | 40001 and 40P01, in a transaction block |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
 //! | a low resource limit or a cancellation | their own errors |
 //!
@@ -23,7 +24,7 @@ use basalt_core::base::SqlError;
 
 use super::disturbances::{Disturbances, Period};
 use super::waivers::Waiver;
-use crate::plan::{IMPATIENT_MOVES, Plan, ServerTimeouts};
+use crate::plan::{COLD_SPILL_BYTES, IMPATIENT_MOVES, Plan, ServerTimeouts};
 use crate::workload::{Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
@@ -53,6 +54,9 @@ pub struct ErrorCauses {
     has_several_sets: bool,
     /// Whether handovers abort the transactions that use their buckets, instead of waiting.
     has_impatient_moves: bool,
+    /// Whether the intents of a few rows are flushed, as if they filled the write buffers. The reads of
+    /// their table can then no longer be validated.
+    stages_intents: bool,
 }
 
 /// A table, or tables linked by a foreign key, on which operations can conflict.
@@ -84,6 +88,7 @@ impl ErrorCauses {
             buggify: plan.buggify,
             has_several_sets: plan.topology.has_several_sets(),
             has_impatient_moves: plan.limits.contains_key(IMPATIENT_MOVES),
+            stages_intents: plan.limits.contains_key(COLD_SPILL_BYTES),
         }
     }
 
@@ -175,6 +180,10 @@ impl ErrorCauses {
         } else if is_conflict
             && can_abort
             && (self.buggify || self.tight_limit == Some(TightLimit::Rows))
+            || is_conflict
+                && self.stages_intents
+                && op.is_multi_statement()
+                && failed.overlaps_write()
         {
             Some(Waiver::SnapshotTooOld)
         } else {

@@ -7,8 +7,8 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    ENTRY_ROWS, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS,
-    Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    COLD_SPILL_BYTES, ENTRY_ROWS, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES,
+    IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
@@ -195,6 +195,19 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     (
         hot("hot-calm", Inserts, |plan| has_small_files(plan) && flushes_often(plan, "inserted")),
         &["RemoveRetainedFile"],
+    ),
+    (hot("hot-calm", Bulk, |plan| is_one_set(plan) && spills(plan, "bulk")), &["StageBeforeFlush"]),
+    (
+        hot("hot-failover", Bulk, |plan| spills(plan, "bulk")),
+        &["KeepAbortedStaging", "KeepSpilledWrites"],
+    ),
+    (
+        hot("hot-moves", Bulk, |plan| only_migrates(plan) && spills(plan, "bulk")),
+        &["CatchUpOmitsStaged"],
+    ),
+    (
+        hot("hot-calm", Items, |plan| is_one_set(plan) && flushes_often(plan, "items")),
+        &["ForgetIndexedRows"],
     ),
     // Exported snapshots and notifications.
     (hot("hot-calm", Exports, |plan| is_alone(plan) && is_plain(plan)), &["ImportNewestSnapshot"]),
@@ -492,6 +505,12 @@ fn is_plain(plan: &Plan) -> bool {
 /// Returns whether `table` is cold and is flushed after every few writes.
 fn flushes_often(plan: &Plan, table: &str) -> bool {
     plan.is_cold(table) && plan.limits.get(FLUSH_BYTES).is_some_and(|bytes| *bytes <= 512)
+}
+
+/// Returns whether the writes of a few rows to `table` are spilled and staged.
+fn spills(plan: &Plan, table: &str) -> bool {
+    let is_small = |key, max| plan.limits.get(key).is_some_and(|value| *value <= max);
+    plan.is_cold(table) && is_small(COLD_SPILL_BYTES, 8 << 10) && is_small(ENTRY_ROWS, 4)
 }
 
 fn races(plan: &Plan) -> bool {

@@ -2,12 +2,12 @@
 //!
 //! They need no operations of their own: the plan draws the engine of each table, and all checks apply
 //! unchanged. The write buffers, blocks, files and cache are so small that a few rows cause flushes,
-//! compactions and cache misses.
+//! compactions and cache misses. In some plans, large transactions also spill and stage their writes.
 
 use basalt_core::runtime::Rng;
 
 use super::{ROW_MEMORY, max_rows};
-use crate::plan::{COLD_TABLES, FLUSH_BYTES, Plan};
+use crate::plan::{COLD_SPILL_BYTES, COLD_TABLES, FLUSH_BYTES, Plan};
 use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
 
 /// The remainders of the seeds with cold tables, modulo [`PERIOD`].
@@ -26,7 +26,7 @@ pub(super) fn add_to(plan: &mut Plan) {
     if plan.sql.is_some() {
         // Generated programs choose their own engines.
         plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
-        return;
+        return add_spills(plan, flush_bytes);
     }
     // A tight limit is derived from the size of the rows in memory.
     if !COLD_SEEDS.contains(&(plan.seed % PERIOD)) || plan.tight_limit().is_some() {
@@ -35,6 +35,7 @@ pub(super) fn add_to(plan: &mut Plan) {
     let tables = (rng.next_u64() | rng.next_u64()) % (1 << ENGINE_CHOICES.len());
     plan.limits.insert(COLD_TABLES.to_owned(), tables);
     plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
+    add_spills(plan, flush_bytes);
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Schema { change } = op else { continue };
         *change = match *change {
@@ -45,10 +46,19 @@ pub(super) fn add_to(plan: &mut Plan) {
     }
 }
 
+/// Makes the large transactions of every second plan spill about as often as tables are flushed.
+fn add_spills(plan: &mut Plan, flush_bytes: u64) {
+    let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/spill", plan.scenario));
+    if rng.below(2) == 0 {
+        plan.limits.insert(COLD_SPILL_BYTES.to_owned(), flush_bytes << rng.below(2));
+    }
+}
+
 /// Returns `plan` as it was before any of its fixed tables was made cold.
 pub fn without_cold_tables(mut plan: Plan) -> Plan {
     if plan.limits.remove(COLD_TABLES).is_some() {
         plan.limits.remove(FLUSH_BYTES);
+        plan.limits.remove(COLD_SPILL_BYTES);
     }
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Schema { change } = op else { continue };
