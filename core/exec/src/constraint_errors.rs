@@ -37,6 +37,11 @@ pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
         .with_constraint(constraint)
 }
 
+/// Returns the error (42501) for a row that violates a row-level security policy.
+pub fn policy(message: &str) -> SqlError {
+    SqlError::new(SqlState::InsufficientPrivilege, message)
+}
+
 /// Returns the error (23505) for a new `row` that violates the unique `constraint` of `table`. The
 /// detail shows the row's values in the key `columns`.
 pub fn unique(

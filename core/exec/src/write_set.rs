@@ -12,7 +12,7 @@ use std::task::Poll;
 
 use basalt_base::{BucketId, SqlError, SqlResult};
 use basalt_expr::domain_violation;
-use basalt_plan::{Arbiter, RowCheckStep};
+use basalt_plan::{Arbiter, CheckKind, RowCheckStep};
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
 use bytes::Bytes;
@@ -575,7 +575,8 @@ impl<'a> WriteSet<'a> {
         self.check_row(row, context)
     }
 
-    fn generate_columns(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
+    /// Computes the generated columns of `row`.
+    pub fn generate_columns(&self, row: &mut Row, context: &ExecContext<'_>) -> SqlResult<()> {
         for check in self.checks {
             let Some(column) = check.generates else { break };
             row[usize::from(column)] = check.condition.eval(row, &context.eval)?;
@@ -583,12 +584,20 @@ impl<'a> WriteSet<'a> {
         Ok(())
     }
 
-    fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
+    /// Checks the policies and constraints of a `row` whose generated columns are computed.
+    pub fn check_row(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<()> {
+        for check in self.checks.iter().filter(|check| check.kind == CheckKind::Policy) {
+            if !check.condition.eval_condition(row, &context.eval)? {
+                return Err(constraint_errors::policy(&check.name));
+            }
+        }
         let columns = self.table.columns.iter().zip(row);
         if let Some((column, _)) = columns.into_iter().find(|(c, v)| !c.nullable && v.is_null()) {
             return Err(constraint_errors::not_null(self.table, &column.name, row));
         }
-        for check in self.checks.iter().filter(|check| check.generates.is_none()) {
+        let is_constraint =
+            |of: &&RowCheckStep| of.generates.is_none() && of.kind != CheckKind::Policy;
+        for check in self.checks.iter().filter(is_constraint) {
             if check.condition.eval(row, &context.eval)? == Datum::Bool(false) {
                 return Err(match &check.domain {
                     Some(domain) => {

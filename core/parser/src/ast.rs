@@ -71,6 +71,7 @@ pub struct DdlStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Definition {
     Trigger(crate::trigger_ast::TriggerStmt),
+    Policy(crate::policy_ast::PolicyStmt),
     Schema(SchemaDefinition),
     /// `ALTER TABLE … SET SCHEMA`.
     SetSchema {
@@ -256,6 +257,10 @@ pub struct CommentStmt {
 /// The object of a `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommentOn {
+    Policy {
+        policy: String,
+        table: QualifiedName,
+    },
     Trigger {
         trigger: String,
         table: QualifiedName,
@@ -348,6 +353,7 @@ pub enum DomainChange {
 /// `CREATE VIEW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreateViewStmt {
+    pub options: basalt_types::schema::ViewOptions,
     pub name: QualifiedName,
     pub or_replace: bool,
     pub is_temporary: bool,
@@ -397,8 +403,16 @@ pub struct SequenceStmt {
 /// The action of an `ALTER VIEW`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ViewChange {
+    /// `SET (…)`, or `RESET (…)` of the options that are not `None`.
+    SetOptions {
+        options: basalt_types::schema::ViewOptions,
+        is_reset: bool,
+    },
     Rename(String),
-    RenameColumn { from: String, to: String },
+    RenameColumn {
+        from: String,
+        to: String,
+    },
     OwnerTo(RoleName),
     SetSchema(String),
 }

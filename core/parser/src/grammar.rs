@@ -12,6 +12,7 @@ mod distribution;
 mod do_block;
 mod function;
 mod plugin;
+mod policy;
 mod prepare_cursor;
 mod role;
 mod schema;
@@ -68,6 +69,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         user_type::parse,
         comment::parse,
         trigger::parse,
+        policy::parse,
         function::parse,
         role::parse_owned,
     ] {

@@ -56,6 +56,7 @@ mod lexer;
 mod natural_join;
 mod parameterize;
 mod plugin_ast;
+mod policy_ast;
 mod select_into;
 pub mod span;
 pub mod split;
@@ -76,6 +77,7 @@ pub use identifiers::{fold, object_name};
 pub use natural_join::{NaturalJoinText, locate_natural_join};
 pub use parameterize::{Parameterized, parameterize};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
+pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use token_rewrite::{

@@ -98,6 +98,20 @@ pub trait Catalog {
         let _ = relation;
         Vec::new()
     }
+    /// Returns the tables with a policy that can refer to the columns of `relation`.
+    fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
+        let _ = relation;
+        Vec::new()
+    }
+    /// Returns whether the row-level security policies of `table` restrict `user`.
+    fn applies_policies(&self, user: UserId, table: &TableRef) -> bool {
+        let _ = user;
+        table.security.is_enabled
+    }
+    /// Returns whether `user` is `role` or inherits its privileges.
+    fn has_privileges_of(&self, user: UserId, role: UserId) -> bool {
+        user == role
+    }
     /// Returns the table and id of the index with this name, which may be a primary key.
     fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)>;
     fn has_schema(&self, name: &str) -> bool;

@@ -12,6 +12,7 @@
 //! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
+//! | [`row_security`] | the checks of row-level security policies |
 //! | [`hosted`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
@@ -48,6 +49,7 @@ pub mod physical;
 pub mod point_query;
 mod routing_key;
 mod row_lock;
+pub mod row_security;
 pub mod window;
 
 pub use access_path::lookup_cost;
@@ -78,6 +80,7 @@ use basalt_types::{FormatSettings, SqlType, quote_identifier};
 
 use catalog::Catalog;
 use logical::CorrelatedParam;
+use row_security::{PolicyCheck, SecuredTable};
 
 /// A planned statement that is ready to execute, as stored in the plan cache.
 #[derive(Clone, Debug)]
@@ -252,6 +255,8 @@ pub struct TableAccess {
     /// The name of an unpopulated (`WITH NO DATA`) materialized view that the statement reads. The
     /// statement can be planned but not executed.
     pub unpopulated_view: Option<String>,
+    /// The first table whose row-level security policies apply to the statement.
+    pub secured_table: Option<SecuredTable>,
     /// The strongest mode among the locking clauses without `SKIP LOCKED`, if there are any.
     pub locks_rows: Option<RowLock>,
     /// `NOWAIT`: whether the statement fails instead of waiting for a row lock.
@@ -441,6 +446,8 @@ pub struct Insert {
     pub source: Physical,
     pub on_conflict: OnConflict,
     pub checks: Vec<RowCheckStep>,
+    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    pub policies: Vec<PolicyCheck>,
     /// The RETURNING expressions, over the new row.
     pub returning: Option<Vec<Expr>>,
     /// The query that turns the values of `returning` into the result, if that has subqueries.
@@ -460,17 +467,27 @@ pub struct RowQuery<P = Physical> {
 /// constraint.
 #[derive(Clone, Debug)]
 pub struct RowCheckStep {
+    pub kind: CheckKind,
     /// The generated column that this step computes by evaluating `condition`, or `None` if the
     /// step checks a constraint. Steps for generated columns run before constraints and have an
     /// empty `name`.
     pub generates: Option<ColumnIndex>,
-    /// The constraint name. Empty for a domain's NOT NULL.
+    /// The constraint name, or the error message for a policy. Empty for a domain's NOT NULL.
     pub name: String,
     /// The name of the domain, for a domain constraint.
     pub domain: Option<String>,
     /// An expression over all columns of the table. A constraint is violated only if it is false,
     /// not if it is NULL.
     pub condition: Expr,
+}
+
+/// The origin of a [`RowCheckStep`], which selects the error for a violation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckKind {
+    /// A generated column, or a constraint of the table or a domain.
+    Constraint,
+    /// A row-level security policy. It is checked before all constraints.
+    Policy,
 }
 
 impl RowCheckStep {
@@ -493,7 +510,13 @@ impl RowCheckStep {
             let Some(value) = generation_expr(column)? else { continue };
             let condition = value.fold();
             let generates = Some(at as ColumnIndex);
-            checks.push(RowCheckStep { generates, name: String::new(), domain: None, condition });
+            checks.push(RowCheckStep {
+                kind: CheckKind::Constraint,
+                generates,
+                name: String::new(),
+                domain: None,
+                condition,
+            });
         }
         Ok(checks)
     }
@@ -502,7 +525,13 @@ impl RowCheckStep {
     pub fn for_constraints(table: &TableDef) -> SqlResult<Vec<RowCheckStep>> {
         let check = |def: &CheckDef| {
             let condition = RowCheckStep::condition_of(def)?.fold();
-            Ok(RowCheckStep { generates: None, name: def.name.clone(), domain: None, condition })
+            Ok(RowCheckStep {
+                kind: CheckKind::Constraint,
+                generates: None,
+                name: def.name.clone(),
+                domain: None,
+                condition,
+            })
         };
         table.constraints.checks.iter().map(check).collect()
     }
@@ -526,6 +555,7 @@ impl RowCheckStep {
         if !domain.nullable {
             let condition = Expr::IsNull { input: Box::new(value.clone()), negated: true };
             checks.push(RowCheckStep {
+                kind: CheckKind::Constraint,
                 generates: None,
                 name: String::new(),
                 domain: name.clone(),
@@ -541,6 +571,7 @@ impl RowCheckStep {
             });
             let condition = condition.fold();
             checks.push(RowCheckStep {
+                kind: CheckKind::Constraint,
                 generates: None,
                 name: def.name.clone(),
                 domain: name.clone(),
@@ -598,6 +629,8 @@ pub struct Update {
     /// The SET assignments, over a row of `source`.
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub checks: Vec<RowCheckStep>,
+    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    pub policies: Vec<PolicyCheck>,
     /// The RETURNING expressions, over a row of `source` with the table's columns updated.
     pub returning: Option<Vec<Expr>>,
     /// The query that turns the values of `returning` into the result, if that has subqueries.
@@ -614,6 +647,8 @@ pub struct Merge {
     /// The position of the target table's first column in a row of `source`.
     pub target_offset: usize,
     pub checks: Vec<RowCheckStep>,
+    /// The policy checks of a hosted statement. Other statements have them in `checks`.
+    pub policies: Vec<PolicyCheck>,
     /// The WHEN clauses. The first that applies to a row is executed.
     pub clauses: Vec<MergeClause>,
 }

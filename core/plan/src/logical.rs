@@ -57,6 +57,11 @@ pub enum Logical {
         input: Box<Logical>,
         tables: Vec<LockedTable>,
     },
+    /// The input rows, whose conditions are a security boundary. No expression that could reveal a
+    /// value, through an error or a side effect, may move from above into the input.
+    Barrier {
+        input: Box<Logical>,
+    },
     /// LIMIT and OFFSET. The expressions are row-independent and of type int8. `None` means that
     /// the clause is absent.
     Limit {
@@ -334,6 +339,7 @@ impl Logical {
             Logical::Filter { input, .. }
             | Logical::Distinct { input, .. }
             | Logical::Sort { input, .. }
+            | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. } => input.width(),
             Logical::SetOperation { left, .. } => left.width(),
@@ -378,6 +384,7 @@ impl Logical {
             Logical::Filter { input, .. }
             | Logical::Distinct { input, .. }
             | Logical::Sort { input, .. }
+            | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. } => input.types(),
             Logical::SetOperation { left, .. } => left.types(),
@@ -430,6 +437,7 @@ impl Logical {
             | Logical::Window { input, .. }
             | Logical::Distinct { input, .. }
             | Logical::Sort { input, .. }
+            | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. } => vec![input],
             Logical::Aggregate(group) => vec![&mut group.input],
@@ -470,6 +478,7 @@ impl Logical {
             Logical::CteScan(_)
             | Logical::RecursiveCte(_)
             | Logical::Distinct { .. }
+            | Logical::Barrier { .. }
             | Logical::LockRows { .. }
             | Logical::SetOperation { .. } => Vec::new(),
         }

@@ -61,6 +61,7 @@ pub fn lower(plan: Logical) -> Physical {
         Logical::LockRows { input, tables } => {
             Physical::LockRows { input: Box::new(lower(*input)), tables, top: None }
         }
+        Logical::Barrier { input } => lower(*input),
         Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
         Logical::SetOperation { kind, all, left, right } => {
             let types = left.types();

@@ -10,10 +10,11 @@ use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::Catalog;
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
 use basalt_plan::logical::WORKING_TABLE;
+use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
-    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowLock, RowQuery,
-    Subquery, TableAccess, Update, lower,
+    MergeClause, OnConflict, Physical, Plan, PointPlan, Prepared, ResultColumn, RowCheckStep,
+    RowLock, RowQuery, Subquery, TableAccess, Update, lower,
 };
 use basalt_types::SqlType;
 use basalt_types::schema::{ColumnIndex, TableRef};
@@ -365,12 +366,14 @@ impl<'a> Planner<'a> {
                 let source = self.plan(insert.source);
                 // Casts of inserted values do not count, because each is evaluated only once.
                 self.converts_params.set(false);
+                let (checks, policies) = self.checks(insert.checks, insert.policies);
                 let plan = Insert {
                     layout: basalt_plan::layout_of(&insert.table),
                     table: insert.table,
                     source,
                     on_conflict: self.conflict(insert.on_conflict),
-                    checks: insert.checks,
+                    checks,
+                    policies,
                     returning,
                     returning_query,
                 };
@@ -380,6 +383,7 @@ impl<'a> Planner<'a> {
                 let PlannedReturning { returning, returning_query, columns } =
                     self.returning(update.returning);
                 let assigned = update.assignments.iter().map(|(column, _)| *column);
+                let (checks, policies) = self.checks(update.checks, update.policies);
                 let plan = Update {
                     layout: basalt_plan::layout_of(&update.table),
                     source: self.source(
@@ -390,7 +394,8 @@ impl<'a> Planner<'a> {
                     ),
                     table: update.table,
                     assignments: self.assignments(update.assignments),
-                    checks: update.checks,
+                    checks,
+                    policies,
                     returning,
                     returning_query,
                 };
@@ -410,6 +415,7 @@ impl<'a> Planner<'a> {
             }
             BoundStatement::Merge(merge) => {
                 let clauses = merge.clauses.into_iter().map(|clause| self.merge_clause(clause));
+                let (checks, policies) = self.checks(merge.checks, merge.policies);
                 let plan = Merge {
                     layout: basalt_plan::layout_of(&merge.table),
                     source: self.source(
@@ -420,7 +426,8 @@ impl<'a> Planner<'a> {
                     ),
                     table: merge.table,
                     target_offset: merge.target_offset,
-                    checks: merge.checks,
+                    checks,
+                    policies,
                     clauses: clauses.collect(),
                 };
                 (Plan::Merge(plan), None)
@@ -536,6 +543,28 @@ impl<'a> Planner<'a> {
         let RowQuery { mut arguments, plan } = query;
         arguments.iter_mut().for_each(|argument| self.renumber(&mut argument.param));
         RowQuery { arguments, plan: Box::new(self.plan(*plan)) }
+    }
+
+    /// Plans the `policies` of a DML statement. Unless it is hosted, they join its other `checks`.
+    fn checks(
+        &self,
+        mut checks: Vec<RowCheckStep>,
+        policies: Vec<PolicyCheck<Logical>>,
+    ) -> (Vec<RowCheckStep>, Vec<PolicyCheck>) {
+        let plan = |PolicyCheck { row, violation, test }| {
+            let test = match test {
+                PolicyTest::Condition(condition) => PolicyTest::Condition(self.expr(condition)),
+                PolicyTest::Query(query) => PolicyTest::Query(self.row_query(query)),
+            };
+            PolicyCheck { row, violation, test }
+        };
+        let policies: Vec<PolicyCheck> = policies.into_iter().map(plan).collect();
+        if self.changed_tables.is_some() {
+            return (checks, policies);
+        }
+        // Only a statement that is merely explained can still have a check that needs a query.
+        checks.extend(policies.iter().filter_map(PolicyCheck::as_step));
+        (checks, Vec::new())
     }
 
     fn assignments(&self, assignments: Vec<(u16, Expr)>) -> Vec<(u16, Expr)> {

@@ -98,7 +98,7 @@ pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
 pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
-pub use planning::check_populated;
+pub use planning::{check_populated, check_row_security};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;

@@ -23,7 +23,7 @@ use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
 use super::engine::{Engine, Notice, Role, SessionContext, session_values};
 use super::execution::{self, Execution};
-use super::planning::check_populated;
+use super::planning::{check_populated, check_row_security};
 use super::settings::{LoginInfo, Settings};
 use crate::fairness::TurnQuota;
 use crate::lifecycle::AuthenticatedClient;
@@ -346,6 +346,7 @@ impl<E: Engine> Session<E> {
     pub(super) fn check_writable(&mut self, prepared: &Prepared) -> SqlResult<()> {
         self.check_block(prepared)?;
         check_populated(prepared)?;
+        check_row_security(prepared, &self.context.settings)?;
         if prepared.access.reads.iter().any(|table| SESSION_TABLE_OIDS.contains(&table.0)) {
             let statements = self.statements.rows();
             let cursors = self.portals.rows().into_iter().chain(self.cursors().rows()).collect();

@@ -1,5 +1,6 @@
 //! Planning of client statements, and replanning when a plan becomes stale.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use basalt_runtime::Mono;
 use basalt_types::{Datum, SqlType};
 
 use super::engine::{Engine, SessionContext, depends_on_schema};
+use super::settings::Settings;
 use crate::message_loop::Session;
 use crate::{statement_metadata, temporary_tables};
 
@@ -125,6 +127,22 @@ pub fn check_populated(prepared: &Prepared) -> SqlResult<()> {
     let message = format!("materialized view \"{view}\" has not been populated");
     Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
         .with_hint("Use the REFRESH MATERIALIZED VIEW command."))
+}
+
+/// Fails with SQLSTATE 42501 if policies apply to the statement although `row_security` is off.
+pub fn check_row_security(prepared: &Prepared, settings: &RefCell<Settings>) -> SqlResult<()> {
+    let Some(table) = &prepared.access.secured_table else { return Ok(()) };
+    if settings.borrow().allows_row_security() {
+        return Ok(());
+    }
+    let message = format!(
+        "query would be affected by row-level security policy for table \"{}\"",
+        table.name
+    );
+    let error = SqlError::new(SqlState::InsufficientPrivilege, message);
+    let hint =
+        "To disable the policy for the table's owner, use ALTER TABLE NO FORCE ROW LEVEL SECURITY.";
+    Err(if table.is_owned { error.with_hint(hint) } else { error })
 }
 
 /// The time limit for replanning a statement whose tables are being altered. It covers the delay

@@ -546,6 +546,11 @@ impl Settings {
         self.raw(definitions::position("check_function_bodies")) == "on"
     }
 
+    /// Returns the value of `row_security`.
+    pub fn allows_row_security(&self) -> bool {
+        self.raw(definitions::position("row_security")) == "on"
+    }
+
     /// Returns the lowest severity to send according to `client_min_messages`: 0 for notices, 1 for
     /// warnings, 2 for errors.
     pub fn min_notice_level(&self) -> usize {

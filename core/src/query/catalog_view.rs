@@ -60,6 +60,21 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.tables.dependent_views(relation).cloned().collect()
     }
 
+    fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
+        let policies = self.ring.catalog.tables.dependent_policies(relation);
+        let mut tables: Vec<TableRef> = policies.map(|(table, _)| table.clone()).collect();
+        tables.dedup_by_key(|table| table.id);
+        tables
+    }
+
+    fn applies_policies(&self, user: UserId, table: &TableRef) -> bool {
+        self.ring.catalog.applies_policies(user, table)
+    }
+
+    fn has_privileges_of(&self, user: UserId, role: UserId) -> bool {
+        self.ring.catalog.rights(user).includes(role)
+    }
+
     fn index(&self, schema: &str, name: &str) -> Option<(TableRef, IndexId)> {
         let (table, index) = self.ring.catalog.index(Some(schema), name)?;
         Some((table.clone(), index))

@@ -445,6 +445,7 @@ impl SqlHost<'_> {
         }
         let routines = self.context.transaction.as_ref().map(|own| own.routines.get());
         basalt_session::check_populated(prepared)?;
+        basalt_session::check_row_security(prepared, &self.context.settings)?;
         basalt_session::check_follower_snapshot(prepared, self.context.transaction.as_deref())?;
         let is_forbidden = self
             .context

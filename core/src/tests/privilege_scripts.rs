@@ -81,4 +81,4 @@ macro_rules! scripts {
     )*};
 }
 
-scripts!(privilege_matrix, grants, role_membership, privilege_isolation);
+scripts!(privilege_matrix, grants, role_membership, privilege_isolation, row_security);

@@ -65,6 +65,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         unlogged: false,
         indexes: if indexed { vec![index] } else { vec![] },
         constraints: Constraints::default(),
+        security: Default::default(),
         version: CatalogVersion(1),
     })
 }

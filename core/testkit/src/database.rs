@@ -526,6 +526,7 @@ impl TestDb {
             unlogged: create.unlogged,
             indexes,
             constraints,
+            security: Default::default(),
             version: CatalogVersion(self.version),
             columns,
         }

@@ -118,6 +118,7 @@ impl GlobalIndex {
             indexes: Vec::new(),
             global_indexes: Vec::new(),
             constraints: Constraints::default(),
+            security: Default::default(),
             version: source.version,
         };
         let layout = RowLayout::new(&table.columns, table.version.0 as u16);

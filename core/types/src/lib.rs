@@ -55,6 +55,7 @@ pub mod lsn;
 pub mod memcomparable;
 pub mod numeric;
 pub mod object_kind;
+pub mod policy;
 pub mod privilege;
 pub mod range;
 pub mod row;

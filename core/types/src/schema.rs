@@ -13,6 +13,7 @@ use crate::composite::{CompositeDef, CompositeField, CompositeType};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
 use crate::memcomparable::KeyOrder;
+use crate::policy::RowSecurity;
 use crate::sql_type::SqlType;
 
 /// The zero-based position of a column in its table. PostgreSQL's `attnum` is this value plus one.
@@ -132,6 +133,16 @@ pub struct ViewDef {
     /// The single base relation of a simple view. The view is automatically updatable if this
     /// relation is.
     pub base: Option<TableId>,
+    pub options: ViewOptions,
+}
+
+/// The options of a view. `None` means that an option is not set, which has the effect of false.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ViewOptions {
+    /// Whether the view's conditions are evaluated before any that could reveal a row.
+    pub security_barrier: Option<bool>,
+    /// Whether the view reads its relations as the current user instead of as its owner.
+    pub security_invoker: Option<bool>,
 }
 
 impl ViewDef {
@@ -326,6 +337,15 @@ pub struct ForeignKeyDef {
     pub is_validated: bool,
 }
 
+impl ForeignKeyDef {
+    /// Returns whether a referential action can update the referencing rows.
+    pub fn updates_rows(&self) -> bool {
+        use ReferentialAction::{Cascade, SetDefault, SetNull};
+        matches!(self.on_delete, SetNull | SetDefault)
+            || matches!(self.on_update, Cascade | SetNull | SetDefault)
+    }
+}
+
 /// Whether a constraint check can be deferred to the end of the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Deferral {
@@ -401,6 +421,7 @@ pub struct TableDef {
     /// them again at the end of every schema change.
     pub global_indexes: Vec<GlobalIndex>,
     pub constraints: Constraints,
+    pub security: RowSecurity,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
 }

@@ -11,7 +11,7 @@ use basalt_base::{wire_struct, wire_tags};
 use super::schema::{
     CheckDef, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef, Identity,
     IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef, TierRef,
-    ViewDef,
+    ViewDef, ViewOptions,
 };
 use crate::format_settings::DateOrder;
 
@@ -204,7 +204,8 @@ impl Wire for RelationKind {
     }
 }
 
-wire_struct!(ViewDef { query, sources, zone, date_order, base });
+wire_struct!(ViewDef { query, sources, zone, date_order, base, options });
+wire_struct!(ViewOptions { security_barrier, security_invoker });
 wire_struct!(TableDef {
     id,
     schema,
@@ -222,6 +223,7 @@ wire_struct!(TableDef {
     indexes,
     global_indexes,
     constraints,
+    security,
     version,
 });
 
@@ -303,6 +305,7 @@ mod tests {
                 referenced_by: vec![TableId(16_384)],
                 deferrable: vec![IndexId(16_386)],
             },
+            security: Default::default(),
             version: CatalogVersion(7),
         };
         let mut w = Writer::new();

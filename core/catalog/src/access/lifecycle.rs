@@ -7,6 +7,7 @@ use basalt_types::schema::TableDef;
 use super::acl::{AclObject, DefaultAcl, Securable};
 use super::errors::denied;
 use crate::catalog::Catalog;
+use crate::ddl::describe_policy;
 use crate::ddl::namespaces::{DATABASE, RESERVED_PREFIX};
 use crate::ddl::{SchemaOp, describe_relation, format_dependents, qualified_name};
 
@@ -144,7 +145,12 @@ impl Catalog {
         let line = |(object, relationship): &(AclObject, &str)| {
             format!("{relationship} {}", self.describe(*object).unwrap_or_default())
         };
-        (!dependents.is_empty()).then(|| format_dependents(dependents.iter().map(line).collect()))
+        let mut lines: Vec<String> = dependents.iter().map(line).collect();
+        for table in self.tables.iter() {
+            let policies = table.security.policies.iter().filter(|of| of.roles.contains(&role));
+            lines.extend(policies.map(|of| format!("target of {}", describe_policy(table, of))));
+        }
+        (!lines.is_empty()).then(|| format_dependents(lines))
     }
 
     /// Describes an object as PostgreSQL's dependency messages do, such as `column a of table t`.

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::error::QuotedValues;
 use basalt_base::{SqlError, SqlResult, TableId, UserId};
-use basalt_types::privilege::Privileges;
+use basalt_types::privilege::{Privileges, RoleAttribute};
 use basalt_types::schema::{ColumnIndex, RelationKind, TableDef};
 
 use super::acl::Securable;
@@ -126,6 +126,14 @@ impl Catalog {
             .with_hint(format!("Run the statement as the owner of table \"{}\".", table.name)))
     }
 
+    /// Returns whether the row-level security policies of `table` restrict `user`.
+    pub fn applies_policies(&self, user: UserId, table: &TableDef) -> bool {
+        table.security.is_enabled
+            && !self.is_superuser(user)
+            && !self.users.has(user, RoleAttribute::BypassRls)
+            && (table.security.is_forced || !self.rights(user).includes(table.owner))
+    }
+
     /// Removes the values that `user` may not read from the detail of a constraint violation.
     /// `required` are the requirements of the failed statement. As in PostgreSQL, a failing row
     /// also shows the columns that the statement assigned.
@@ -133,6 +141,10 @@ impl Catalog {
         let Some(quoted) = error.fields.quoted.take() else { return error };
         let rights = self.rights(user);
         let table = self.tables.get(quoted.table).map(|table| &**table);
+        if table.is_some_and(|table| self.applies_policies(user, table)) {
+            error.fields.detail = quoted.redacted_detail;
+            return error;
+        }
         let reads_all = table.map_or(rights.includes(quoted.owner), |table| {
             rights.allows(Access::Relation(table, Privileges::SELECT))
         });

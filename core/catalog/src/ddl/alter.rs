@@ -27,8 +27,9 @@ impl Resolver<'_> {
         &mut self,
         request: &AlterTableRequest,
     ) -> SqlResult<Option<SchemaOp>> {
-        let AlterTableRequest { schema, name, if_exists, expected_version, alterations, views } =
-            request;
+        let AlterTableRequest {
+            schema, name, if_exists, expected_version, alterations, views, ..
+        } = request;
         if *if_exists && self.catalog.tables.by_name(schema, name).is_none() {
             let reason = format!("relation \"{name}\" does not exist");
             self.skip(SqlState::SuccessfulCompletion, reason);
@@ -41,9 +42,11 @@ impl Resolver<'_> {
         }
         if alterations.iter().any(may_affect_views) {
             self.check_views(&table, views)?;
+            self.check_policies(&table, &request.policies)?;
         }
         let mut builder = TableBuilder::new(table);
         builder.views.clone_from(views);
+        builder.policies.clone_from(&request.policies);
         let mut changed = false;
         for alteration in alterations {
             check_relation_kind(&builder.table, alteration)?;
@@ -124,6 +127,11 @@ impl Resolver<'_> {
             }
             TableAlteration::SetTriggerFiring { name, firing } => {
                 super::triggers::set_firing(table, name.as_deref(), *firing)?
+            }
+            TableAlteration::EnableRowSecurity(to) => table.security.is_enabled = *to,
+            TableAlteration::ForceRowSecurity(to) => table.security.is_forced = *to,
+            TableAlteration::SetViewOptions { options, is_reset } => {
+                super::views::set_options(table, *options, *is_reset);
             }
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
@@ -241,6 +249,8 @@ impl Resolver<'_> {
         let name = &builder.table.columns[usize::from(position)].name.clone();
         self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
         let dropped = self.drop_dependent_views(builder, name, cascade)?;
+        self.drop_policies_of_column(builder, name, cascade)?;
+        self.drop_policies_of_views(builder, &dropped);
         builder.related_ops.extend(dropped);
         let generated = dependent_generated_columns(&builder.table, position);
         self.drop_generated(builder, name, &generated, cascade)?;
@@ -387,6 +397,7 @@ impl Resolver<'_> {
     fn set_type(&mut self, builder: &mut TableBuilder, new: &ColumnTypeChange) -> SqlResult<()> {
         let ColumnTypeChange { column, ty, typmod, default, value, conditions, expressions } = new;
         super::triggers::check_type_change(&builder.table, column)?;
+        self.check_policies_allow_type_change(builder, column)?;
         if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
         {
             let message = "cannot alter type of a column used by a view or rule";
@@ -546,7 +557,9 @@ fn check_relation_kind(table: &TableDef, alteration: &TableAlteration) -> SqlRes
     ) || (table.query().is_some()
         && matches!(
             alteration,
-            TableAlteration::RenameColumn { .. } | TableAlteration::SetPopulated(_)
+            TableAlteration::RenameColumn { .. }
+                | TableAlteration::SetPopulated(_)
+                | TableAlteration::SetViewOptions { .. }
         ));
     if applies_to_kind || table.kind == RelationKind::Table {
         return Ok(());

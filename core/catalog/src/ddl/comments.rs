@@ -26,6 +26,7 @@ pub const PG_CONSTRAINT: u32 = 2_606;
 pub const PG_NAMESPACE: u32 = 2_615;
 pub const PG_TYPE: u32 = 1_247;
 pub const PG_TRIGGER: u32 = 2_620;
+pub const PG_POLICY: u32 = 3_256;
 pub const PG_PROC: u32 = 1_255;
 pub const PG_EXTENSION: u32 = 3_079;
 /// The OID of `pg_authid`. It and `pg_database` are shared catalogs, so comments on their objects
@@ -126,6 +127,7 @@ fn comment_keys(table: &TableDef) -> impl Iterator<Item = (u32, u32)> {
     std::iter::once((PG_CLASS, table.id.0))
         .chain(keys)
         .chain(table.constraints.triggers.iter().map(|trigger| (PG_TRIGGER, trigger.oid)))
+        .chain(table.security.policies.iter().map(|policy| (PG_POLICY, policy.oid)))
         .chain(constraints.map(|id| (PG_CONSTRAINT, id.0)))
 }
 

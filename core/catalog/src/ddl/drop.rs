@@ -14,6 +14,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::object_kind::ObjectKind;
+use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{
     CheckDef, ColumnDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef,
 };
@@ -153,6 +154,7 @@ impl<'a> Resolver<'a> {
             let without = self.without_foreign_keys(table, without, &gone, &mut dependents);
             let without =
                 self.without_calls(table, without, &functions, &mut dependents, &mut columns);
+            let without = self.without_policies(table, without, &gone, &mut dependents);
             changed.extend(without.map(|without| SchemaOp::AlterTable(Arc::new(without))));
         }
         dependents
@@ -339,18 +341,41 @@ impl<'a> Resolver<'a> {
                 if dropped.contains(&view.id) {
                     continue;
                 }
-                let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
-                let depends_on =
-                    match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
-                        (Some(table), _) => describe_relation(table),
-                        (None, Some(def)) => format!("type {}", def.name()),
-                        (None, None) => format!("function {}", function().unwrap_or_default()),
-                    };
+                let depends_on = self.describe_source(id);
                 dependents.push(Dependent { object: describe_relation(view), depends_on });
                 dropped.insert(view.id);
                 pending.push(view.id);
             }
         }
+    }
+
+    /// Describes the relation, type or function `id` that a view or policy depends on.
+    fn describe_source(&self, id: TableId) -> String {
+        let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
+        match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
+            (Some(table), _) => describe_relation(table),
+            (None, Some(def)) => format!("type {}", def.name()),
+            (None, None) => format!("function {}", function().unwrap_or_default()),
+        }
+    }
+
+    /// Returns the definition of `table` without the policies that name a `dropped` object, and
+    /// lists them in `dependents`. `changed` is as for [`Resolver::without_foreign_keys`].
+    fn without_policies(
+        &self,
+        table: &TableDef,
+        mut changed: Option<TableDef>,
+        dropped: &BTreeSet<TableId>,
+        dependents: &mut Vec<Dependent>,
+    ) -> Option<TableDef> {
+        for policy in &table.security.policies {
+            let Some(source) = policy.sources().find(|id| dropped.contains(id)) else { continue };
+            let object = describe_policy(table, policy);
+            dependents.push(Dependent { object, depends_on: self.describe_source(source) });
+            let changed = changed.get_or_insert_with(|| table.clone());
+            changed.security.policies.retain(|other| other.oid != policy.oid);
+        }
+        changed
     }
 
     /// Returns the changes that drop the views that read a dropped column, and the views that
@@ -491,6 +516,7 @@ impl<'a> Resolver<'a> {
             is_dropped(def.owner, &def.schema, format!("function {name}"))
         }));
         let mut ops = self.drop_with_dependents(gone, SEVERAL_OBJECTS, cascade, named)?;
+        self.remove_roles_from_policies(roles, &mut ops);
         ops.extend(schemas.iter().map(|schema| SchemaOp::DropNamespace(schema.id)));
         Ok(SchemaOp::batch(ops))
     }
@@ -720,4 +746,8 @@ fn text_calls(text: &str, def: &FunctionDef) -> bool {
 /// Describes a trigger for an error message, as in `trigger audit on table account`.
 pub(super) fn describe_trigger(table: &TableDef, trigger: &TriggerDef) -> String {
     format!("trigger {} on {}", trigger.name, describe_relation(table))
+}
+
+pub(crate) fn describe_policy(table: &TableDef, policy: &PolicyDef) -> String {
+    format!("policy {} on {}", policy.name, describe_relation(table))
 }

@@ -16,6 +16,8 @@ mod functions;
 mod global_indexes;
 pub mod namespaces;
 mod ownership;
+mod policies;
+mod policy_request;
 mod relation_names;
 mod request;
 mod resolve;
@@ -47,10 +49,11 @@ pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr, remap_columns,
 };
 pub use drop::needed_by_constraint;
-pub(crate) use drop::{describe_relation, format_dependents, qualified_name};
+pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
 pub use namespaces::{Namespace, Namespaces};
+pub use policy_request::{DependentPolicy, PolicyChange, PolicyClauses};
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
     ColumnTypeChange, ConstraintRequest, CreateDomainRequest, CreateIndexRequest,

@@ -10,6 +10,7 @@ use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Deferral, Engine, Identity, IndexMethod, ReferentialAction, ViewDef,
+    ViewOptions,
 };
 use basalt_types::sequence::SequenceOptions;
 use basalt_types::trigger::{TriggerDef, TriggerFiring};
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use crate::plugins::PluginChange;
 
 use super::CommentRequest;
+use super::policy_request::{DependentPolicy, PolicyChange};
 
 /// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +37,12 @@ pub enum DdlRequest {
     Trigger {
         table: ObjectName,
         change: TriggerChange,
+    },
+    /// A change of the policy `name` of `table`.
+    Policy {
+        table: ObjectName,
+        name: String,
+        change: PolicyChange,
     },
     /// `ALTER FUNCTION … RENAME TO` or `SET SCHEMA`.
     MoveFunction {
@@ -360,6 +368,8 @@ pub struct AlterTableRequest {
     /// All views that read the table, if the statement renames, drops or retypes an object that
     /// they may reference.
     pub views: Vec<DependentView>,
+    /// Likewise, the policies of the table and those that read it.
+    pub policies: Vec<DependentPolicy>,
 }
 
 /// The effect of an `ALTER TABLE` on one view that reads the table.
@@ -440,6 +450,15 @@ pub enum TableAlteration {
     SetSchema(String),
     SetDistribution(DistributionRequest),
     SetEngine(Engine),
+    /// `ENABLE` (true) or `DISABLE ROW LEVEL SECURITY`.
+    EnableRowSecurity(bool),
+    /// `FORCE` (true) or `NO FORCE ROW LEVEL SECURITY`.
+    ForceRowSecurity(bool),
+    /// Sets, or resets, those `options` of a view that are not `None`.
+    SetViewOptions {
+        options: ViewOptions,
+        is_reset: bool,
+    },
 }
 
 impl AlterTableRequest {
@@ -452,6 +471,7 @@ impl AlterTableRequest {
             expected_version: None,
             alterations: vec![alteration],
             views: Vec::new(),
+            policies: Vec::new(),
         }
     }
 }
@@ -651,6 +671,12 @@ impl Wire for DdlRequest {
                 table.write(w);
                 change.write(w);
             }
+            DdlRequest::Policy { table, name, change } => {
+                w.u8(130);
+                table.write(w);
+                name.write(w);
+                change.write(w);
+            }
             DdlRequest::MoveFunction { oid, to } => {
                 w.u8(71);
                 oid.write(w);
@@ -719,6 +745,11 @@ impl Wire for DdlRequest {
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
             70 => DdlRequest::Trigger { table: Wire::read(r)?, change: Wire::read(r)? },
+            130 => DdlRequest::Policy {
+                table: Wire::read(r)?,
+                name: Wire::read(r)?,
+                change: Wire::read(r)?,
+            },
             71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
@@ -820,6 +851,9 @@ wire_enum!(TableAlteration {
     20 = SetDistribution(distribution),
     40 = SetEngine(engine),
     70 = SetTriggerFiring { name, firing },
+    130 = EnableRowSecurity(is_enabled),
+    131 = ForceRowSecurity(is_forced),
+    132 = SetViewOptions { options, is_reset },
 });
 
 /// A statement about one trigger.
@@ -913,7 +947,15 @@ wire_struct!(CreateViewRequest { schema, name, or_replace, owner, columns, view 
 wire_struct!(AlterSequenceRequest { schema, name, options, owned_by });
 wire_struct!(ObjectName { schema, name });
 wire_struct!(DropRequest { kind, names, if_exists, cascade });
-wire_struct!(AlterTableRequest { schema, name, if_exists, expected_version, alterations, views });
+wire_struct!(AlterTableRequest {
+    schema,
+    name,
+    if_exists,
+    expected_version,
+    alterations,
+    views,
+    policies
+});
 wire_struct!(DependentView { id, version, query, required_columns });
 wire_struct!(CreateIndexRequest {
     schema,

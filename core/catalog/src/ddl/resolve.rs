@@ -104,6 +104,7 @@ impl Resolver<'_> {
             }
             DdlRequest::DropFunctions { oids, cascade } => self.drop_functions(oids, *cascade),
             DdlRequest::Trigger { table, change } => self.change_trigger(table, change),
+            DdlRequest::Policy { table, name, change } => self.change_policy(table, name, change),
             DdlRequest::MoveFunction { oid, to } => self.move_function(*oid, to),
             DdlRequest::AlterFunctionsOwner { oids, owner } => {
                 self.alter_functions_owner(oids, *owner)
@@ -170,6 +171,7 @@ impl Resolver<'_> {
             unlogged: request.unlogged,
             indexes: Vec::new(),
             constraints: Constraints::default(),
+            security: Default::default(),
             version: self.version,
         };
         for unique in &request.uniques {

@@ -119,6 +119,7 @@ impl Resolver<'_> {
             unlogged: false,
             indexes: Vec::new(),
             constraints: Constraints::default(),
+            security: Default::default(),
             version: self.version,
         })
     }

@@ -38,7 +38,7 @@ use bytes::Bytes;
 use super::constraints::{check_condition, generation_expr, remap_columns};
 use super::foreign_keys::check_types;
 use super::resolve::check_column_count;
-use super::{BackfillSpec, DependentView, Resolver, SchemaOp};
+use super::{BackfillSpec, DependentPolicy, DependentView, Resolver, SchemaOp};
 
 /// The source of a column's values in existing rows.
 #[derive(Clone, Debug)]
@@ -99,6 +99,8 @@ pub(super) struct TableBuilder {
     pub related_ops: Vec<SchemaOp>,
     /// The views that read the table, if the statement can affect them.
     pub views: Vec<DependentView>,
+    /// The policies that can refer to the table, if the statement can affect them.
+    pub policies: Vec<DependentPolicy>,
 }
 
 impl TableBuilder {
@@ -114,6 +116,7 @@ impl TableBuilder {
             has_new_generated_columns: false,
             related_ops: Vec::new(),
             views: Vec::new(),
+            policies: Vec::new(),
         }
     }
 

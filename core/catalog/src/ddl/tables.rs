@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{IndexId, TableId, Wire};
+use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 /// The object that a relation name refers to. Tables and indexes share one namespace per schema.
@@ -87,6 +88,18 @@ impl Tables {
             view.query().is_some_and(|view| view.sources.contains(&relation))
         };
         self.iter().filter(references_relation)
+    }
+
+    /// Returns the policies that can refer to the columns of `relation`, each with its table: the
+    /// relation's own, and those that read it in a subquery.
+    pub fn dependent_policies(
+        &self,
+        relation: TableId,
+    ) -> impl Iterator<Item = (&TableRef, &PolicyDef)> {
+        let all = self.iter().flat_map(|of| of.security.policies.iter().map(move |p| (of, p)));
+        all.filter(move |(of, policy)| {
+            of.id == relation || policy.sources().any(|id| id == relation)
+        })
     }
 
     /// Returns whether DML can modify a relation: it is a table, or a chain of updatable views that

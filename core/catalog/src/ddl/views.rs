@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::schema::ViewOptions;
 use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef, ViewDef,
 };
@@ -67,6 +68,7 @@ impl Resolver<'_> {
             unlogged: false,
             indexes: Vec::new(),
             constraints: Constraints::default(),
+            security: Default::default(),
             version: self.version,
         };
         let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();
@@ -110,7 +112,7 @@ impl Resolver<'_> {
         Err(SqlError::table_changed().with_table(&table.schema, &table.name))
     }
 
-    /// Updates the queries of dependent views after a table or column is renamed. Fails with 0A000
+    /// Updates the dependent views and policies after a table or column is renamed. Fails with 0A000
     /// if a query cannot be rewritten for the new name.
     pub(super) fn rename_in_views(&self, builder: &mut TableBuilder) -> SqlResult<()> {
         for DependentView { id, query, .. } in builder.views.clone() {
@@ -127,16 +129,30 @@ impl Resolver<'_> {
             }
             builder.alter_related_table(Some(view));
         }
-        Ok(())
+        self.rename_in_policies(builder)
     }
 
-    /// Fails with 0A000 if a view references `table`. `operation` describes the attempted rename
+    /// Fails with 0A000 if a view or policy names `table`. `operation` describes the attempted rename
     /// for the error message.
     pub(super) fn check_no_dependent_view(&self, table: TableId, operation: &str) -> SqlResult<()> {
+        let mut policies = self.catalog.tables.dependent_policies(table);
+        if let Some((_, policy)) = policies.find(|(_, of)| of.sources().any(|id| id == table)) {
+            let operation = format!("{operation} that policy \"{}\" reads", policy.name);
+            return Err(SqlError::unsupported(operation)
+                .with_hint("Drop the policy and recreate it afterward."));
+        }
         let Some(view) = self.dependent_views(table).next() else { return Ok(()) };
         Err(SqlError::unsupported(format_args!("{operation} that view \"{}\" reads", view.name))
             .with_hint("Drop the view and recreate it afterward."))
     }
+}
+
+/// Sets, or resets, those `options` of `view` that are not `None`.
+pub(super) fn set_options(view: &mut TableDef, options: ViewOptions, is_reset: bool) {
+    let Some(ViewDef { options: old, .. }) = view.kind.query_mut() else { return };
+    let change = |old, new: Option<bool>| new.map_or(old, |new| (!is_reset).then_some(new));
+    old.security_barrier = change(old.security_barrier, options.security_barrier);
+    old.security_invoker = change(old.security_invoker, options.security_invoker);
 }
 
 /// Checks that `CREATE OR REPLACE VIEW` may replace the existing relation `planned` with a view

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_plan::hosted::{ChangedTable, ConflictAction, RowChange};
+use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use basalt_plan::{
     ConflictUpdate, Insert, Merge, MergeAction, OnConflict, Physical, Plan, RowCheckStep, RowLock,
     RowQuery,
@@ -24,7 +25,7 @@ use crate::merge_statement::MergeStep;
 use crate::operator::{Row, eval_exprs};
 use crate::row_query::RowQueryExec;
 use crate::write_set::WriteSet;
-use crate::{CommandTag, RowSink, next_batch, open};
+use crate::{CommandTag, RowSink, constraint_errors, next_batch, open};
 
 /// The changes of one table by one part of a statement.
 pub(super) struct Writer<'r, 'a> {
@@ -32,6 +33,7 @@ pub(super) struct Writer<'r, 'a> {
     events: &'r mut StatementEvents,
     table: &'r Arc<ChangedTable>,
     checks: &'r [RowCheckStep],
+    policies: &'r [PolicyCheck],
     /// An empty write set, which locates and checks rows.
     rules: WriteSet<'r>,
     /// The groups that have begun, in the order in which their `BEFORE` statement triggers fired.
@@ -57,6 +59,7 @@ impl<'a> Runner<'a> {
             events,
             table: changed,
             checks,
+            policies: &[],
             rules,
             groups: Vec::new(),
             count: 0,
@@ -74,6 +77,7 @@ impl<'a> Runner<'a> {
         match plan {
             Plan::Insert(plan) => {
                 let mut writer = self.writer(events, &plan.table, &plan.layout, &plan.checks)?;
+                writer.policies = &plan.policies;
                 writer.begin(TriggerEvent::Insert, &[])?;
                 if let OnConflict::Update(update) = &plan.on_conflict {
                     writer.begin(TriggerEvent::Update, &update.assignments)?;
@@ -88,6 +92,7 @@ impl<'a> Runner<'a> {
             }
             Plan::Update(plan) => {
                 let mut writer = self.writer(events, &plan.table, &plan.layout, &plan.checks)?;
+                writer.policies = &plan.policies;
                 writer.begin(TriggerEvent::Update, &plan.assignments)?;
                 self.for_each_row(&plan.source, |row| {
                     let (old, rest) = row.split_at(plan.table.columns.len());
@@ -126,6 +131,7 @@ impl<'a> Runner<'a> {
 
     fn merge(&self, plan: &Merge, events: &mut StatementEvents) -> SqlResult<u64> {
         let mut writer = self.writer(events, &plan.table, &plan.layout, &plan.checks)?;
+        writer.policies = &plan.policies;
         for event in [TriggerEvent::Insert, TriggerEvent::Update, TriggerEvent::Delete] {
             for clause in &plan.clauses {
                 match (&clause.action, event) {
@@ -152,8 +158,14 @@ impl<'a> Runner<'a> {
                     "MERGE",
                     "Ensure that not more than one source row matches any one target row.",
                 )),
-                MergeAction::Update(assignments) => writer.update(old, assignments, &row).map(drop),
-                MergeAction::Delete => writer.change(Some(old), None).map(drop),
+                MergeAction::Update(assignments) => {
+                    writer.check_policies(CheckedRow::ToUpdate, old)?;
+                    writer.update(old, assignments, &row).map(drop)
+                }
+                MergeAction::Delete => {
+                    writer.check_policies(CheckedRow::ToDelete, old)?;
+                    writer.change(Some(old), None).map(drop)
+                }
             }
         })?;
         Ok(writer.end())
@@ -244,6 +256,23 @@ impl Writer<'_, '_> {
         Ok(self.events.changed.insert((self.table.table.id, location)))
     }
 
+    /// Checks `row` against the policies for its `version`.
+    fn check_policies(&self, version: CheckedRow, row: &[Datum]) -> SqlResult<()> {
+        for check in self.policies.iter().filter(|check| check.row == version) {
+            let row = &row.to_vec();
+            let holds = match &check.test {
+                PolicyTest::Condition(condition) => {
+                    self.runner.in_slice(|context| condition.eval_condition(row, &context.eval))?
+                }
+                PolicyTest::Query(query) => self.runner.row_query(query, row)?.is_some(),
+            };
+            if !holds {
+                return Err(constraint_errors::policy(&check.violation));
+            }
+        }
+        Ok(())
+    }
+
     /// Fires the triggers that precede a change, and checks the resulting row. Returns the change
     /// and its group, or `None` if a trigger has suppressed it.
     fn prepare(
@@ -266,8 +295,11 @@ impl Writer<'_, '_> {
                 if old.is_none() && self.count == 0 {
                     *row = self.rules.place_nearby(std::mem::take(row), context)?;
                 }
-                self.rules.complete_row(row, context)
+                self.rules.generate_columns(row, context)
             })?;
+            let version = if old.is_some() { CheckedRow::Updated } else { CheckedRow::Inserted };
+            self.check_policies(version, row)?;
+            self.runner.in_slice(|context| self.rules.check_row(row, context))?;
         }
         old.iter()
             .copied()
@@ -357,6 +389,8 @@ impl Writer<'_, '_> {
                 "Ensure that no rows proposed for insertion within the same command have duplicate constrained values.",
             ));
         }
+        // The action's condition and subqueries must not see a hidden row.
+        self.check_policies(CheckedRow::ToUpdate, existing)?;
         let mut both = [existing, excluded].concat();
         if let Some(query) = &update.query {
             let Some(values) = self.runner.row_query(query, &both)? else { return Ok(None) };

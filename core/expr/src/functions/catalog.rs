@@ -65,6 +65,8 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(2505, "pg_get_viewdef", &[TEXT, BOOL], TEXT),
     Function::catalog(1641, "pg_get_viewdef", &[OID], TEXT),
     Function::catalog(2506, "pg_get_viewdef", &[OID, BOOL], TEXT),
+    Function::catalog(3298, "row_security_active", &[OID], BOOL),
+    Function::catalog(3299, "row_security_active", &[TEXT], BOOL),
     Function::catalog(3352, "pg_get_partkeydef", &[OID], TEXT),
     Function::catalog(1662, "pg_get_triggerdef", &[OID], TEXT),
     Function::catalog(2730, "pg_get_triggerdef", &[OID, BOOL], TEXT),

@@ -45,6 +45,11 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
         cursor.expect_keyword("ON")?;
         return Ok(CommentOn::Trigger { trigger, table: cursor.qualified_name()? });
     }
+    if cursor.consume_keyword("POLICY") {
+        let policy = cursor.name()?;
+        cursor.expect_keyword("ON")?;
+        return Ok(CommentOn::Policy { policy, table: cursor.qualified_name()? });
+    }
     if cursor.consume_keyword("CONSTRAINT") {
         let constraint = cursor.name()?;
         cursor.expect_keyword("ON")?;

@@ -1,7 +1,8 @@
 //! Parsing of view and materialized view DDL. sqlparser parses the query, whose byte range is
 //! recorded because a view is stored as text.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::schema::ViewOptions;
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
@@ -41,9 +42,8 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let Some((_, or_replace, is_temporary)) = form else { return Ok(None) };
     let (or_replace, is_temporary) = (*or_replace, *is_temporary);
     let (name, columns) = name_with_columns(cursor)?;
-    if cursor.peek_keywords(&["WITH"]) {
-        return Err(SqlError::unsupported("CREATE VIEW … WITH (options)"));
-    }
+    let options = cursor.consume_keyword("WITH").then(|| options(cursor)).transpose()?;
+    let options = options.unwrap_or_default();
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
     let query = cursor.with_sqlparser(Parser::parse_query)?;
@@ -51,7 +51,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.peek_keywords(&["WITH"]) {
         return Err(SqlError::unsupported("WITH CHECK OPTION"));
     }
-    let stmt = CreateViewStmt { name, or_replace, is_temporary, columns, query, text };
+    let stmt = CreateViewStmt { name, or_replace, is_temporary, columns, options, query, text };
     Ok(Some(Definition::CreateView(stmt)))
 }
 
@@ -74,11 +74,52 @@ fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         ViewChange::OwnerTo(role(cursor)?)
     } else if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         ViewChange::SetSchema(cursor.name()?)
+    } else if !is_materialized && cursor.consume_keyword("SET") {
+        ViewChange::SetOptions { options: options(cursor)?, is_reset: false }
+    } else if !is_materialized && cursor.consume_keyword("RESET") {
+        ViewChange::SetOptions { options: options(cursor)?, is_reset: true }
     } else {
         let command = if is_materialized { "ALTER MATERIALIZED VIEW" } else { "ALTER VIEW" };
         return Err(cursor.unsupported_clause(command));
     };
     Ok(Some(Definition::AlterView { name, if_exists, is_materialized, change }))
+}
+
+/// Parses `(option [= value], …)`.
+fn options(cursor: &mut Cursor<'_>) -> SqlResult<ViewOptions> {
+    let invalid = |message: String| SqlError::new(SqlState::InvalidParameterValue, message);
+    let mut options = ViewOptions::default();
+    cursor.expect_token(&Token::LParen)?;
+    for (name, value) in cursor.list(option)? {
+        let option = match name.as_str() {
+            "security_barrier" => &mut options.security_barrier,
+            "security_invoker" => &mut options.security_invoker,
+            "check_option" => return Err(SqlError::unsupported("WITH CHECK OPTION")),
+            _ => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
+        };
+        let is_on = match value.to_ascii_lowercase().as_str() {
+            "true" | "t" | "on" | "yes" | "y" | "1" => true,
+            "false" | "f" | "off" | "no" | "n" | "0" => false,
+            _ => {
+                let message = format!("invalid value for boolean option \"{name}\": {value}");
+                return Err(invalid(message));
+            }
+        };
+        if option.replace(is_on).is_some() {
+            return Err(invalid(format!("parameter \"{name}\" specified more than once")));
+        }
+    }
+    cursor.expect_token(&Token::RParen).map(|()| options)
+}
+
+/// Parses one option, and returns its name and value. The value defaults to `true`.
+fn option(cursor: &mut Cursor<'_>) -> SqlResult<(String, String)> {
+    let name = cursor.name()?;
+    if !cursor.consume_token(&Token::Eq) {
+        return Ok((name, "true".into()));
+    }
+    let value = cursor.optional_string().or_else(|| cursor.optional_number());
+    Ok((name, value.map_or_else(|| cursor.name(), Ok)?))
 }
 
 /// Parses `name [(column, …)]`.

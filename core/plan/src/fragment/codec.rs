@@ -24,7 +24,9 @@ use crate::physical::{
     TopN,
 };
 use crate::window::{Frame, FrameBound, FrameOffset, FrameUnit, WindowCall, WindowKind, Windows};
-use crate::{Arbiter, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update};
+use crate::{
+    Arbiter, CheckKind, ConflictUpdate, Delete, Insert, OnConflict, Plan, RowCheckStep, Update,
+};
 
 /// The maximum depth of a fragment's plan. Decoding recurses once per level.
 pub const PLAN_DEPTH_MAX: usize = 512;
@@ -378,13 +380,14 @@ code_struct!(FrameOffset { distance, follows, limit });
 code_enum!(Exclusion { 1 = Nothing, 2 = CurrentRow, 3 = Group, 4 = Ties, });
 
 // A statement with row queries sees its own writes, and so is never a fragment.
-code_struct!(Insert { table, source, on_conflict, checks, returning; layout = table_layout(&table), returning_query = None });
-code_struct!(Update { table, source, assignments, checks, returning; layout = table_layout(&table), returning_query = None });
+code_struct!(Insert { table, source, on_conflict, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
+code_struct!(Update { table, source, assignments, checks, returning; policies = Vec::new(), layout = table_layout(&table), returning_query = None });
 code_struct!(Delete { table, source, returning; layout = table_layout(&table), returning_query = None });
 code_enum!(OnConflict { 1 = Error, 2 = Nothing(arbiter), 3 = Update(update), });
 code_struct!(ConflictUpdate { arbiter, assignments, condition; query = None });
 code_enum!(Arbiter { 1 = PrimaryKey, 2 = Index(at), });
-code_struct!(RowCheckStep { generates, name, domain, condition });
+code_enum!(CheckKind { 1 = Constraint, 2 = Policy, });
+code_struct!(RowCheckStep { kind, generates, name, domain, condition });
 
 code_struct!(ForeignKeyPlan { tables, keys } if has_tables);
 code_struct!(FkTable { table, checks; layout = table_layout(&table) });

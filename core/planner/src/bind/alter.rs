@@ -165,6 +165,14 @@ impl Binder<'_> {
             AlterTableOperation::EnableAlwaysTrigger { name } => {
                 set_firing(name, TriggerFiring::Always)
             }
+            AlterTableOperation::EnableRowLevelSecurity => TableAlteration::EnableRowSecurity(true),
+            AlterTableOperation::DisableRowLevelSecurity => {
+                TableAlteration::EnableRowSecurity(false)
+            }
+            AlterTableOperation::ForceRowLevelSecurity => TableAlteration::ForceRowSecurity(true),
+            AlterTableOperation::NoForceRowLevelSecurity => {
+                TableAlteration::ForceRowSecurity(false)
+            }
             AlterTableOperation::OwnerTo { new_owner } => {
                 TableAlteration::OwnerTo(self.owner(new_owner)?)
             }

@@ -26,6 +26,12 @@ impl Binder<'_> {
                 };
                 return Ok(Ddl::new("COMMENT", DdlRequest::Trigger { table, change }));
             }
+            CommentOn::Policy { policy, table } => {
+                let table = self.comment_target(ObjectKind::Table, table)?;
+                let change = basalt_catalog::ddl::PolicyChange::Comment(stmt.text.clone());
+                let request = DdlRequest::Policy { table, name: policy.clone(), change };
+                return Ok(Ddl::new("COMMENT", request));
+            }
             CommentOn::Object(kind, name) => {
                 CommentTarget::Object { kind: *kind, name: self.comment_target(*kind, name)? }
             }

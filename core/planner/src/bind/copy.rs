@@ -50,6 +50,8 @@ impl Binder<'_> {
         let (table, schema, name, available, key) = match self.copied_relation(name)? {
             Relation::Table(table) => {
                 check_copyable(&table, "from")?;
+                // With `row_security` off, the statement must fail before it sends anything.
+                self.secured(&table, None);
                 let available = copyable_columns(&table, listed)?;
                 let key = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)].name);
                 let key = key.map(|column| format!("t.{}", quote_identifier(column))).collect();
@@ -98,6 +100,11 @@ impl Binder<'_> {
         };
         if !has_instead_trigger(&table, "insert into") {
             check_copyable(&table, "to")?;
+        }
+        if self.secured(&table, None).is_some() {
+            let message = "COPY FROM not supported with row-level security";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+                .with_hint("Use INSERT statements instead."));
         }
         self.access.write(table.id);
         let available = copyable_columns(&table, listed)?;

@@ -3,6 +3,7 @@
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind};
+use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 use sqlparser::ast::{Delete, FromTable};
 
@@ -41,6 +42,9 @@ impl Binder<'_> {
             Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        if let Some(secured) = self.secured_target(&target) {
+            self.restrict_target(&mut source, &secured, Some(PolicyCommand::Delete))?;
+        }
         self.require_view_definition(&target)?;
         self.changes.push((table.clone(), DmlKind::Delete));
         Ok(BoundDelete { table, source, returning })

@@ -365,7 +365,9 @@ impl Binder<'_> {
                 self.access.unpopulated_view.get_or_insert_with(|| table.name.clone());
             }
             if let Some(view) = table.view() {
-                let bound = self.view_query(table, view)?;
+                let item = scope_table(&relation, alias).name;
+                let bound =
+                    self.inside_from_item(&item, |binder| binder.view_query(table, view))?;
                 let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;
                 let relation_id = scope_table(&relation, alias).relation;
                 scope.tables.iter_mut().for_each(|table| table.relation = relation_id);
@@ -373,7 +375,10 @@ impl Binder<'_> {
                 return Ok((plan, scope));
             }
         }
-        let (plan, mut scope) = self.scan(relation, alias)?;
+        let (mut plan, mut scope) = self.scan(relation.clone(), alias)?;
+        if let Relation::Table(table) = &relation {
+            plan = self.visible_rows(plan, table, &scope.tables[0].name)?;
+        }
         self.protect_columns(&mut scope, id);
         Ok((plan, scope))
     }
@@ -423,7 +428,8 @@ impl Binder<'_> {
         query: &Query,
         alias: Option<&TableAlias>,
     ) -> SqlResult<(Logical, Scope)> {
-        let bound = self.with_depth_check(|binder| binder.query(query))?;
+        let item = alias.map_or(String::new(), |alias| fold(&alias.name));
+        let bound = self.inside_from_item(&item, |b| b.with_depth_check(|b| b.query(query)))?;
         let Some(alias) = alias else {
             return Err(SqlError::new(
                 SqlState::SyntaxError,

@@ -6,6 +6,7 @@ use basalt_parser::conflict_target::{self, ConflictInference};
 use basalt_parser::insert_overriding::{self, Overriding};
 use basalt_parser::{fold, object_name};
 use basalt_plan::catalog::Relation;
+use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
@@ -33,7 +34,7 @@ impl Binder<'_> {
         let TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("INSERT into anything but a table"));
         };
-        let target = self.dml_target(name, "insert into")?;
+        let mut target = self.dml_target(name, "insert into")?;
         let (table, visible) = (target.table.clone(), target.visible.clone());
         let alias = match &insert.table_alias {
             Some(alias) => fold(&alias.alias),
@@ -43,6 +44,8 @@ impl Binder<'_> {
         let targets = InsertTargets { overriding: insert_overriding::get(insert), ..targets };
         self.require_change(&target, Privileges::INSERT);
         let source = self.insert_source(&target, &targets, insert)?;
+        // A query in the source reads the table under its own policies.
+        target.first_requirement = self.access.required.len();
         let on_conflict = self.on_conflict(&target, &alias, insert)?;
         let mut scope = target.protect(target_scope(&visible, &alias)?);
         target.apply_view_order(&mut scope);
@@ -50,11 +53,19 @@ impl Binder<'_> {
             Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        let rows: &[CheckedRow] = match on_conflict {
+            BoundConflict::Update { .. } => {
+                &[CheckedRow::Inserted, CheckedRow::ToUpdate, CheckedRow::Updated]
+            }
+            _ => &[CheckedRow::Inserted],
+        };
+        let secured = self.secured_target(&target);
+        let policies = secured.map_or(Ok(Vec::new()), |of| self.policy_checks(&of, rows))?;
         self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let changes = dml_kinds(&table, &on_conflict);
         self.changes.extend(changes.map(|change| (table.clone(), change)));
-        Ok(BoundInsert { table, source, on_conflict, checks, returning })
+        Ok(BoundInsert { table, source, on_conflict, checks, policies, returning })
     }
 
     /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible

@@ -17,6 +17,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::Truth;
 use basalt_plan::logical::{Join, JoinKind};
+use basalt_plan::row_security::{CheckedRow, PolicyCheck};
 use basalt_plan::{Logical, MergeAction, MergeClause, RowCheckStep};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::TableRef;
@@ -34,6 +35,7 @@ pub struct BoundMerge {
     /// The index of the target table's first column in the rows of `source`.
     pub target_offset: usize,
     pub checks: Vec<RowCheckStep>,
+    pub policies: Vec<PolicyCheck<Logical>>,
     pub clauses: Vec<MergeClause>,
 }
 
@@ -50,14 +52,14 @@ impl Binder<'_> {
         self.access.read(table.id);
         let from = TableWithJoins { relation: merge.source.clone(), joins: Vec::new() };
         let (source, source_scope) = self.table_list(&[from])?;
-        let (target, target_scope) = self.target_rows(&target, alias)?;
+        let (rows, target_scope) = self.target_rows(&target, alias)?;
         let target_offset = source.width();
         let mut scope = source_scope.clone();
         scope.append(target_scope)?;
         let mut at = ExprBinder::new(&scope, "JOIN/ON");
         let on = self.condition(&merge.on, &mut at)?.conjuncts();
         at.reject_marks()?;
-        let mut source = Logical::Join(Join::new(JoinKind::Left, source, target, on));
+        let mut source = Logical::Join(Join::new(JoinKind::Left, source, rows, on));
         let key = target_offset + usize::from(table.primary_key[0]);
         let key = Box::new(Expr::column(key, scope.columns[key].ty));
         let mut clauses: Vec<MergeClause> = Vec::with_capacity(merge.clauses.len());
@@ -83,8 +85,34 @@ impl Binder<'_> {
             }
             clauses.push(clause);
         }
+        let policies = self.secure_merge(&target, &mut source, &clauses)?;
         let checks = RowCheckStep::for_table(&table)?;
-        Ok(BoundMerge { table, source, target_offset, checks, clauses })
+        Ok(BoundMerge { table, source, target_offset, checks, policies, clauses })
+    }
+
+    /// Applies the policies of `target` to the `source` of a `MERGE`, and returns the checks for the
+    /// actions of its `clauses`.
+    fn secure_merge(
+        &mut self,
+        target: &DmlTarget,
+        source: &mut Logical,
+        clauses: &[MergeClause],
+    ) -> SqlResult<Vec<PolicyCheck<Logical>>> {
+        let Some(secured) = self.secured_target(target) else { return Ok(Vec::new()) };
+        self.restrict_target(source, &secured, None)?;
+        let mut rows = Vec::new();
+        for clause in clauses {
+            let checked: &[CheckedRow] = match clause.action {
+                MergeAction::Nothing => &[],
+                MergeAction::Delete => &[CheckedRow::ToDelete],
+                MergeAction::Update(_) => &[CheckedRow::ToUpdate, CheckedRow::Updated],
+                MergeAction::Insert(_) => &[CheckedRow::Inserted],
+            };
+            if !checked.iter().all(|row| rows.contains(row)) {
+                rows.extend(checked);
+            }
+        }
+        self.merge_policy_checks(&secured, &rows)
     }
 
     /// Binds one `WHEN` clause of a `MERGE`. The scope of `at` has the source alone for

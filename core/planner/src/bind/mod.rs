@@ -46,6 +46,7 @@ mod insert;
 mod json_record;
 mod merge;
 mod modifying_cte;
+mod policy;
 mod polymorphism;
 mod privileges;
 mod procedure;
@@ -53,6 +54,7 @@ mod query;
 mod recursive_cte;
 mod routine_definition;
 mod row_query;
+mod row_security;
 mod scope;
 mod select;
 mod sequence;
@@ -165,6 +167,8 @@ pub struct Binder<'a> {
     pub variables: basalt_parser::Variables,
     /// Whether the statement calls a user-defined function that is not inlined.
     pub calls_user_code: bool,
+    /// Whether the statement must be hosted for another reason than user code.
+    needs_host: bool,
     /// Whether SQL functions are called instead of inlined, because no subquery can be planned.
     forbids_inlining: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
@@ -336,6 +340,7 @@ impl<'a> Binder<'a> {
             access: TableAccess::default(),
             variables: Default::default(),
             calls_user_code: false,
+            needs_host: false,
             forbids_inlining: false,
             ctes: Vec::new(),
             outer: Vec::new(),
@@ -457,10 +462,10 @@ impl<'a> Binder<'a> {
     /// user lacks `USAGE`.
     fn schemas(&self) -> impl Iterator<Item = &'a str> {
         let context = self.context;
-        let path = context.search_path.iter().map(String::as_str);
+        let search_path = if self.is_in_policy_text() { &[] } else { context.search_path };
+        let path = search_path.iter().map(String::as_str);
         let path = path.filter(move |schema| privileges::may_use_schema(&context, schema));
-        let implicit = (!self.context.search_path.iter().any(|s| s == CATALOG_SCHEMA))
-            .then_some(CATALOG_SCHEMA);
+        let implicit = (!search_path.iter().any(|s| s == CATALOG_SCHEMA)).then_some(CATALOG_SCHEMA);
         implicit.into_iter().chain(path)
     }
 

@@ -4,8 +4,8 @@
 //! The binder only records requirements. The caller checks them against the catalog before the plan
 //! is used. The exception is `USAGE` on schemas, which affects name resolution.
 //!
-//! Relations in a view's query are accessed as the view's owner. Functions always run as the
-//! current user, even if a view calls them.
+//! Relations in a view's query are accessed as the view's owner, unless it is a `security_invoker`
+//! view. Functions always run as the current user, even if a view calls them.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,6 +30,7 @@ use sqlparser::tokenizer::Span;
 use super::copy::without_position;
 use super::scope::Scope;
 use super::updatable_view::DmlTarget;
+use super::updatable_view::reading_role;
 use super::{BindContext, Binder, is_temporary};
 
 /// The function that advances the sequence of an identity column without checking privileges.
@@ -43,6 +44,12 @@ pub(super) struct PrivilegeState {
     /// Whether the text being bound is a default or the query of a materialized view. Its names
     /// were checked for `USAGE` when it was stored.
     is_stored_text: bool,
+    /// Whether the text being bound is a policy's. All its unqualified names are built in, and the
+    /// user must not be able to replace them through the search path.
+    is_policy_text: bool,
+    /// The `OF` names of the locking clauses that apply to the `FROM` items being bound, with `None`
+    /// for a clause that applies to all.
+    locked_items: Vec<Option<String>>,
     /// The error for the first name in a schema that the user may not use.
     schema_denial: RefCell<Option<SqlError>>,
 }
@@ -156,9 +163,42 @@ impl Binder<'_> {
     /// Runs `bind` on a part of a query to which its locking clauses do not apply.
     pub(super) fn outside_from<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let first = self.privileges.lockable.len();
+        let locked = std::mem::take(&mut self.privileges.locked_items);
         let bound = bind(self);
         self.privileges.lockable.truncate(first);
+        self.privileges.locked_items = locked;
         bound
+    }
+
+    /// Returns whether a locking clause applies to the `FROM` item `alias`.
+    pub(super) fn is_locked(&self, alias: &str) -> bool {
+        self.privileges.locked_items.iter().any(|of| of.as_ref().is_none_or(|of| of == alias))
+    }
+
+    /// Runs `bind` on the view or subquery `alias` in `FROM`. A locking clause that applies to it
+    /// applies to all of its tables.
+    pub(super) fn inside_from_item<T>(
+        &mut self,
+        alias: &str,
+        bind: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let inner = Vec::from_iter(self.is_locked(alias).then_some(None));
+        let outer = std::mem::replace(&mut self.privileges.locked_items, inner);
+        let bound = bind(self);
+        self.privileges.locked_items = outer;
+        bound
+    }
+
+    /// Runs `bind` on the stored condition of a policy.
+    pub(super) fn in_policy_text<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
+        let saved = std::mem::replace(&mut self.privileges.is_policy_text, true);
+        let bound = self.outside_from(bind);
+        self.privileges.is_policy_text = saved;
+        bound
+    }
+
+    pub(super) fn is_in_policy_text(&self) -> bool {
+        self.privileges.is_policy_text
     }
 
     /// Runs `bind` on the body of a query, and requires `UPDATE` on the relations that its `locks`
@@ -169,7 +209,14 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let first = self.privileges.lockable.len();
-        let bound = bind(self)?;
+        let outer = self.privileges.locked_items.len();
+        for lock in locks {
+            let of = lock.of.as_ref().map(object_name).transpose()?;
+            self.privileges.locked_items.push(of.map(|of| of.name));
+        }
+        let bound = bind(self);
+        self.privileges.locked_items.truncate(outer);
+        let bound = bound?;
         for lock in locks {
             let of = lock.of.as_ref().map(object_name).transpose()?;
             let relations = &self.privileges.lockable[first..];
@@ -216,7 +263,7 @@ impl Binder<'_> {
             let Some(table) = catalog.table(id) else { continue };
             let sources = table.view().into_iter().flat_map(|view| &view.sources);
             let sources = sources.filter_map(|id| catalog.table(*id)).filter(|s| is_lockable(s));
-            worklist.extend(sources.map(|source| (source.id, Some(table.owner))));
+            worklist.extend(sources.map(|source| (source.id, reading_role(&table))));
         }
         Ok(())
     }
@@ -327,8 +374,9 @@ impl Binder<'_> {
     /// Runs `bind` on the body of a function, whose names are resolved anew for every caller.
     pub(super) fn in_function_body<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let saved = std::mem::take(&mut self.privileges.is_stored_text);
+        let is_policy_text = std::mem::take(&mut self.privileges.is_policy_text);
         let bound = self.outside_from(bind);
-        self.privileges.is_stored_text = saved;
+        (self.privileges.is_stored_text, self.privileges.is_policy_text) = (saved, is_policy_text);
         bound
     }
 

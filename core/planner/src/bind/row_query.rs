@@ -72,7 +72,7 @@ impl Binder<'_> {
     }
 
     /// Returns a query whose only row is the current row of `scope`.
-    fn row_query(&mut self, scope: &Scope) -> RowQuery<Logical> {
+    pub(super) fn row_query(&mut self, scope: &Scope) -> RowQuery<Logical> {
         self.access.sees_own_writes = true;
         let mut arguments = Vec::with_capacity(scope.columns.len());
         for (index, column) in scope.columns.iter().enumerate() {

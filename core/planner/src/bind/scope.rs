@@ -44,6 +44,8 @@ pub struct ScopeTable {
     /// The columns that `table.*` expands to, as offsets from `first`. Empty means the table's own
     /// column order.
     pub star_order: Vec<usize>,
+    /// Whether this is the row that a policy tests, which is always called by its table's name.
+    pub is_policy_row: bool,
 }
 
 /// The tables and columns visible to an expression, in input row order.

@@ -3,6 +3,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
+use basalt_plan::row_security::PolicyCheck;
 use basalt_plan::{AnalyzeOptions, Arbiter, Logical, ResultColumn, RowCheckStep, RowQuery};
 use basalt_types::schema::{ColumnIndex, TableRef};
 use sqlparser::ast::{self, SetExpr, Statement, UtilityOption};
@@ -47,6 +48,7 @@ pub struct BoundInsert {
     pub source: Logical,
     pub on_conflict: BoundConflict,
     pub checks: Vec<RowCheckStep>,
+    pub policies: Vec<PolicyCheck<Logical>>,
     pub returning: Returning,
 }
 
@@ -72,6 +74,7 @@ pub struct BoundUpdate {
     pub source: Logical,
     pub assignments: Vec<(ColumnIndex, Expr)>,
     pub checks: Vec<RowCheckStep>,
+    pub policies: Vec<PolicyCheck<Logical>>,
     pub returning: Returning,
 }
 

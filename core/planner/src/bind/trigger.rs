@@ -150,7 +150,8 @@ impl Binder<'_> {
             let mut kinds = changes.iter().filter(|(changed, _)| changed.id == table.id);
             def.firing.is_enabled() && kinds.any(|(_, kind)| def.events.contains(&event_of(kind)))
         };
-        let mut is_hosted = self.calls_user_code || keys.is_some_and(has_user_defaults);
+        let mut is_hosted =
+            self.calls_user_code || self.needs_host || keys.is_some_and(has_user_defaults);
         for (table, kind) in &changes {
             is_hosted |= table.view().is_some()
                 || table.constraints.triggers.iter().any(|def| fires(table, def));

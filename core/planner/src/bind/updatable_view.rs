@@ -12,12 +12,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
 use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
-use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef};
 use sqlparser::ast::{
     self, Distinct, Expr as AstExpr, GroupByExpr, ObjectName, Query, Select, SelectItem, SetExpr,
     TableFactor,
@@ -39,6 +39,8 @@ pub(super) struct DmlTarget {
     order: Vec<ColumnIndex>,
     /// The views between the statement and the base table, innermost first.
     views: Vec<ViewLayer>,
+    /// The number of privilege requirements that were recorded before the target was resolved.
+    pub first_requirement: usize,
 }
 
 struct ViewLayer {
@@ -53,7 +55,8 @@ struct ViewLayer {
 
 impl DmlTarget {
     pub fn from_table(table: TableRef) -> DmlTarget {
-        DmlTarget { visible: table.clone(), table, order: Vec::new(), views: Vec::new() }
+        let (order, views) = (Vec::new(), Vec::new());
+        DmlTarget { visible: table.clone(), table, order, views, first_requirement: 0 }
     }
 
     pub fn is_view(&self) -> bool {
@@ -76,11 +79,16 @@ impl DmlTarget {
         let mut role = None;
         let mut relations = Vec::with_capacity(self.views.len() + 1);
         for ViewLayer { view, order, .. } in self.views.iter().rev() {
-            let role = role.replace(view.owner);
+            let role = std::mem::replace(&mut role, reading_role(view));
             relations.push(TargetRelation { relation: view, role, order: Some(order) });
         }
         relations.push(TargetRelation { relation: &self.table, role, order: None });
         relations
+    }
+
+    /// Returns the role that accesses the base table, or `None` for the current user.
+    pub fn base_role(&self) -> Option<UserId> {
+        reading_role(&self.views.first()?.view)
     }
 
     /// Makes `*` expand to the view's columns in the view's order. The target must be the first
@@ -102,13 +110,14 @@ impl Binder<'_> {
     /// into", "update", "delete from" or "merge into", for error messages.
     pub(super) fn dml_target(&mut self, name: &ObjectName, action: &str) -> SqlResult<DmlTarget> {
         let relation = self.queried_relation(&object_name(name)?)?;
-        if let Relation::Table(view) = &relation
-            && view.view().is_some()
-        {
-            self.access.write_through(view.id);
-            return self.view_target(view, action);
-        }
-        self.writable_table(relation).map(DmlTarget::from_table)
+        let target = match &relation {
+            Relation::Table(view) if view.view().is_some() => {
+                self.access.write_through(view.id);
+                self.view_target(view, action)?
+            }
+            _ => DmlTarget::from_table(self.writable_table(relation)?),
+        };
+        Ok(DmlTarget { first_requirement: self.access.required.len(), ..target })
     }
 
     fn view_target(&mut self, view: &TableRef, action: &str) -> SqlResult<DmlTarget> {
@@ -198,9 +207,10 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         if !target.is_view() {
             let (plan, scope) = self.base_rows(&target.table, alias)?;
-            return Ok((plan, target.protect(scope)));
+            return Ok((self.pending_target(plan, target), target.protect(scope)));
         }
-        let (mut plan, _) = self.base_rows(&target.table, None)?;
+        let (plan, _) = self.base_rows(&target.table, None)?;
+        let mut plan = self.pending_target(plan, target);
         for layer in &target.views {
             let (Some(condition), Some(def)) = (&layer.condition, layer.view.view()) else {
                 continue;
@@ -219,6 +229,7 @@ impl Binder<'_> {
                 let exprs = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
                 Ok(Logical::Project { input: Box::new(filtered), exprs })
             })?;
+            plan = behind_barrier(plan, def);
         }
         let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
         target.apply_view_order(&mut scope);
@@ -241,6 +252,20 @@ impl Binder<'_> {
             (!column.hidden).then(|| visible.next()).flatten().unwrap_or(Expr::null(column.ty))
         });
         Ok((Logical::Project { exprs: exprs.collect(), input }, scope))
+    }
+}
+
+/// Returns the role as which `view` accesses its relations, or `None` for the current user.
+pub(super) fn reading_role(view: &TableDef) -> Option<UserId> {
+    let is_invoker = view.view().is_some_and(|def| def.options.security_invoker == Some(true));
+    (!is_invoker).then_some(view.owner)
+}
+
+/// Returns `rows`, which are those of `view`, behind a barrier if the view asks for one.
+pub(super) fn behind_barrier(rows: Logical, view: &ViewDef) -> Logical {
+    match view.options.security_barrier {
+        Some(true) => Logical::Barrier { input: Box::new(rows) },
+        _ => rows,
     }
 }
 

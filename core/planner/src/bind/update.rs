@@ -2,7 +2,9 @@
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_plan::logical::{Join, JoinKind};
+use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Logical, RowCheckStep};
+use basalt_types::policy::PolicyCommand;
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use sqlparser::ast::{Update, UpdateTableFromKind};
@@ -55,11 +57,16 @@ impl Binder<'_> {
             Some(items) => Some(self.returning(items, &scope)?),
             None => None,
         };
+        let mut policies = Vec::new();
+        if let Some(secured) = self.secured_target(&target) {
+            self.restrict_target(&mut source, &secured, Some(PolicyCommand::Update))?;
+            policies = self.policy_checks(&secured, &[CheckedRow::Updated])?;
+        }
         self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let assigned = assignments.iter().map(|(column, _)| *column);
         let assigned = assigned.chain(generated_columns(&table)).collect();
         self.changes.push((table.clone(), DmlKind::Update(assigned)));
-        Ok(BoundUpdate { table, source, assignments, checks, returning })
+        Ok(BoundUpdate { table, source, assignments, checks, policies, returning })
     }
 }

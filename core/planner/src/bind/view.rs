@@ -24,6 +24,7 @@ use basalt_types::{FormatSettings, stored_name};
 use sqlparser::ast::{self, Query, Statement};
 
 use super::query::{BoundQuery, as_dml};
+use super::updatable_view::{behind_barrier, reading_role};
 use super::{Binder, DEFAULT_SCHEMA, is_temporary};
 
 /// The view that an `ALTER [MATERIALIZED] VIEW` statement names.
@@ -53,7 +54,7 @@ impl Binder<'_> {
             column.name.clone_from(&def.name);
             column.origin = Some((relation.id, i16::try_from(k + 1).unwrap_or(i16::MAX)));
         }
-        Ok(bound)
+        Ok(BoundQuery { plan: behind_barrier(bound.plan, view), ..bound })
     }
 
     /// Runs `bind` in the context of a view: without the enclosing scopes and CTEs, with the
@@ -72,7 +73,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::InvalidObjectDefinition, message));
         }
         self.view_stack.push(relation.id);
-        let owner = self.view_owner.replace(relation.owner);
+        let owner = self.view_owner.replace(reading_role(relation).unwrap_or(self.context.user));
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
         let style = FormatSettings {
@@ -112,7 +113,8 @@ impl Binder<'_> {
             return Err(SqlError::unsupported("a permanent view on a temporary table")
                 .with_hint("Use CREATE TEMPORARY VIEW instead."));
         }
-        let view = ViewDef { base: self.updatable_base(&query), ..self.view_def(query) };
+        let (base, options) = (self.updatable_base(&query), stmt.options);
+        let view = ViewDef { base, options, ..self.view_def(query) };
         let request = CreateViewRequest {
             schema,
             name: stmt.name.name.clone(),
@@ -153,7 +155,8 @@ impl Binder<'_> {
     pub(super) fn view_def(&self, query: String) -> ViewDef {
         let FormatSettings { zone, date_order, .. } = self.context.style;
         let (zone, date_order) = (zone.name().to_owned(), *date_order);
-        ViewDef { sources: self.view_dependencies(&query), query, zone, date_order, base: None }
+        let (sources, options) = (self.view_dependencies(&query), Default::default());
+        ViewDef { sources, query, zone, date_order, base: None, options }
     }
 
     pub(super) fn alter_view(
@@ -176,6 +179,9 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let alteration = match change.clone() {
+            ViewChange::SetOptions { options, is_reset } => {
+                TableAlteration::SetViewOptions { options, is_reset }
+            }
             ViewChange::Rename(to) => TableAlteration::RenameTo(to),
             ViewChange::RenameColumn { from, to } => TableAlteration::RenameColumn { from, to },
             ViewChange::OwnerTo(owner) => TableAlteration::OwnerTo(self.role(&owner)?),
@@ -187,7 +193,7 @@ impl Binder<'_> {
 
     /// Returns the dependencies of the view being defined, whose stored text is `query`: the user
     /// relations that it reads directly or names, and the user-defined functions and types it uses.
-    fn view_dependencies(&self, query: &str) -> Vec<TableId> {
+    pub(super) fn view_dependencies(&self, query: &str) -> Vec<TableId> {
         let read = self.access.direct_reads.iter().copied().chain(referenced_sequences(query));
         let objects = self.access.calls.iter().copied().chain(stored_name::referenced_oids(query));
         let all = read.filter(|id| *id >= TableId::FIRST_USER).chain(objects.map(TableId));

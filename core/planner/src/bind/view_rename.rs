@@ -1,4 +1,4 @@
-//! Rewriting of stored view definitions when a relation or column that they read is renamed.
+//! Rewriting of stored views and policies when a relation or column that they read is renamed.
 //!
 //! ```text
 //!   (original)                        SELECT t.a, u.c FROM public.t, public.u
@@ -14,12 +14,13 @@ use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, TableId, UserId};
 use basalt_catalog::ddl::{
-    AlterTableRequest, DependentView, TableAlteration, dependent_generated_columns,
+    AlterTableRequest, DependentPolicy, DependentView, TableAlteration, dependent_generated_columns,
 };
-use basalt_parser::{Stmt, object_name, parse_cached};
+use basalt_parser::{Source, Stmt, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
+use basalt_types::policy::{PolicyCondition, PolicyDef};
 use basalt_types::quote_identifier;
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef, ViewDef};
 use basalt_types::user_type::TypeDef;
@@ -37,6 +38,8 @@ pub(super) struct RelationRename {
     columns: Vec<(i16, String)>,
     /// The relation's new schema-qualified and quoted name, or `None` if it is unchanged.
     relation: Option<String>,
+    /// The relation's unqualified name after the statement.
+    name: String,
 }
 
 impl RelationRename {
@@ -117,6 +120,27 @@ struct ViewPlans {
     subqueries: Vec<Logical>,
 }
 
+impl ViewPlans {
+    /// Returns the plans with `table` as the definition in all of its scans.
+    fn with_definition(mut self, table: &TableRef) -> ViewPlans {
+        for plan in self.subqueries.iter_mut().chain([&mut self.plan]) {
+            replace_table_def(plan, table);
+        }
+        self
+    }
+}
+
+/// The renames and removals of one `ALTER TABLE`.
+#[derive(Clone, Copy)]
+struct TableChange<'a> {
+    table: &'a TableRef,
+    renaming: &'a RelationRename,
+    /// The catalog after the renames.
+    overlay: &'a dyn Catalog,
+    /// The columns that are dropped or change their type.
+    removed: &'a [ColumnIndex],
+}
+
 /// The result of binding a view's text.
 struct BoundText {
     plans: ViewPlans,
@@ -136,7 +160,7 @@ impl Binder<'_> {
         if_exists: bool,
         alterations: Vec<TableAlteration>,
     ) -> AlterTableRequest {
-        let views = self.views_after(table, &alterations);
+        let (views, policies) = self.dependents_after(table, &alterations);
         AlterTableRequest {
             schema: table.schema.clone(),
             name: table.name.clone(),
@@ -144,10 +168,15 @@ impl Binder<'_> {
             expected_version: (!views.is_empty()).then_some(table.version),
             alterations,
             views,
+            policies,
         }
     }
 
-    fn views_after(&self, table: &TableRef, alterations: &[TableAlteration]) -> Vec<DependentView> {
+    fn dependents_after(
+        &self,
+        table: &TableRef,
+        alterations: &[TableAlteration],
+    ) -> (Vec<DependentView>, Vec<DependentPolicy>) {
         let mut after = TableDef::clone(table);
         let (mut columns, mut removed) = (Vec::new(), Vec::new());
         for alteration in alterations {
@@ -166,12 +195,13 @@ impl Binder<'_> {
         }
         let is_moved = (&after.schema, &after.name) != (&table.schema, &table.name);
         if !is_moved && columns.is_empty() && removed.is_empty() {
-            return Vec::new();
+            return (Vec::new(), Vec::new());
         }
         let full_name =
             || format!("{}.{}", quote_identifier(&after.schema), quote_identifier(&after.name));
         let relation = is_moved.then(full_name);
-        let renaming = RelationRename { table: table.id, columns, relation };
+        let renaming =
+            RelationRename { table: table.id, columns, relation, name: after.name.clone() };
         let catalog = self.context.catalog;
         let views = catalog.dependent_views(table.id);
         let new_text = |view: &TableRef| {
@@ -201,7 +231,78 @@ impl Binder<'_> {
                 required_columns: reads.collect(),
             }
         };
-        views.iter().zip(new).map(after).collect()
+        let change =
+            TableChange { table, renaming: &renaming, overlay: &overlay, removed: &removed };
+        (views.iter().zip(new).map(after).collect(), self.policies_after(change))
+    }
+
+    /// Returns the effect of `change` on each policy that can refer to the table's columns.
+    fn policies_after(&self, change: TableChange<'_>) -> Vec<DependentPolicy> {
+        let mut policies = Vec::new();
+        for owner in self.context.catalog.tables_with_dependent_policies(change.table.id) {
+            let is_dependent = |policy: &&PolicyDef| {
+                owner.id == change.table.id || policy.sources().any(|id| id == change.table.id)
+            };
+            let dependent = owner.security.policies.iter().filter(is_dependent);
+            policies.extend(dependent.map(|policy| self.policy_after(&owner, policy, change)));
+        }
+        policies
+    }
+
+    fn policy_after(
+        &self,
+        owner: &TableRef,
+        policy: &PolicyDef,
+        change: TableChange<'_>,
+    ) -> DependentPolicy {
+        let (TableChange { table, renaming, overlay, removed }, catalog) =
+            (change, self.context.catalog);
+        let bind = |catalog: &dyn Catalog, text: &str, renaming: Option<&RelationRename>| {
+            let source = Source::new(text);
+            let mut binder = self.rebinder(catalog, &source, renaming);
+            let plan = binder.policy_plan(&catalog.table(owner.id)?, text).ok()?;
+            let text = binder.apply_edits(0..text.len());
+            Some((binder.into_plans(plan).with_definition(table), text))
+        };
+        let plans = |catalog: &dyn Catalog, text: &str| Some(bind(catalog, text, None)?.0);
+        let rewritten = |condition: &PolicyCondition| {
+            let (before, text) = bind(catalog, &condition.text, Some(renaming))?;
+            (plans(overlay, &text)? == before).then_some(text)
+        };
+        let reads = |column: &&ColumnIndex| {
+            let without = CatalogOverlay { catalog, relations: vec![hide_column(table, **column)] };
+            policy.conditions().any(|of| plans(&without, &of.text) != plans(catalog, &of.text))
+        };
+        let name = |column: &ColumnIndex| table.columns[usize::from(*column)].name.clone();
+        DependentPolicy {
+            oid: policy.oid,
+            table: owner.id,
+            version: owner.version,
+            conditions: policy.conditions().map(rewritten).collect(),
+            required_columns: removed.iter().filter(reads).map(name).collect(),
+        }
+    }
+
+    /// Returns a binder for the stored text `source` that records the edits for `renaming`.
+    fn rebinder<'s>(
+        &'s self,
+        catalog: &'s dyn Catalog,
+        source: &'s Source<'s>,
+        renaming: Option<&RelationRename>,
+    ) -> Binder<'s> {
+        let mut binder = Binder::new(BindContext { catalog, ..self.context }, source, Vec::new());
+        binder.renaming = renaming.cloned();
+        (binder.edits, binder.only_defines) = (renaming.map(|_| Vec::new()), true);
+        binder
+    }
+
+    /// Returns `plan` together with the subqueries that were bound for it.
+    fn into_plans(self, plan: Logical) -> ViewPlans {
+        let subqueries = self.subqueries.into_iter().filter_map(|subquery| match subquery.body {
+            SubqueryBody::Query(plan) => Some(plan),
+            SubqueryBody::Dml { .. } => None,
+        });
+        ViewPlans { plan, subqueries: subqueries.collect() }
     }
 
     /// Binds `view` against `catalog` and returns its plans, or `None` if binding fails. Scans of
@@ -213,12 +314,9 @@ impl Binder<'_> {
         table: &TableRef,
         view: &TableDef,
     ) -> Option<ViewPlans> {
-        let mut plans = self.bound_text(catalog, &view.query()?.query, None).ok()?.plans;
-        let ViewPlans { plan, subqueries } = &mut plans;
-        for plan in subqueries.iter_mut().chain([plan]) {
-            replace_table_def(plan, table);
-        }
-        Some(plans)
+        Some(
+            self.bound_text(catalog, &view.query()?.query, None).ok()?.plans.with_definition(table),
+        )
     }
 
     /// Returns a view's text, rewritten if necessary so that its output columns keep their declared
@@ -242,17 +340,10 @@ impl Binder<'_> {
         let Stmt::Sql(statement) = &parsed.stmt else { return Err(no_query()) };
         let Statement::Query(query) = &**statement else { return Err(no_query()) };
         let source = parsed.source(text);
-        let context = BindContext { catalog, ..self.context };
-        let mut binder = Binder::new(context, &source, Vec::new());
-        binder.renaming = renaming.cloned();
-        binder.edits = renaming.map(|_| Vec::new());
+        let mut binder = self.rebinder(catalog, &source, renaming);
         let bound = binder.query(query)?;
         let text = binder.apply_edits(0..source.text().len());
-        let subqueries = binder.subqueries.into_iter().filter_map(|subquery| match subquery.body {
-            SubqueryBody::Query(plan) => Some(plan),
-            SubqueryBody::Dml { .. } => None,
-        });
-        let plans = ViewPlans { plan: bound.plan, subqueries: subqueries.collect() };
+        let plans = binder.into_plans(bound.plan);
         let columns = bound.columns.into_iter().map(|column| column.name).collect();
         Ok(BoundText { plans, columns, text })
     }
@@ -266,14 +357,21 @@ impl Binder<'_> {
         let Some(table) = scope.table_at(index) else { return };
         let column = &scope.columns[index];
         let renamed = self.renaming.as_ref().and_then(|renaming| renaming.column(table, column));
-        if self.edits.is_none() || (renamed.is_none() && parts.len() == 2) {
+        if self.edits.is_none() || (renamed.is_none() && parts.len() == 2 && !table.is_policy_row) {
             return;
         }
         let resolves_back = scope.table(None, &table.name).is_some_and(|t| t.first == table.first)
             && scope.column_of(table, &column.name) == ColumnLookup::Column(index);
         if resolves_back && first.span != Span::empty() {
             let name = quote_identifier(renamed.unwrap_or(&column.name));
-            let text = format!("{}.{name}", quote_identifier(&table.name));
+            let is_renamed =
+                |of: &&RelationRename| table.is_policy_row && table.relation == Some(of.table);
+            let qualifier =
+                self.renaming.as_ref().filter(is_renamed).map_or(&table.name, |of| &of.name);
+            let text = match table.is_policy_row && self.outer.is_empty() {
+                true => name,
+                false => format!("{}.{name}", quote_identifier(qualifier)),
+            };
             self.record_edit(Span { start: first.span.start, end: last.span.end }, text);
         }
     }

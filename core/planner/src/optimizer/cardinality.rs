@@ -84,6 +84,7 @@ impl CardinalityEstimator<'_> {
             Logical::Project { input, .. }
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
+            | Logical::Barrier { input }
             | Logical::LockRows { input, .. } => self.rows(input),
             Logical::Mark(mark) => self.rows(&mark.input),
             Logical::ProjectSet(expand) => self.rows(&expand.input) * 10.0,
@@ -247,6 +248,7 @@ impl CardinalityEstimator<'_> {
             Logical::Filter { input, .. }
             | Logical::Window { input, .. }
             | Logical::Sort { input, .. }
+            | Logical::Barrier { input }
             | Logical::LockRows { input, .. }
             | Logical::Limit { input, .. }
             | Logical::Distinct { input, .. }

@@ -89,6 +89,10 @@ impl ColumnPruner<'_> {
                 }
                 (Logical::LockRows { input: Box::new(input), tables }, moves)
             }
+            Logical::Barrier { input } => {
+                let (input, moves) = self.prune_to(*input, needed);
+                (Logical::Barrier { input: Box::new(input) }, moves)
+            }
             Logical::Limit { input, limit, offset } => {
                 let (input, moves) = self.prune_to(*input, needed);
                 (Logical::Limit { input: Box::new(input), limit, offset }, moves)

@@ -144,6 +144,7 @@ fn restrictions(plan: &Logical, column: usize) -> Vec<Expr> {
         Logical::Window { input, .. }
         | Logical::Distinct { input, .. }
         | Logical::Sort { input, .. }
+        | Logical::Barrier { input }
         | Logical::LockRows { input, .. }
         | Logical::Limit { input, .. }
             if column < input.width() =>

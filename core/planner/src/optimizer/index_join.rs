@@ -172,7 +172,7 @@ fn scan_lookup_cost(scan: &Scan, columns: impl Iterator<Item = (Expr, SqlType)>)
 /// key.
 pub fn plan_lookup_cost(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     match plan {
-        Logical::Filter { input, .. } => plan_lookup_cost(input, keys),
+        Logical::Filter { input, .. } | Logical::Barrier { input } => plan_lookup_cost(input, keys),
         Logical::Scan(scan) => {
             scan_lookup_cost(scan, keys.iter().map(|key| (key.clone(), key.ty())))
         }

@@ -19,6 +19,7 @@ mod fold;
 mod index_join;
 mod join_order;
 mod late_projection;
+mod leakproof;
 mod limit_pushdown;
 mod or_expansion;
 mod or_factoring;

@@ -8,13 +8,15 @@
 //! ```
 //!
 //! Volatile conditions are not pushed through joins, projections or aggregations. No condition is
-//! pushed below a LIMIT or from above an outer join into its nullable side.
+//! pushed below a LIMIT or from above an outer join into its nullable side, and only
+//! [leakproof](super::leakproof) ones pass a security barrier.
 
 use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, SetKind};
 use basalt_plan::window::Windows;
 
+use super::leakproof::is_leakproof;
 use super::or_factoring::implied_restriction;
 use super::{inlines_within_limits, is_volatile, mark_columns};
 
@@ -85,6 +87,7 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             let right = Box::new(push(*right, right_conditions));
             filter(Logical::SetOperation { kind, all, left, right }, above)
         }
+        Logical::Barrier { input } => push_barrier(*input, conditions),
         Logical::LockRows { input, tables } => {
             let input = Box::new(pushdown(*input));
             filter(Logical::LockRows { input, tables }, conditions)
@@ -103,6 +106,23 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             filter(leaf, conditions)
         }
     }
+}
+
+fn push_barrier(input: Logical, conditions: Vec<Expr>) -> Logical {
+    let (below, above) = split(conditions, |condition| match &input {
+        Logical::Project { exprs, .. } => {
+            is_leakproof(condition) && condition.columns().all(|at| is_leakproof(&exprs[at]))
+        }
+        _ => is_leakproof(condition),
+    });
+    let input = push(input, below);
+    // Later rules add only comparisons to a scan, so it protects its own conditions. Without the
+    // barrier, those rules can use its indexes.
+    let is_scan = match &input {
+        Logical::Project { input, .. } => matches!(**input, Logical::Scan(_)),
+        input => matches!(input, Logical::Scan(_)),
+    };
+    filter(if is_scan { input } else { Logical::Barrier { input: Box::new(input) } }, above)
 }
 
 fn push_join(join: Join, conditions: Vec<Expr>) -> Logical {

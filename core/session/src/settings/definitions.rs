@@ -338,7 +338,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Bool,
         "Sends a notice for each statement that is forwarded or distributed.",
     ),
-    row("row_security", "on", SettingKind::Bool, "Row security; there are no policies."),
+    row("row_security", "on", SettingKind::Bool, "Enable row security."),
     row(
         "search_path",
         "\"$user\", public",

@@ -144,6 +144,10 @@ impl RingFunctions<'_> {
                     SqlError::new(SqlState::UndefinedObject, message)
                 })
             }
+            ("row_security_active", [Datum::Oid(oid)]) => Ok(self.is_secured(*oid)),
+            ("row_security_active", [Datum::Text(name)]) => {
+                self.find_relation(name).map(|oid| self.is_secured(oid))
+            }
             ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
             // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
             ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
@@ -185,6 +189,11 @@ impl RingFunctions<'_> {
                 return named.or_else(described);
             }
         })
+    }
+
+    fn is_secured(&self, oid: u32) -> Datum {
+        let table = self.ring.catalog.by_id(TableId(oid));
+        Datum::Bool(table.is_some_and(|table| self.ring.catalog.applies_policies(self.user, table)))
     }
 
     fn trigger_definition(&self, oid: u32, is_pretty: bool) -> Option<String> {

@@ -31,6 +31,7 @@ mod dependencies;
 pub mod functions;
 mod information_schema;
 mod operator_classes;
+mod policies;
 mod privilege_views;
 mod rebalance_progress;
 mod relations;
@@ -77,6 +78,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain([&triggers::TABLE])
+        .chain(&policies::TABLES)
         .chain(stubs::tables())
         .chain(&information_schema::TABLES)
 }

@@ -244,6 +244,8 @@ struct ClassRow<'a> {
     persistence: char,
     acl: Datum,
     options: Datum,
+    /// The user-defined relation that the row describes, if it is not an index or a type.
+    table: Option<&'a TableDef>,
 }
 
 fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -280,6 +282,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             persistence,
             acl: stored_acl(&view.ring.catalog, AclObject::Relation(table.id)),
             options: storage_parameters(view, table),
+            table: Some(table),
         }));
         rows.extend(indexes.iter().map(|index| {
             class(&ClassRow {
@@ -297,6 +300,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 persistence,
                 acl: Datum::Null,
                 options: Datum::Null,
+                table: None,
             })
         }));
     }
@@ -316,6 +320,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             persistence: 'p',
             acl: Datum::Null,
             options: Datum::Null,
+            table: None,
         })
     }));
     rows.extend(all().map(|t| {
@@ -334,6 +339,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             persistence: 'p',
             acl: Datum::Null,
             options: Datum::Null,
+            table: None,
         })
     }));
     rows
@@ -344,6 +350,10 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 /// its dump can also be restored into PostgreSQL.
 fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum {
     let mut parameters = Vec::new();
+    if let Some(options) = table.view().map(|view| view.options) {
+        parameters.extend(options.security_barrier.map(|on| format!("security_barrier={on}")));
+        parameters.extend(options.security_invoker.map(|on| format!("security_invoker={on}")));
+    }
     match &table.distribution {
         _ if table.kind != RelationKind::Table => {}
         Distribution::Global => parameters.push("distributed_globally=true".to_owned()),
@@ -404,8 +414,8 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         no.clone(),
         Datum::Bool(c.has_triggers),
         no.clone(),
-        no.clone(),
-        no.clone(),
+        Datum::Bool(c.table.is_some_and(|table| table.security.is_enabled)),
+        Datum::Bool(c.table.is_some_and(|table| table.security.is_forced)),
         Datum::Bool(c.is_populated),
         letter(if matches!(c.kind, 'r' | 'm') && c.oid >= TableId::FIRST_USER.0 {
             'd'
@@ -694,7 +704,7 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn pg_tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let users = &view.ring.catalog.users;
-    let row = |schema: &str, name: &str, owner, has_index: bool| {
+    let row = |schema: &str, name: &str, owner, has_index: bool, is_secured: bool| {
         let owner = users.get(owner).map_or("", |u| u.name.as_str());
         let no = Datum::Bool(false);
         vec![
@@ -704,13 +714,14 @@ fn pg_tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             Datum::Null,
             Datum::Bool(has_index),
             no.clone(),
-            no.clone(),
             no,
+            Datum::Bool(is_secured),
         ]
     };
-    let own =
-        user_tables(view).map(|t| row(&t.schema, &t.name, t.owner, !visible_indexes(t).is_empty()));
-    let system = all().filter(|t| !is_view(t)).map(|t| row(t.schema, t.name, ADMIN, false));
+    let own = user_tables(view).map(|t| {
+        row(&t.schema, &t.name, t.owner, !visible_indexes(t).is_empty(), t.security.is_enabled)
+    });
+    let system = all().filter(|t| !is_view(t)).map(|t| row(t.schema, t.name, ADMIN, false, false));
     own.chain(system).collect()
 }
 

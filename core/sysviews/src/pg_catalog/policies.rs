@@ -1,0 +1,110 @@
+//! `pg_policy` and `pg_policies`.
+
+use basalt_base::UserId;
+use basalt_types::Datum;
+use basalt_types::SqlType::{Bool, Char, Name, NameArray, Oid, OidArray, Text};
+use basalt_types::policy::{PUBLIC, PolicyCommand, PolicyCondition, PolicyDef};
+use basalt_types::schema::TableDef;
+
+use super::functions::stored_text::default_display;
+use super::table;
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text};
+
+pub(super) static TABLES: [VirtualTable; 2] = [
+    table(
+        3256,
+        "pg_policy",
+        &[
+            ("oid", Oid),
+            ("polname", Name),
+            ("polrelid", Oid),
+            ("polcmd", Char),
+            ("polpermissive", Bool),
+            ("polroles", OidArray),
+            ("polqual", Text),
+            ("polwithcheck", Text),
+        ],
+        |view| rows(view, catalog_row),
+    ),
+    table(
+        12018,
+        "pg_policies",
+        &[
+            ("schemaname", Name),
+            ("tablename", Name),
+            ("policyname", Name),
+            ("permissive", Text),
+            ("roles", NameArray),
+            ("cmd", Text),
+            ("qual", Text),
+            ("with_check", Text),
+        ],
+        |view| rows(view, view_row),
+    ),
+];
+
+type RowOf = fn(&VirtualTableContext<'_>, &TableDef, &PolicyDef) -> Vec<Datum>;
+
+fn rows(view: &VirtualTableContext<'_>, row: RowOf) -> Vec<Vec<Datum>> {
+    let tables = view.ring.catalog.tables.iter();
+    tables
+        .flat_map(|of| of.security.policies.iter().map(move |policy| row(view, of, policy)))
+        .collect()
+}
+
+fn catalog_row(_: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef) -> Vec<Datum> {
+    let stored =
+        |of: &Option<PolicyCondition>| of.as_ref().map(expression).map_or(Datum::Null, text);
+    vec![
+        Datum::Oid(policy.oid),
+        text(policy.name.as_str()),
+        Datum::Oid(table.id.0),
+        letter(match policy.command {
+            PolicyCommand::All => '*',
+            PolicyCommand::Select => 'r',
+            PolicyCommand::Insert => 'a',
+            PolicyCommand::Update => 'w',
+            PolicyCommand::Delete => 'd',
+        }),
+        Datum::Bool(policy.is_permissive),
+        array(policy.roles.iter().map(|role| Datum::Oid(role.0))),
+        stored(&policy.using),
+        stored(&policy.with_check),
+    ]
+}
+
+fn view_row(view: &VirtualTableContext<'_>, table: &TableDef, policy: &PolicyDef) -> Vec<Datum> {
+    let shown = |of: &Option<PolicyCondition>| {
+        of.as_ref().map_or(Datum::Null, |of| text(default_display(view.ring, &expression(of))))
+    };
+    let name = |role: &UserId| {
+        if *role == PUBLIC { "public" } else { view.ring.catalog.users.name(*role) }
+    };
+    let mut roles: Vec<&str> = policy.roles.iter().map(name).collect();
+    roles.sort_unstable();
+    roles.dedup();
+    vec![
+        text(table.schema.as_str()),
+        text(table.name.as_str()),
+        text(policy.name.as_str()),
+        text(if policy.is_permissive { "PERMISSIVE" } else { "RESTRICTIVE" }),
+        array(roles.into_iter().map(text)),
+        text(policy.command.keyword()),
+        shown(&policy.using),
+        shown(&policy.with_check),
+    ]
+}
+
+/// Returns the stored text of `condition` as `pg_get_expr` prints it: in one pair of parentheses,
+/// unless it is a single word. Restoring a dump therefore adds no further pair.
+fn expression(condition: &PolicyCondition) -> String {
+    let text = &condition.text;
+    let mut depth = 0;
+    let first_group = text.bytes().position(|byte| {
+        depth += i32::from(byte == b'(') - i32::from(byte == b')');
+        depth == 0
+    });
+    let is_enclosed = first_group == Some(text.len().saturating_sub(1));
+    let is_word = text.chars().all(|c| c.is_alphanumeric() || c == '_');
+    if is_enclosed || is_word { text.clone() } else { format!("({text})") }
+}
