@@ -35,6 +35,18 @@ def install_separately(group):
     return directory
 
 
+def install_application(name):
+    """Installs requirements/apps/NAME.txt into a virtual environment and returns its `bin`."""
+    pinned, directory = REQUIREMENTS / "apps" / f"{name}.txt", CACHE / "apps" / name
+    installed = directory / "installed.txt"
+    if not installed.exists() or installed.read_text() != pinned.read_text():
+        run(sys.executable, "-m", "venv", "--clear", "--without-pip", directory)
+        python = directory / "bin/python"
+        pip("--python", python, "install", "--no-deps", "--no-compile", "-r", pinned)
+        shutil.copy(pinned, installed)
+    return directory / "bin"
+
+
 def install_npm(name, packages):
     """Installs `package@version` specifications and returns their node_modules directory."""
     directory = CACHE / name

@@ -1,0 +1,1 @@
+"""Unmodified applications: their migrations and their basic jobs, on two replica sets."""
