@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, TableId};
-use basalt_expr::EvalContext;
 use basalt_expr::cast::convert;
+use basalt_expr::{EvalContext, Expr};
 use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
 use basalt_plan::{Arbiter, ColumnsRead, Physical};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
@@ -222,6 +222,9 @@ struct WrittenChanges<'p> {
     remaining: std::slice::Iter<'p, (usize, basalt_plan::hosted::RowChange)>,
     action_of: Option<usize>,
     reported: Vec<Row>,
+    /// The written children of `NOT VALID` keys, as (key position in the plan, location, row). User code may
+    /// have moved them without a check, because such a key must tolerate the move of an older orphan.
+    unvalidated: VecDeque<(usize, RowLocation, Row)>,
 }
 
 impl FkEnforcer<'_> {
@@ -324,6 +327,8 @@ impl<'p> FkEnforcer<'p> {
                 self.check_change(table, &location, context)?;
             } else if let Some((key, location)) = self.parent_checks.pop_front() {
                 self.check_child(key, &location, false, context)?;
+            } else if let Some((key, location, row)) = self.next_unvalidated() {
+                self.check_if_moved(key, &location, &row, context)?;
             } else if let Some(key) = self.keys.iter().position(|key| !key.removed.is_empty()) {
                 self.begin_search(key, context)?;
             } else if let Some((key, location)) = self.checks_after_actions.pop_front() {
@@ -704,10 +709,16 @@ impl<'p> FkEnforcer<'p> {
                 }
             }
             (FkAction::Set(assignments), _) => {
-                for (column, value) in assignments {
+                // Only the hosted statement can evaluate the defaults that call user code.
+                let is_hosted = |(_, value): &&(ColumnIndex, Expr)| value.calls_user_code();
+                for (column, value) in
+                    assignments.iter().filter(|assignment| !is_hosted(assignment))
+                {
                     new[usize::from(*column)] = value.eval(&row, &context.eval)?;
                 }
-                if key_values(&new, &key.columns) == key_values(&row, &key.columns) {
+                if !assignments.iter().any(|assignment| is_hosted(&assignment))
+                    && key_values(&new, &key.columns) == key_values(&row, &key.columns)
+                {
                     // SET DEFAULT assigned the removed key again, so a parent must exist in the
                     // end.
                     self.no_action_checks.push_back((at, location));

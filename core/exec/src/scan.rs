@@ -346,7 +346,8 @@ impl<'p> TableScanExec<'p> {
     /// Filters and projects the fetched rows one at a time, and returns the rows that pass the
     /// filter. Stops early if the time slice runs out.
     fn process_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
-        let locks = context.reader.locks_rows();
+        // The rows of a `SKIP LOCKED` scan are locked later, without waiting.
+        let locks = context.reader.locks_rows() && !self.plan.skips_locked;
         // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
         let row_at_a_time = locks || self.row_at_a_time;
         let left = self.stored.len() - self.processed;

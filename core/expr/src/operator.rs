@@ -3,6 +3,8 @@
 //! The six comparison operators exist for every pair of types in [`COMPARABLE`] and for every array
 //! type. Each other operator has its own entry, which names the implementing function.
 
+use std::collections::BTreeSet;
+
 use basalt_types::SqlType;
 
 use super::function::{self, Function};
@@ -263,6 +265,14 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     });
     let called = calls(name).filter(move |o| o.left.is_some() == binary);
     compared.chain(matched).chain(called)
+}
+
+/// Returns every overload of every operator, ordered by name.
+pub fn all() -> impl Iterator<Item = Operator> {
+    let others =
+        CompareOp::ALL.map(CompareOp::name).into_iter().chain(["~~", "!~~", "~~*", "!~~*"]);
+    let names: BTreeSet<&str> = all_calls().map(|(name, ..)| name).chain(others).collect();
+    names.into_iter().flat_map(|name| named(name, true).chain(named(name, false)))
 }
 
 /// Returns the name of the operator that `function` implements, if any.

@@ -373,7 +373,7 @@ impl ExprBuilder {
         let from = expr.ty();
         let typed = match expr {
             expr @ (Expr::Constant { value: Datum::Text(_), .. } | Expr::Param { .. })
-                if from == SqlType::Unknown && ty.is_oid_alias() =>
+                if from == SqlType::Unknown && ty.element().unwrap_or(ty).is_oid_alias() =>
             {
                 return self.object(expr, ty);
             }
@@ -388,7 +388,9 @@ impl ExprBuilder {
                 Expr::Param { index, ty }
             }
             expr if from == ty => expr,
-            expr if ty.is_oid_alias() && cast::can_coerce(from, ty, context) => {
+            expr if ty.element().unwrap_or(ty).is_oid_alias()
+                && cast::can_coerce(from, ty, context) =>
+            {
                 return self.object(expr, ty);
             }
             expr if !cast::can_coerce(from, ty, context) => {
@@ -425,9 +427,11 @@ impl ExprBuilder {
 
     /// Builds a cast from a name or OID to an object identifier type, as in `'t'::regclass`. The
     /// result is a function call, because the catalog is consulted at execution time.
-    fn object(&mut self, expr: Expr, ty: SqlType) -> SqlResult<Expr> {
-        let is_name = expr.ty() == SqlType::Unknown || expr.ty().info().category == 'S';
+    pub fn object(&mut self, expr: Expr, ty: SqlType) -> SqlResult<Expr> {
+        let source = expr.ty().element().unwrap_or(expr.ty());
+        let is_name = source == SqlType::Unknown || source.info().category == 'S';
         let (function, from) = if is_name { ("in", SqlType::Text) } else { ("out", SqlType::Oid) };
+        let from = ty.element().and(from.array()).unwrap_or(from);
         let arg = self.coerce(expr, from, -1, CastContext::Explicit)?;
         let function = format!("{}{function}", ty.info().name);
         let Some(function) = function::named(&function).next() else {

@@ -144,6 +144,8 @@ pub enum GrantObjects {
     Named(AclKind, Vec<String>),
     /// All objects of a kind that currently exist in these schemas.
     InSchemas(AclKind, Vec<String>),
+    /// All functions, procedures or both that currently exist in these schemas.
+    RoutinesInSchemas(crate::ast::RoutineKind, Vec<String>),
     /// The OIDs with which the binder replaces `Qualified` and `Functions`.
     Resolved(AclKind, Vec<u32>),
 }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode};
+use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{Engine, Identity};
 use basalt_types::sequence::SequenceOptions;
@@ -61,6 +61,8 @@ pub struct DdlStmt {
     pub base: ast::Statement,
     /// The `LIKE` elements of a `CREATE TABLE`.
     pub likes: Vec<LikeClause>,
+    /// The actions of an `ALTER TABLE` that sqlparser lacks.
+    pub actions: Vec<crate::TableAction>,
     pub engine: Option<Engine>,
     pub distribution: Option<DistributedClause>,
     pub options: DdlOptions,
@@ -108,6 +110,12 @@ pub enum Definition {
         column: String,
         identity: Option<Identity>,
         options: SequenceOptions,
+    },
+    /// `ALTER INDEX`. Without a new name, it only tunes PostgreSQL's storage, and has no effect.
+    AlterIndex {
+        name: QualifiedName,
+        if_exists: bool,
+        rename: Option<String>,
     },
     CreateView(CreateViewStmt),
     CreateTableAs(CreateTableAsStmt),
@@ -199,8 +207,12 @@ pub enum RoutineOption {
     Set(String, SetValue),
     SetFromCurrent(String),
     ResetAll,
-    /// An option of functions that has no effect, such as `COST`.
-    Hint,
+    /// `COST`, with its number.
+    Cost(String),
+    /// `ROWS`, with its number.
+    Rows(String),
+    Parallel(ParallelSafety),
+    Leakproof(bool),
 }
 
 /// `CREATE FUNCTION` or `CREATE PROCEDURE`.
@@ -357,6 +369,8 @@ pub struct CreateViewStmt {
     pub name: QualifiedName,
     pub or_replace: bool,
     pub is_temporary: bool,
+    /// Whether the query may refer to the view itself (`CREATE RECURSIVE VIEW`).
+    pub is_recursive: bool,
     /// Names for the leading output columns. Any remaining columns keep their names from the query.
     pub columns: Vec<String>,
     pub query: Box<ast::Query>,

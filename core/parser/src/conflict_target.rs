@@ -10,10 +10,11 @@ use std::ops::Range;
 use basalt_base::{SqlError, SqlResult};
 use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement};
 use sqlparser::parser::Parser;
-use sqlparser::tokenizer::{Token, TokenWithSpan};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use super::bounded_parser;
 use crate::lexer::is_word;
+use crate::nested_inserts::insert_before;
 use crate::span::Source;
 use crate::token_cursor::Cursor;
 
@@ -27,19 +28,36 @@ pub struct ConflictInference {
 const KEYS: &str = "conflict keys";
 const PREDICATE: &str = "conflict predicate";
 
-/// Removes an `ON CONFLICT` target from `tokens` and parses it, unless it is a plain column list.
-/// Returns the remaining tokens and the removed target, if any.
+/// Removes the `ON CONFLICT` targets that are not plain column lists from `tokens`. Returns the
+/// remaining tokens, and each parsed target with its position in the text.
 pub fn extract(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
-) -> SqlResult<(Vec<TokenWithSpan>, Option<ConflictInference>)> {
-    let Some((keys, target)) = find_target(&tokens) else { return Ok((tokens, None)) };
+) -> SqlResult<(Vec<TokenWithSpan>, Vec<(Location, ConflictInference)>)> {
+    let (mut found, mut from) = (Vec::new(), 0);
+    while let Some((keys, target)) = find_target(&tokens, from) {
+        from = target.start;
+        if let Some(inference) = parse_target(&tokens, keys, target.clone(), source)? {
+            found.push((tokens[from].span.start, inference));
+            tokens.drain(target);
+        }
+    }
+    Ok((tokens, found))
+}
+
+/// Parses the tokens `target`, whose keys are the tokens `keys`. Returns `None` for a column list.
+fn parse_target(
+    tokens: &[TokenWithSpan],
+    keys: Range<usize>,
+    target: Range<usize>,
+    source: &Source<'_>,
+) -> SqlResult<Option<ConflictInference>> {
     let has_predicate = keys.end + 1 < target.end;
     let is_plain = |token: &TokenWithSpan| {
         matches!(token.token, Token::Word(_) | Token::Comma | Token::Whitespace(_))
     };
     if !has_predicate && tokens[keys.clone()].iter().all(is_plain) {
-        return Ok((tokens, None));
+        return Ok(None);
     }
     let mut has_operator_class = false;
     let keys = parse_all(&tokens[keys.clone()], source, |parser| {
@@ -60,9 +78,7 @@ pub fn extract(
             parser.parse_expr()
         })
     });
-    let inference = ConflictInference { keys, predicate: predicate.transpose()? };
-    tokens.drain(target);
-    Ok((tokens, Some(inference)))
+    Ok(Some(ConflictInference { keys, predicate: predicate.transpose()? }))
 }
 
 fn parse_all<T>(
@@ -75,25 +91,16 @@ fn parse_all<T>(
     if cursor.at_end() { Ok(value) } else { Err(cursor.unexpected()) }
 }
 
-/// Locates a top-level `ON CONFLICT` target. Returns the token range of its keys, without the
-/// parentheses, and the range of the whole target up to `DO`.
-fn find_target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)> {
+/// Locates the first `ON CONFLICT` target after the token at `from`. Returns the token range of its
+/// keys, without the parentheses, and the range of the whole target up to `DO`.
+fn find_target(tokens: &[TokenWithSpan], from: usize) -> Option<(Range<usize>, Range<usize>)> {
     let visible = |from: usize| {
         (from..tokens.len()).find(|index| !matches!(tokens[*index].token, Token::Whitespace(_)))
     };
-    let mut nesting = 0;
-    let mut before: Option<&TokenWithSpan> = None;
-    let conflict = tokens.iter().position(|token| {
-        match token.token {
-            Token::LParen => nesting += 1,
-            Token::RParen => nesting -= 1,
-            Token::Whitespace(_) => return false,
-            _ => {}
-        }
-        let follows_on = before.replace(token).is_some_and(|before| is_word(before, "ON"));
-        nesting == 0 && follows_on && is_word(token, "CONFLICT")
+    let open = (from..tokens.len()).filter(|at| is_word(&tokens[*at], "ON")).find_map(|on| {
+        let conflict = visible(on + 1).filter(|at| is_word(&tokens[*at], "CONFLICT"))?;
+        visible(conflict + 1).filter(|at| tokens[*at].token == Token::LParen)
     })?;
-    let open = visible(conflict + 1).filter(|index| tokens[*index].token == Token::LParen)?;
     let (mut depth, mut close) = (0, None);
     for (index, token) in tokens.iter().enumerate().skip(open) {
         match token.token {
@@ -115,13 +122,14 @@ fn find_target(tokens: &[TokenWithSpan]) -> Option<(Range<usize>, Range<usize>)>
     None
 }
 
-/// Stores the `ON CONFLICT` target `inference` in the settings list of an `INSERT`, because
-/// sqlparser's AST has no field for it. Returns `0A000` if `statement` is not a top-level `INSERT`.
-pub fn attach(statement: &mut Statement, inference: ConflictInference) -> SqlResult<()> {
-    let Statement::Insert(insert) = statement else {
-        let parse = "ON CONFLICT with an expression or a condition in anything but a plain INSERT";
-        return Err(SqlError::unsupported(parse));
-    };
+/// Stores the `ON CONFLICT` target `inference`, which was written at `position`, in the settings
+/// list of its `INSERT`, because sqlparser's AST has no field for it.
+pub fn attach(
+    statement: &mut Statement,
+    position: Location,
+    inference: ConflictInference,
+) -> SqlResult<()> {
+    let insert = insert_before(statement, position, "ON CONFLICT")?;
     let setting = |key: &str, value: Expr| Setting { key: Ident::new(key), value };
     let settings = insert.settings.get_or_insert_default();
     settings.push(setting(KEYS, Expr::Tuple(inference.keys)));

@@ -25,7 +25,6 @@ pub fn is_ddl(statement: &Statement) -> bool {
         Statement::CreateTable(_)
             | Statement::CreateIndex(_)
             | Statement::AlterTable(_)
-            | Statement::AlterIndex { .. }
             | Statement::Drop { .. }
             | Statement::Truncate(_)
     )
@@ -37,6 +36,7 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     let mut ddl = DdlStmt {
         base,
         likes: Vec::new(),
+        actions: Vec::new(),
         engine: None,
         distribution: None,
         options: DdlOptions::default(),

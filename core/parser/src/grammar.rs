@@ -3,6 +3,7 @@
 
 mod access_method;
 mod acl;
+mod alter_index;
 mod alter_system;
 mod comment;
 mod copy;
@@ -22,6 +23,9 @@ mod trigger;
 pub mod unsupported;
 mod user_type;
 mod view;
+
+pub use distribution::DISTRIBUTION_PARAMETERS;
+pub use schema::alter_table_prefix_length;
 
 use std::ops::Range;
 
@@ -64,6 +68,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         sequence::parse,
         distribution::parse,
         access_method::parse,
+        alter_index::parse,
         view::parse,
         create_table_as::parse,
         user_type::parse,

@@ -3,11 +3,12 @@
 //! The clause is removed from the token stream and stored in the `settings` of the `INSERT`, an AST
 //! field that only the ClickHouse dialect uses.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::SqlResult;
 use sqlparser::ast::{Expr, Ident, Insert, Setting, Statement, Value};
-use sqlparser::tokenizer::{Token, TokenWithSpan};
+use sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
 use crate::lexer::is_word;
+use crate::nested_inserts::insert_before;
 
 /// The `OVERRIDING` clause of an `INSERT`, which selects the source of identity column values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,33 +21,46 @@ pub enum Overriding {
 
 const KEY: &str = "overriding";
 
-/// Removes an `OVERRIDING` clause from `tokens`. Returns the remaining tokens and the clause, if
-/// any.
-pub fn extract(mut tokens: Vec<TokenWithSpan>) -> (Vec<TokenWithSpan>, Option<Overriding>) {
-    let Some(begin) = tokens.iter().position(|token| is_word(token, "OVERRIDING")) else {
-        return (tokens, None);
-    };
+/// Removes the `OVERRIDING` clauses from `tokens`. Returns the remaining tokens, and each clause
+/// with its position in the text.
+pub fn extract(
+    mut tokens: Vec<TokenWithSpan>,
+) -> (Vec<TokenWithSpan>, Vec<(Location, Overriding)>) {
+    let (mut found, mut begin) = (Vec::new(), 0);
+    while begin < tokens.len() {
+        if let Some((overriding, end)) = clause_at(&tokens, begin) {
+            found.push((tokens[begin].span.start, overriding));
+            tokens.drain(begin..=end);
+        }
+        begin += 1;
+    }
+    (tokens, found)
+}
+
+/// Returns the clause that starts at the token `begin`, if any, and the index of its last token.
+fn clause_at(tokens: &[TokenWithSpan], begin: usize) -> Option<(Overriding, usize)> {
+    if !is_word(&tokens[begin], "OVERRIDING") {
+        return None;
+    }
     let is_blank = |index: &usize| matches!(tokens[*index].token, Token::Whitespace(_));
     let mut next = (begin + 1..tokens.len()).filter(|index| !is_blank(index));
-    let (Some(kind), Some(end)) = (next.next(), next.next()) else { return (tokens, None) };
+    let (kind, end) = (next.next()?, next.next()?);
     let overriding = match &tokens[kind] {
         token if is_word(token, "SYSTEM") => Overriding::System,
         token if is_word(token, "USER") => Overriding::User,
-        _ => return (tokens, None),
+        _ => return None,
     };
-    if !is_word(&tokens[end], "VALUE") {
-        return (tokens, None);
-    }
-    tokens.drain(begin..=end);
-    (tokens, Some(overriding))
+    is_word(&tokens[end], "VALUE").then_some((overriding, end))
 }
 
-/// Stores the `OVERRIDING` clause in the settings list of an `INSERT`, because sqlparser's AST has
-/// no field for it. Returns `0A000` if `statement` is not a top-level `INSERT`.
-pub fn attach(statement: &mut Statement, overriding: Overriding) -> SqlResult<()> {
-    let Statement::Insert(insert) = statement else {
-        return Err(SqlError::unsupported("OVERRIDING in anything but a plain INSERT"));
-    };
+/// Stores the `OVERRIDING` clause that was written at `position` in the settings list of its
+/// `INSERT`, because sqlparser's AST has no field for it.
+pub fn attach(
+    statement: &mut Statement,
+    position: Location,
+    overriding: Overriding,
+) -> SqlResult<()> {
+    let insert = insert_before(statement, position, "OVERRIDING")?;
     let value = Expr::Value(Value::Boolean(overriding == Overriding::System).into());
     insert.settings.get_or_insert_default().push(Setting { key: Ident::new(KEY), value });
     Ok(())

@@ -26,6 +26,7 @@
 //! | `forward_option` | `OPTION (FORWARD = …)` at the end of a query or DML statement |
 //! | `token_rewrite`, `table_query`, `select_into` | rewrites into syntax that sqlparser accepts |
 //! | [`conflict_target`], `like`, [`insert_overriding`], [`subscripts`] | clauses that sqlparser lacks |
+//! | [`sentinels`], `table_actions`, `nested_inserts` | further clauses, and actions of `ALTER TABLE` |
 //! | `natural_join` | the extent of a natural join in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
@@ -54,13 +55,16 @@ pub mod identifiers;
 pub mod insert_overriding;
 mod lexer;
 mod natural_join;
+mod nested_inserts;
 mod parameterize;
 mod plugin_ast;
 mod policy_ast;
 mod select_into;
+pub mod sentinels;
 pub mod span;
 pub mod split;
 pub mod subscripts;
+mod table_actions;
 mod table_query;
 mod token_cursor;
 mod token_rewrite;
@@ -80,6 +84,7 @@ pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
+pub use table_actions::TableAction;
 pub use token_rewrite::{
     DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
     with_ties,
@@ -161,7 +166,8 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let variables = variables::extract(&mut tokens)?;
     let mut tokens = table_query::expand(tokens, &source)?;
     let forward = forward_option::extract(&mut tokens, &source)?;
-    let tokens = token_rewrite::rewrite_tokens(tokens);
+    let (tokens, actions) = table_actions::extract(tokens, &source)?;
+    let tokens = token_rewrite::rewrite_tokens(sentinels::encode(tokens));
     let tokens = subscripts::encode_targets(tokens, &source);
     let (tokens, overriding) = insert_overriding::extract(tokens);
     let (tokens, inference) = conflict_target::extract(tokens, &source)?;
@@ -171,13 +177,15 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
     let mut stmt = parse_one(&mut cursor).map_err(explain_error)?;
     if let Stmt::Ddl(ddl) = &mut stmt {
-        ddl.likes = likes;
+        (ddl.likes, ddl.actions) = (likes, actions);
     }
-    if let (Some(overriding), Stmt::Sql(statement)) = (overriding, &mut stmt) {
-        insert_overriding::attach(statement, overriding)?;
-    }
-    if let (Some(inference), Stmt::Sql(statement)) = (inference, &mut stmt) {
-        conflict_target::attach(statement, inference)?;
+    if let Stmt::Sql(statement) = &mut stmt {
+        for (position, overriding) in overriding {
+            insert_overriding::attach(statement, position, overriding)?;
+        }
+        for (position, inference) in inference {
+            conflict_target::attach(statement, position, inference)?;
+        }
     }
     if let Some(into) = into {
         if forward.is_some() {

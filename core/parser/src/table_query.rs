@@ -7,8 +7,6 @@
 //!
 //! Unlike a `FROM` clause, the table name can be followed only by a set operation, `ORDER BY`, a
 //! row limit or a locking clause.
-//!
-//! `INSERT INTO t TABLE u` and `WITH … TABLE u` are not rewritten, and are rejected.
 
 use basalt_base::SqlResult;
 use sqlparser::keywords::Keyword;
@@ -49,6 +47,9 @@ fn find_table_queries(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
     let token = |nth: usize| visible.get(nth).map(|index| &tokens[*index].token);
     let mut indexes = Vec::new();
     let mut may_begin = true;
+    // In these statements, the keyword can have no other meaning, except as a column label.
+    let first = token(query_start(&token)).map_or(Keyword::NoKeyword, keyword_of);
+    let has_only_queries = matches!(first, Keyword::INSERT | Keyword::WITH);
     for nth in query_start(&token)..visible.len() {
         let keyword = token(nth).map_or(Keyword::NoKeyword, keyword_of);
         if may_begin && keyword == Keyword::TABLE && matches!(token(nth + 1), Some(Token::Word(_)))
@@ -62,6 +63,12 @@ fn find_table_queries(tokens: &[TokenWithSpan]) -> Result<Vec<usize>, usize> {
         may_begin = match keyword {
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => true,
             Keyword::ALL | Keyword::DISTINCT => may_begin,
+            Keyword::AS
+            | Keyword::INTO
+            | Keyword::TEMP
+            | Keyword::TEMPORARY
+            | Keyword::UNLOGGED => false,
+            _ if has_only_queries => token(nth) != Some(&Token::Period),
             _ => token(nth) == Some(&Token::LParen),
         };
     }
@@ -109,5 +116,7 @@ fn may_follow(token: &Token) -> bool {
                 | Keyword::OFFSET
                 | Keyword::FETCH
                 | Keyword::FOR
+                | Keyword::ON
+                | Keyword::RETURNING
         )
 }

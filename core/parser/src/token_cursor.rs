@@ -33,6 +33,11 @@ impl<'a> Cursor<'a> {
         self.parser.peek_token_ref()
     }
 
+    /// Consumes the next token.
+    pub fn advance(&mut self) {
+        self.parser.advance_token();
+    }
+
     pub fn at_end(&self) -> bool {
         self.peek().token == Token::EOF
     }

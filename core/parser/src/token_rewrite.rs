@@ -396,9 +396,8 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Rewrites the `DROP IDENTITY` or `DROP EXPRESSION IF EXISTS` action of `ALTER COLUMN` at
-    /// token index `at` to `SET DEFAULT` with a sentinel, because sqlparser can drop only defaults
-    /// and `NOT NULL`.
+    /// Rewrites the `DROP IDENTITY` action of `ALTER COLUMN` at token index `at` to `SET DEFAULT`
+    /// with a sentinel, because sqlparser can drop only defaults and `NOT NULL`.
     fn drop_column_property(&mut self, at: usize) {
         let before = |count| at.checked_sub(count).map(|at| self.keyword(at));
         let is_column_action = before(2) == Some(Keyword::ALTER)
@@ -935,13 +934,11 @@ pub fn split_frame_exclusion(order: &[OrderByExpr]) -> (&[OrderByExpr], Exclusio
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DropColumnProperty {
     Identity { if_exists: bool },
-    ExpressionIfExists,
 }
 
 const DROP_ACTIONS: &[(&str, DropColumnProperty)] = &[
     ("drop identity if exists", DropColumnProperty::Identity { if_exists: true }),
     ("drop identity", DropColumnProperty::Identity { if_exists: false }),
-    ("drop expression if exists", DropColumnProperty::ExpressionIfExists),
 ];
 
 /// Returns the `DROP` action that the `SET DEFAULT` expression `value` encodes, or `None` for a

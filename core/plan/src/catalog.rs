@@ -121,6 +121,16 @@ pub trait Catalog {
     fn session_user(&self) -> Option<UserId> {
         None
     }
+    /// Returns whether `user` bypasses all privilege checks.
+    fn is_superuser(&self, user: UserId) -> bool {
+        let _ = user;
+        true
+    }
+    /// Returns whether `session_replication_role` is `replica`, which disables foreign keys and
+    /// selects other triggers.
+    fn is_replica_session(&self) -> bool {
+        false
+    }
     /// Returns whether `user` may look up names in `schema`. True if the schema does not exist.
     fn may_use_schema(&self, user: UserId, schema: &str) -> bool {
         let _ = (user, schema);

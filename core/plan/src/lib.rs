@@ -264,6 +264,8 @@ pub struct TableAccess {
     /// `SKIP LOCKED`: whether rows are locked as they are returned, skipping those that other
     /// transactions have locked.
     pub skips_locked: bool,
+    /// Whether the statement was planned with `session_replication_role` set to `replica`.
+    pub is_replica_session: bool,
     /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
     pub skip_locked_mode: Option<RowLock>,
     /// The mode in which a [step](hosted::Step) locks the rows that it finds for a later change.

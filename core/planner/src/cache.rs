@@ -24,6 +24,8 @@ pub struct CacheKey {
     /// The current user, whose privileges affect name resolution and have been checked.
     pub user: UserId,
     pub style: FormatSettings,
+    /// Whether `session_replication_role` is `replica`.
+    pub is_replica_session: bool,
 }
 
 /// An LRU cache of prepared statements.
@@ -134,6 +136,7 @@ mod tests {
             text: text.into(),
             params: vec![],
             search_path: Arc::new([]),
+            is_replica_session: false,
             catalog_version: CatalogVersion(1),
             user: UserId(1),
             style: FormatSettings::default(),

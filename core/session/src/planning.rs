@@ -181,6 +181,8 @@ fn is_current(prepared: &Prepared, version: CatalogVersion, context: &SessionCon
             prepared.catalog_version == version
                 && prepared.style == context.values.style
                 && prepared.search_path == context.search_path
+                && prepared.access.is_replica_session
+                    == context.settings.borrow().is_replica_session()
         }
     }
 }

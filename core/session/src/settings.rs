@@ -17,6 +17,7 @@ mod definitions;
 mod ignored;
 mod replicas;
 mod routines;
+mod system_view;
 mod value;
 
 use std::borrow::Cow;
@@ -81,6 +82,7 @@ pub struct Settings {
     routing: RoutingSettings,
     read_only: bool,
     is_read_committed: bool,
+    is_replica_session: bool,
     read_preference: ReadPreference,
     max_staleness: Staleness,
     is_hot_standby: bool,
@@ -170,6 +172,7 @@ impl Settings {
             routing: RoutingSettings::default(),
             read_only: false,
             is_read_committed: false,
+            is_replica_session: false,
             read_preference: ReadPreference::Leader,
             max_staleness: Staleness::Strict,
             is_hot_standby: false,
@@ -223,6 +226,10 @@ impl Settings {
         let at = find(name)?;
         // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
+        if SETTINGS[at].name == definitions::REPLICATION_ROLE && !self.superuser {
+            let message = format!("permission denied to set parameter \"{}\"", SETTINGS[at].name);
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
         let value = self.check(at, values)?;
         self.check_mode_change(at, &value)?;
         self.check_standby_change(at, &value)?;
@@ -469,12 +476,7 @@ impl Settings {
 
     /// Returns every built-in setting as a row of `pg_settings`.
     pub fn rows(&self) -> Vec<SettingRow> {
-        let row = |(at, setting): (usize, &Setting)| SettingRow {
-            name: setting.name.to_owned(),
-            value: self.display_value(at).into_owned(),
-            default: value::display(setting, Cow::Borrowed(setting.default)).into_owned(),
-            description: setting.description.to_owned(),
-        };
+        let row = |(at, setting)| system_view::row(setting, &self.display_value(at));
         SETTINGS.iter().enumerate().map(row).collect()
     }
 
@@ -539,6 +541,11 @@ impl Settings {
     pub fn default_engine(&self) -> Option<basalt_types::schema::Engine> {
         let name = self.raw(definitions::position("default_table_access_method"));
         basalt_types::schema::Engine::from_access_method(&name)
+    }
+
+    /// Returns whether `session_replication_role` is `replica`.
+    pub fn is_replica_session(&self) -> bool {
+        self.is_replica_session
     }
 
     /// Returns the value of `check_function_bodies`.
@@ -641,6 +648,8 @@ impl Settings {
         self.timeouts = timeouts;
         self.read_only = read_only;
         self.is_read_committed = is_read_committed;
+        self.is_replica_session =
+            self.raw(definitions::position(definitions::REPLICATION_ROLE)) == "replica";
         self.style = style;
         self.encoding = encoding;
         self.refresh_replica_settings();

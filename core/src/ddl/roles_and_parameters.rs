@@ -14,7 +14,7 @@ use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
 use basalt_parser::{
     AccessStmt, AlterSystem, GrantClause, GrantObjects, MembershipStmt, Password, RoleChange,
-    RoleName, RoleOptions, SessionDefaultStmt, SetScope, SetValue, SystemScope,
+    RoleName, RoleOptions, RoutineKind, SessionDefaultStmt, SetScope, SetValue, SystemScope,
 };
 use basalt_pgwire::scram;
 use basalt_runtime::Rng;
@@ -232,6 +232,18 @@ impl Translator<'_> {
             GrantObjects::InSchemas(kind, names) => {
                 let oids = names.iter().map(|name| self.objects_in(*kind, name));
                 Ok((*kind, oids.collect::<SqlResult<Vec<_>>>()?.concat()))
+            }
+            GrantObjects::RoutinesInSchemas(kind, names) => {
+                let oids = names.iter().map(|name| self.objects_in(AclKind::Function, name));
+                let mut oids = oids.collect::<SqlResult<Vec<_>>>()?.concat();
+                let is_procedure = |oid: &u32| {
+                    self.ring.catalog.functions.by_oid(*oid).is_some_and(|def| def.is_procedure)
+                };
+                oids.retain(|oid| {
+                    *kind == RoutineKind::Routine
+                        || is_procedure(oid) == (*kind == RoutineKind::Procedure)
+                });
+                Ok((AclKind::Function, oids))
             }
             GrantObjects::Qualified(..) | GrantObjects::Functions(_) => {
                 Err(SqlError::internal("the objects of GRANT were not resolved"))

@@ -117,8 +117,15 @@ impl<'a> CallContext<'a> {
         self.with_state(|state| {
             let table_bytes =
                 |table| state.shard.as_ref().map_or(0, |shard| shard.store.table_size(table));
+            let index_bytes = |table, index| {
+                state.shard.as_ref().map_or(0, |shard| shard.store.index_size(table, index))
+            };
+            let ring = state.ring_for(context)?;
+            let own = ring.instances.get(&state.instance_id());
             let ring_functions = RingFunctions {
-                ring: &*state.ring_for(context)?,
+                ring: &ring,
+                index_bytes: &index_bytes,
+                address: own.map_or("", |own| own.endpoints.pg.as_str()),
                 user: context.user,
                 search_path: &context.search_path,
                 started: state.monitor.collector.started,

@@ -20,6 +20,7 @@ pub struct CatalogView<'a> {
     /// The number of buckets that the local store owns.
     pub owned_buckets: usize,
     pub is_distributed: bool,
+    pub is_replica_session: bool,
     /// The name of the session user.
     pub session_user: &'a str,
 }
@@ -94,6 +95,14 @@ impl Catalog for CatalogView<'_> {
 
     fn session_user(&self) -> Option<UserId> {
         self.user(self.session_user)
+    }
+
+    fn is_superuser(&self, user: UserId) -> bool {
+        self.ring.catalog.rights(user).is_superuser()
+    }
+
+    fn is_replica_session(&self) -> bool {
+        self.is_replica_session
     }
 
     fn may_use_schema(&self, user: UserId, schema: &str) -> bool {

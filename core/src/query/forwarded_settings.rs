@@ -63,7 +63,10 @@ fn parse(login: &LoginInfo<'_>, changed: &[(String, String)]) -> SqlResult<Setti
         if name == "role" {
             settings.allow_role(value);
         }
+        // The session was allowed to change its settings, although its current user may not be.
+        settings.set_superuser(true);
         settings.set_text(SetScope::Session, name, value)?;
     }
+    settings.set_superuser(login.superuser);
     Ok(settings)
 }

@@ -44,8 +44,15 @@ impl State {
         let is_distributed = self.bucket_map.groups().len() > 1;
         let session_user = &*context.values.session_user;
         let owned_buckets = self.owned_bucket_count();
-        let catalog =
-            CatalogView { ring: &ring, store, owned_buckets, is_distributed, session_user };
+        let is_replica_session = context.settings.borrow().is_replica_session();
+        let catalog = CatalogView {
+            ring: &ring,
+            store,
+            owned_buckets,
+            is_distributed,
+            is_replica_session,
+            session_user,
+        };
         let key = CacheKey {
             text: sql.into(),
             params: types.to_vec(),
@@ -53,6 +60,7 @@ impl State {
             catalog_version: ring.catalog.version,
             user: context.user,
             style: context.values.style.clone(),
+            is_replica_session,
         };
         let known = self.query.resources.plans.get(&key);
         let plan = match known.filter(|plan| !plan.needs_replan(&catalog)) {
@@ -77,6 +85,7 @@ impl State {
                 ring.catalog.check_statement(context.user, &plan.access.required)?;
                 plan.text = key.text.clone();
                 plan.access.forward = parsed.forward;
+                plan.access.is_replica_session = is_replica_session;
                 let plan = Arc::new(plan);
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.

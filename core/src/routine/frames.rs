@@ -6,6 +6,7 @@ use basalt_exec::hosted::PendingWrites;
 use basalt_plpgsql::Trace;
 use basalt_session::SessionContext;
 use basalt_session::settings::SettingOverrides;
+use basalt_types::schema::TableRef;
 
 /// The call stack of a host, and the work that its routines have not finished.
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub struct Frames {
     /// depth of its statement.
     pub pending: Vec<(u32, PendingWrites)>,
     pub savepoints: Vec<Savepoint>,
+    /// The tables that the running hosted statements change. Their definitions must stay as they are.
+    pub tables_in_use: Vec<TableRef>,
     /// The `SET` values at the start of the transaction, if the host has begun it for a session.
     pub settings_before: Option<SettingOverrides>,
     /// Whether a procedure has committed, so that the statement must not be repeated.

@@ -27,6 +27,7 @@ use basalt_session::{
     Outcome, RoutineState, SessionContext, Transaction, depends_on_schema,
 };
 use basalt_shard::transactions::transaction_lost;
+use basalt_sysviews::virtual_table::PG_CURSORS;
 use basalt_types::function_def::FunctionBody;
 use basalt_types::{Datum, SqlType};
 
@@ -650,6 +651,8 @@ impl Host for SqlHost<'_> {
         !(matches!(prepared.plan, Plan::Ddl(..)) && self.frames.trace.is_some())
             && prepared.catalog_version == self.engine.catalog_version(&self.context)
             && prepared.search_path == self.context.search_path
+            && prepared.access.is_replica_session
+                == self.context.settings.borrow().is_replica_session()
             && prepared.style == self.context.values.style
     }
 
@@ -661,6 +664,11 @@ impl Host for SqlHost<'_> {
     ) -> SqlResult<u64> {
         self.check_transaction()?;
         basalt_session::check_changes_view(prepared)?;
+        self.check_tables_not_in_use(prepared)?;
+        if prepared.access.reads.contains(&basalt_base::TableId(PG_CURSORS)) {
+            let cursors = self.context.routines.cursors.borrow().rows().collect();
+            Rc::make_mut(&mut self.context.objects).cursors = cursors;
+        }
         let Some(transaction) = self.context.transaction.clone() else {
             if matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound()) {
                 return self.run_compound(prepared, params);

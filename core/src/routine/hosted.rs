@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::ddl::{DdlRequest, DropRequest};
 use basalt_cluster::draft::is_draft_version;
 use basalt_exec::hosted::{
     DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TriggerCall,
@@ -58,6 +59,8 @@ impl SqlHost<'_> {
         let mut whole = CopyEvents { is_last: true, ..CopyEvents::default() };
         let CopyEvents { events, memory, is_last } = copy.unwrap_or(&mut whole);
         let memory = &*memory.get_or_insert_with(|| self.instance.borrow().statement_memory());
+        let outer_tables = self.frames.tables_in_use.len();
+        self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
         let result = self.with_callbacks(prepared, params, |host, eval| {
             let statement = HostedStatement { prepared, plan, host, reader: host, eval, memory };
             if let Plan::Ddl(ddl, _) = &prepared.plan {
@@ -69,6 +72,7 @@ impl SqlHost<'_> {
             if *is_last { statement.finish(std::mem::take(events)) } else { host.flush() }
                 .map(|()| tag.into())
         });
+        self.frames.tables_in_use.truncate(outer_tables);
         result.map_err(|error| {
             // The pending writes of enclosing statements can be dropped too. A savepoint would have
             // written them, so no handler can keep those statements from failing.
@@ -79,6 +83,31 @@ impl SqlHost<'_> {
             let transaction = self.context.transaction.as_deref();
             self.engine().redact(self.context.user, transaction, &prepared.access.required, error)
         })
+    }
+
+    /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement changes.
+    pub(super) fn check_tables_not_in_use(&self, prepared: &Prepared) -> SqlResult<()> {
+        let Plan::Ddl(ddl, _) = &prepared.plan else { return Ok(()) };
+        let Some(request) = &ddl.request else { return Ok(()) };
+        let is_affected = |table: &&TableRef| {
+            let is_named = |schema: &str, name: &str| table.schema == schema && table.name == name;
+            match request {
+                DdlRequest::Truncate { tables: names, .. }
+                | DdlRequest::Drop(DropRequest { names, .. }) => {
+                    names.iter().any(|of| is_named(&of.schema, &of.name))
+                }
+                DdlRequest::AlterTable(alter) => is_named(&alter.schema, &alter.name),
+                DdlRequest::CreateIndex(index) => is_named(&index.schema, &index.table),
+                _ => false,
+            }
+        };
+        let Some(table) = self.frames.tables_in_use.iter().find(is_affected) else { return Ok(()) };
+        let command = if ddl.tag == "TRUNCATE TABLE" { "TRUNCATE" } else { ddl.tag };
+        let message = format!(
+            "cannot {command} \"{}\" because it is being used by active queries in this session",
+            table.name
+        );
+        Err(SqlError::new(SqlState::ObjectInUse, message))
     }
 
     /// Returns the error to report in place of `error` if the user code of `prepared` has

@@ -265,6 +265,21 @@ fn pending_checks_script() {
 }
 
 #[test]
+fn query_forms_script() {
+    check_on_one_and_three_sets("query_forms.txt", include_str!("scripts/query_forms.txt"));
+}
+
+#[test]
+fn table_options_script() {
+    check_on_one_and_three_sets("table_options.txt", include_str!("scripts/table_options.txt"));
+}
+
+#[test]
+fn introspection_script() {
+    check_on_one_and_three_sets("introspection.txt", include_str!("scripts/introspection.txt"));
+}
+
+#[test]
 fn query_sources_script() {
     check_on_one_and_three_sets("query_sources.txt", include_str!("scripts/query_sources.txt"));
 }

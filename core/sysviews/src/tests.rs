@@ -104,6 +104,9 @@ fn rows(state: &RingState, table: &VirtualTable) -> Vec<Vec<Datum>> {
         value: "ISO, MDY".into(),
         default: "ISO, MDY".into(),
         description: "How dates look.".into(),
+        ty: "string",
+        context: "user",
+        ..SettingRow::default()
     }];
     let (activity, session) = (&activity::EMPTY, &SessionObjects::default());
     let settings = &settings;

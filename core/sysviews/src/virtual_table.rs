@@ -119,12 +119,22 @@ pub struct CursorRow {
 pub const PG_SETTINGS: u32 = 12_023;
 
 /// A row of `pg_settings`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingRow {
     pub name: String,
+    /// The current value. A number is in `unit`.
     pub value: String,
     pub default: String,
     pub description: String,
+    /// The `vartype`, such as `integer`.
+    pub ty: &'static str,
+    pub unit: Option<&'static str>,
+    /// The least and the greatest value of an integer.
+    pub range: Option<(i64, i64)>,
+    /// The values of an enumerated setting.
+    pub choices: &'static [&'static str],
+    /// The `context`, which says when and by whom the setting can be changed.
+    pub context: &'static str,
 }
 
 /// The name and type of a virtual table's column.

@@ -35,6 +35,27 @@ pub struct FunctionDef {
     pub is_security_definer: bool,
     /// The `SET` clauses, which apply while the routine runs.
     pub settings: Vec<RoutineSetting>,
+    pub hints: PlannerHints,
+}
+
+/// The declarations of a function that only PostgreSQL's planner uses. They are kept for dumps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlannerHints {
+    /// The number after `COST`, if declared.
+    pub cost: Option<String>,
+    /// The number after `ROWS`, if declared.
+    pub rows: Option<String>,
+    pub parallel: ParallelSafety,
+    pub is_leakproof: bool,
+}
+
+/// The value of a function's `PARALLEL` clause.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ParallelSafety {
+    #[default]
+    Unsafe,
+    Restricted,
+    Safe,
 }
 
 /// A setting with the list of values that `SET` assigns to it.
@@ -153,6 +174,7 @@ impl FunctionDef {
             route_by: None,
             is_security_definer: false,
             settings: Vec::new(),
+            hints: PlannerHints::default(),
         }
     }
 
@@ -266,11 +288,26 @@ impl FunctionDef {
             FunctionVolatility::Stable => properties += " STABLE",
             FunctionVolatility::Volatile => {}
         }
+        properties += match self.hints.parallel {
+            ParallelSafety::Unsafe => "",
+            ParallelSafety::Restricted => " PARALLEL RESTRICTED",
+            ParallelSafety::Safe => " PARALLEL SAFE",
+        };
         if self.is_strict {
             properties += " STRICT";
         }
         if self.is_security_definer {
             properties += " SECURITY DEFINER";
+        }
+        if self.hints.is_leakproof {
+            properties += " LEAKPROOF";
+        }
+        for (keyword, value, default) in
+            [("COST", &self.hints.cost, "100"), ("ROWS", &self.hints.rows, "1000")]
+        {
+            if let Some(value) = value.as_ref().filter(|value| *value != default) {
+                properties += &format!(" {keyword} {value}");
+            }
         }
         if !properties.is_empty() {
             properties += "\n";
@@ -341,4 +378,7 @@ wire_struct!(FunctionDef {
     route_by,
     is_security_definer,
     settings,
+    hints,
 });
+wire_tags!(ParallelSafety { Unsafe = 0, Restricted = 1, Safe = 2 });
+wire_struct!(PlannerHints { cost, rows, parallel, is_leakproof });

@@ -328,6 +328,8 @@ pub struct ForeignKeyDef {
     /// The referenced table's unique index on the referenced columns.
     pub index: IndexId,
     pub on_delete: ReferentialAction,
+    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for all.
+    pub delete_sets: Vec<u16>,
     pub on_update: ReferentialAction,
     /// Whether the key is `MATCH FULL`, which requires its columns to be either all NULL or all
     /// non-NULL.
@@ -343,6 +345,17 @@ impl ForeignKeyDef {
         use ReferentialAction::{Cascade, SetDefault, SetNull};
         matches!(self.on_delete, SetNull | SetDefault)
             || matches!(self.on_update, Cascade | SetNull | SetDefault)
+    }
+
+    /// Returns the columns that `ON DELETE SET NULL` or `SET DEFAULT` assigns.
+    pub fn columns_set_on_delete(&self) -> Vec<ColumnIndex> {
+        if self.delete_sets.is_empty() {
+            return self.columns.clone();
+        }
+        self.delete_sets
+            .iter()
+            .filter_map(|at| self.columns.get(usize::from(*at)).copied())
+            .collect()
     }
 }
 

@@ -214,6 +214,13 @@ sql_types! {
     AnyRange = 82: row(3831, "anyrange", "anyrange", -1, 'P', false, 0),
     AnyCompatible = 83: row(5077, "anycompatible", "anycompatible", 4, 'P', false, 0),
     AnyCompatibleArray = 84: row(5078, "anycompatiblearray", "anycompatiblearray", -1, 'P', false, 0),
+    RegclassArray = 87: row(2210, "_regclass", "regclass[]", -1, 'A', false, 0),
+    RegtypeArray = 88: row(2211, "_regtype", "regtype[]", -1, 'A', false, 0),
+    RegprocArray = 89: row(1008, "_regproc", "regproc[]", -1, 'A', false, 0),
+    RegprocedureArray = 90: row(2207, "_regprocedure", "regprocedure[]", -1, 'A', false, 0),
+    RegoperatorArray = 91: row(2209, "_regoperator", "regoperator[]", -1, 'A', false, 0),
+    RegnamespaceArray = 92: row(4090, "_regnamespace", "regnamespace[]", -1, 'A', false, 0),
+    RegroleArray = 93: row(4097, "_regrole", "regrole[]", -1, 'A', false, 0),
 }
 
 impl SqlType {
@@ -247,6 +254,13 @@ impl SqlType {
             SqlType::TimeTzArray => Some(SqlType::TimeTz),
             SqlType::IntervalArray => Some(SqlType::Interval),
             SqlType::CharArray => Some(SqlType::Char),
+            SqlType::RegclassArray => Some(SqlType::Regclass),
+            SqlType::RegtypeArray => Some(SqlType::Regtype),
+            SqlType::RegprocArray => Some(SqlType::Regproc),
+            SqlType::RegprocedureArray => Some(SqlType::Regprocedure),
+            SqlType::RegoperatorArray => Some(SqlType::Regoperator),
+            SqlType::RegnamespaceArray => Some(SqlType::Regnamespace),
+            SqlType::RegroleArray => Some(SqlType::Regrole),
             SqlType::Int2Vector => Some(SqlType::Int2),
             SqlType::OidVector => Some(SqlType::Oid),
             SqlType::JsonArray => Some(SqlType::Json),

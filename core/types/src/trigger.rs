@@ -89,9 +89,14 @@ impl TriggerEvent {
 }
 
 impl TriggerFiring {
-    /// Returns whether the trigger fires. No session can have the role `replica`.
-    pub fn is_enabled(self) -> bool {
-        matches!(self, TriggerFiring::Origin | TriggerFiring::Always)
+    /// Returns whether the trigger fires, depending on whether the session's role is `replica`.
+    pub fn is_enabled(self, is_replica_session: bool) -> bool {
+        match self {
+            TriggerFiring::Origin => !is_replica_session,
+            TriggerFiring::Replica => is_replica_session,
+            TriggerFiring::Always => true,
+            TriggerFiring::Disabled => false,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef, TableR
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
-    check_condition, dependent_generated_columns, indexes_of_column, reads_column,
+    check_condition, dependent_generated_columns, indexes_of_column, reads_column, set_deferral,
 };
 use super::drop::describe_relation;
 use super::relation_names::NameAllocator;
@@ -120,6 +120,12 @@ impl Resolver<'_> {
             }
             TableAlteration::ValidateConstraint(name) => {
                 return validate(builder, name);
+            }
+            TableAlteration::SetDeferral { constraint, deferral } => {
+                set_deferral(table, constraint, *deferral)?
+            }
+            TableAlteration::DropExpression { column, if_exists } => {
+                return self.drop_expression(table, column, *if_exists);
             }
             TableAlteration::SetDistribution(to) => self.set_distribution(builder, to)?,
             TableAlteration::SetEngine(to) => {
@@ -522,6 +528,30 @@ impl Resolver<'_> {
         (def.identity, def.default) = (None, None);
         self.drop_owned_sequences(builder, position);
         Ok(true)
+    }
+
+    /// Stops computing a generated column. Returns `false` if it is not one and `if_exists` is set.
+    fn drop_expression(
+        &mut self,
+        table: &mut TableDef,
+        column: &str,
+        if_exists: bool,
+    ) -> SqlResult<bool> {
+        let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+        let def = &mut table.columns[usize::from(position)];
+        if def.generated.take().is_some() {
+            def.calls.clear();
+            return Ok(true);
+        }
+        let message = format!(
+            "column \"{column}\" of relation \"{}\" is not a stored generated column",
+            table.name
+        );
+        if !if_exists {
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        self.skip(SqlState::SuccessfulCompletion, message);
+        Ok(false)
     }
 
     /// Moves a table and its indexes to another schema. Fails with 42P07 if the name of the table,

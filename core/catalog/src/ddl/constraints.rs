@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, IndexDef, TableDef};
+use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
 
 use super::relation_names::{NameAllocator, choose_name};
 use super::resolve::check_index_count;
@@ -215,6 +215,22 @@ impl Resolver<'_> {
             others.flat_map(|t| t.constraint_names()).chain(table.constraint_names()).collect();
         choose_name(&table.name, columns, label, |name| !taken.contains(name))
     }
+}
+
+/// Changes when the foreign key `name` is checked. Fails with 42809 for another kind of constraint.
+pub(super) fn set_deferral(table: &mut TableDef, name: &str, deferral: Deferral) -> SqlResult<()> {
+    if let Some(key) = table.constraints.foreign_keys.iter_mut().find(|key| key.name == name) {
+        key.deferral = deferral;
+        return Ok(());
+    }
+    if table.constraint_names().all(|existing| existing != name) {
+        return Err(undefined_constraint(name, table));
+    }
+    let message = format!(
+        "constraint \"{name}\" of relation \"{}\" is not a foreign key constraint",
+        table.name
+    );
+    Err(SqlError::new(SqlState::WrongObjectType, message))
 }
 
 /// Stops computing the hidden expression columns that no index uses any longer. New rows have no

@@ -90,6 +90,7 @@ impl Resolver<'_> {
             referenced,
             index,
             on_delete: request.on_delete,
+            delete_sets: request.delete_sets.clone(),
             on_update: request.on_update,
             match_full: request.match_full,
             deferral: request.deferral,

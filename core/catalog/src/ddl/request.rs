@@ -326,6 +326,8 @@ pub struct ForeignKeyRequest {
     /// The names of the referenced columns. If empty, the key references the primary key.
     pub referenced: Vec<String>,
     pub on_delete: ReferentialAction,
+    /// The positions in `columns` that `ON DELETE SET NULL` or `SET DEFAULT` assigns. Empty for all.
+    pub delete_sets: Vec<u16>,
     pub on_update: ReferentialAction,
     pub match_full: bool,
     pub deferral: Deferral,
@@ -444,6 +446,16 @@ pub enum TableAlteration {
         cascade: bool,
     },
     ValidateConstraint(String),
+    /// `ALTER CONSTRAINT`, which changes when a foreign key is checked.
+    SetDeferral {
+        constraint: String,
+        deferral: Deferral,
+    },
+    /// Turns a generated column into a plain one, which keeps its values.
+    DropExpression {
+        column: String,
+        if_exists: bool,
+    },
     /// Marks a materialized view as populated, and therefore readable, or as unpopulated.
     SetPopulated(bool),
     OwnerTo(UserId),
@@ -850,6 +862,8 @@ wire_enum!(TableAlteration {
     19 = AlterIdentity { column, identity, options },
     20 = SetDistribution(distribution),
     40 = SetEngine(engine),
+    72 = SetDeferral { constraint, deferral },
+    71 = DropExpression { column, if_exists },
     70 = SetTriggerFiring { name, firing },
     130 = EnableRowSecurity(is_enabled),
     131 = ForceRowSecurity(is_forced),
@@ -914,6 +928,7 @@ wire_struct!(ForeignKeyRequest {
     references,
     referenced,
     on_delete,
+    delete_sets,
     on_update,
     match_full,
     deferral,

@@ -573,12 +573,7 @@ pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
             format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().name),
         ));
     }
-    if column.ty.is_oid_alias() {
-        return Err(SqlError::unsupported(format_args!(
-            "a column of type {}",
-            column.ty.info().sql_name
-        )));
-    }
+
     Ok(())
 }
 

@@ -23,7 +23,12 @@ impl<'p> FkEnforcer<'p> {
         action_of: Option<usize>,
         modes: ConstraintModes,
     ) -> FkEnforcer<'p> {
-        let written = WrittenChanges { remaining: changes.iter(), action_of, reported: Vec::new() };
+        let written = WrittenChanges {
+            remaining: changes.iter(),
+            action_of,
+            reported: Vec::new(),
+            unvalidated: Default::default(),
+        };
         FkEnforcer { written: Some(written), ..FkEnforcer::new(plan, &mut Vec::new(), modes) }
     }
 
@@ -34,6 +39,26 @@ impl<'p> FkEnforcer<'p> {
 
     pub(super) fn next_written(&mut self) -> Option<&'p (usize, RowChange)> {
         self.written.as_mut()?.remaining.next()
+    }
+
+    pub(super) fn next_unvalidated(&mut self) -> Option<(usize, RowLocation, Row)> {
+        self.written.as_mut()?.unvalidated.pop_front()
+    }
+
+    /// Checks `row` against the foreign key at index `at` as it was written, if it has left `location`.
+    pub(super) fn check_if_moved(
+        &self,
+        at: usize,
+        location: &RowLocation,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<()> {
+        let key = &self.plan.keys[at];
+        let is_in_place = self.changes[key.child].current_row(location, context)?.is_some();
+        if is_in_place || self.has_parent(at, &key_values(row, &key.columns), context)? {
+            return Ok(());
+        }
+        Err(self.no_parent(key, row))
     }
 
     fn action_of(&self) -> Option<usize> {
@@ -63,6 +88,12 @@ impl<'p> FkEnforcer<'p> {
                     self.announce_stored(table, &location, context);
                     self.announce_parent(at, new, context);
                     self.parent_checks.push_back((at, location.clone()));
+                    if let Some(written) =
+                        self.written.as_mut().filter(|_| !key.rechecks_moved_children())
+                    {
+                        context.memory.reserve_row(new)?;
+                        written.unvalidated.push_back((at, location.clone(), new.clone()));
+                    }
                 }
             }
         }

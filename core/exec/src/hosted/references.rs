@@ -37,7 +37,12 @@ impl Runner<'_> {
                 break;
             }
             for at in 0..plan.keys.len() {
-                self.apply_actions(plan, at, &all[first..], events)?;
+                for is_deleted in [true, false] {
+                    let changes = all[first..]
+                        .iter()
+                        .filter(|(_, change)| change.new.is_none() == is_deleted);
+                    self.apply_actions(plan, at, changes, events)?;
+                }
             }
         }
         if all.is_empty() || basalt_runtime::canary!(TriggersSkipForeignKeys) {
@@ -47,24 +52,26 @@ impl Runner<'_> {
     }
 
     /// Applies the actions of the foreign key at index `at` to the children of the parents in
-    /// `changes`.
-    fn apply_actions(
+    /// `changes`, which are either all deletes or all updates.
+    fn apply_actions<'c>(
         &self,
         plan: &ForeignKeyPlan,
         at: usize,
-        changes: &[(usize, RowChange)],
+        changes: impl Iterator<Item = &'c (usize, RowChange)>,
         events: &mut StatementEvents,
     ) -> SqlResult<()> {
         let key = &plan.keys[at];
         let (mut parents, mut kinds) = (Vec::new(), Vec::new());
-        for (table, change) in changes.iter().filter(|(table, _)| *table == key.parent) {
+        for (table, change) in changes.filter(|(table, _)| *table == key.parent) {
             let Some(event) = action_event(key, change) else { continue };
             parents.push((*table, change.clone()));
             kinds.extend(Some(event).filter(|event| !kinds.contains(event)));
         }
-        if parents.is_empty() {
-            return Ok(());
-        }
+        let Some((_, first)) = parents.first() else { return Ok(()) };
+        let assignments = match if first.new.is_none() { &key.on_delete } else { &key.on_update } {
+            FkAction::Set(assignments) => &assignments[..],
+            _ => &[],
+        };
         let FkTable { table, layout, checks } = &plan.tables[key.child];
         let mut children = self.enforce(plan, parents, Some(at))?;
         // As in PostgreSQL, the child's `BEFORE` triggers and checks run as its owner.
@@ -72,7 +79,14 @@ impl Runner<'_> {
             let mut writer = self.writer(events, table, layout, checks)?;
             kinds.iter().try_for_each(|event| writer.begin_with(*event, key.columns.clone()))?;
             for mut old in children.drain(..) {
-                let new = Some(old.split_off(table.columns.len())).filter(|new| !new.is_empty());
+                let mut new = old.split_off(table.columns.len());
+                for (column, value) in
+                    assignments.iter().filter(|(_, value)| value.calls_user_code())
+                {
+                    new[usize::from(*column)] =
+                        self.in_slice(|context| value.eval(&old, &context.eval))?;
+                }
+                let new = Some(new).filter(|new| !new.is_empty());
                 writer.change(Some(&old), new)?;
             }
             writer.end();

@@ -18,6 +18,12 @@ const TEXT: SqlType = SqlType::Text;
 pub(super) static ROWS: &[Function] = &[
     row(3540, "format", &[TEXT], TEXT, |a, _| format(a)).stable(),
     row(3539, "format", &[TEXT, ANY], TEXT, |a, _| format(a)).non_strict().variadic().stable(),
+    // `format(pattern, VARIADIC array)`.
+    row(15_700, "format_variadic", &[TEXT, SqlType::TextArray], TEXT, |a, _| {
+        format(&[&a[..1], super::elements(a, 1).unwrap_or_default()].concat())
+    })
+    .non_strict()
+    .stable(),
 ];
 
 fn format(args: &[Datum]) -> SqlResult<Datum> {

@@ -9,6 +9,7 @@ mod format;
 mod formatting;
 mod hash;
 mod inet;
+mod introspection;
 pub mod json;
 mod lsn;
 mod math;
@@ -59,6 +60,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     regexp::ROWS,
     catalog::ROWS,
     privileges::ROWS,
+    introspection::ROWS,
     domain::ROWS,
     record::ROWS,
     inet::ROWS,

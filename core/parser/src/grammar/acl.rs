@@ -16,7 +16,7 @@ use super::function::signature;
 use super::role::{cascade, roles};
 use super::schema::role;
 use crate::access_ast::{AccessStmt, GrantClause, GrantObjects, MembershipStmt};
-use crate::ast::RoleName;
+use crate::ast::{RoleName, RoutineKind};
 use crate::token_cursor::Cursor;
 
 /// The predefined role that stands for each privilege on all tables.
@@ -41,7 +41,6 @@ const UNSUPPORTED_OBJECTS: &[&[&str]] = &[
     &["LANGUAGE"],
     &["LARGE", "OBJECT"],
     &["PARAMETER"],
-    &["ALL", "PROCEDURES"],
     &["TABLESPACE"],
 ];
 
@@ -233,12 +232,8 @@ fn default_privileges(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
 
 /// Parses the objects after `ON`.
 fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
-    const IN_SCHEMAS: [(&str, AclKind); 4] = [
-        ("TABLES", AclKind::Table),
-        ("SEQUENCES", AclKind::Sequence),
-        ("FUNCTIONS", AclKind::Function),
-        ("ROUTINES", AclKind::Function),
-    ];
+    const IN_SCHEMAS: [(&str, AclKind); 2] =
+        [("TABLES", AclKind::Table), ("SEQUENCES", AclKind::Sequence)];
     const KINDS: [(&str, AclKind); 11] = [
         ("TABLE", AclKind::Table),
         ("SEQUENCE", AclKind::Sequence),
@@ -257,11 +252,16 @@ fn objects(cursor: &mut Cursor<'_>) -> SqlResult<GrantObjects> {
             return Ok(GrantObjects::InSchemas(kind, cursor.names()?));
         }
     }
-    if let Some(words) = UNSUPPORTED_OBJECTS.iter().find(|words| consume_kind(cursor, words)) {
-        if words.contains(&"PROCEDURES") {
-            return Err(SqlError::unsupported("a privilege on ALL PROCEDURES")
-                .with_hint("Use ALL ROUTINES, or name the procedures."));
+    for (word, kind) in [
+        ("FUNCTIONS", RoutineKind::Function),
+        ("PROCEDURES", RoutineKind::Procedure),
+        ("ROUTINES", RoutineKind::Routine),
+    ] {
+        if cursor.consume_keywords(&["ALL", word, "IN", "SCHEMA"]) {
+            return Ok(GrantObjects::RoutinesInSchemas(kind, cursor.names()?));
         }
+    }
+    if let Some(words) = UNSUPPORTED_OBJECTS.iter().find(|words| consume_kind(cursor, words)) {
         let noun = words.join(" ");
         return Err(SqlError::unsupported(format_args!("a privilege on a {noun}")));
     }

@@ -15,7 +15,8 @@ use crate::ast::{Definition, DistributionChange};
 use crate::ddl_options::distributed;
 use crate::token_cursor::Cursor;
 
-const PARAMETERS: [&str; 3] = ["DISTRIBUTED_BY", "DISTRIBUTED_GLOBALLY", "TIER"];
+/// The storage parameters that concern the distribution.
+pub const DISTRIBUTION_PARAMETERS: [&str; 3] = ["DISTRIBUTED_BY", "DISTRIBUTED_GLOBALLY", "TIER"];
 
 /// Parses one of these forms, or returns `None` for any other statement. A list of storage
 /// parameters must begin with one that concerns the distribution.
@@ -24,7 +25,9 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     let has_parameters = |verb| {
         cursor.peek_keywords_at(offset, &[verb])
             && *cursor.peek_token_at(offset + 1) == Token::LParen
-            && PARAMETERS.iter().any(|name| cursor.peek_keywords_at(offset + 2, &[name]))
+            && DISTRIBUTION_PARAMETERS
+                .iter()
+                .any(|name| cursor.peek_keywords_at(offset + 2, &[name]))
     };
     let (is_set, is_reset) = (has_parameters("SET"), has_parameters("RESET"));
     let is_clause = cursor.peek_keywords_at(offset, &["DISTRIBUTED"])

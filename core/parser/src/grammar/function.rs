@@ -1,7 +1,7 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP` for functions and procedures.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParameterMode};
+use basalt_types::function_def::{FunctionBody, FunctionVolatility, ParallelSafety, ParameterMode};
 use sqlparser::ast::{DataType, Ident, ObjectName};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
@@ -205,7 +205,7 @@ fn returns(cursor: &mut Cursor<'_>) -> SqlResult<ReturnsStmt> {
 /// Parses an option, if one is next.
 fn option(cursor: &mut Cursor<'_>) -> SqlResult<Option<RoutineOption>> {
     cursor.consume_keyword("EXTERNAL");
-    let fixed: [(&[&str], RoutineOption); 11] = [
+    let fixed: [(&[&str], RoutineOption); 14] = [
         (&["IMMUTABLE"], RoutineOption::Volatility(FunctionVolatility::Immutable)),
         (&["STABLE"], RoutineOption::Volatility(FunctionVolatility::Stable)),
         (&["VOLATILE"], RoutineOption::Volatility(FunctionVolatility::Volatile)),
@@ -214,17 +214,23 @@ fn option(cursor: &mut Cursor<'_>) -> SqlResult<Option<RoutineOption>> {
         (&["CALLED", "ON", "NULL", "INPUT"], RoutineOption::Strict(false)),
         (&["SECURITY", "INVOKER"], RoutineOption::SecurityDefiner(false)),
         (&["SECURITY", "DEFINER"], RoutineOption::SecurityDefiner(true)),
-        (&["NOT", "LEAKPROOF"], RoutineOption::Hint),
-        (&["LEAKPROOF"], RoutineOption::Hint),
+        (&["NOT", "LEAKPROOF"], RoutineOption::Leakproof(false)),
+        (&["LEAKPROOF"], RoutineOption::Leakproof(true)),
+        (&["PARALLEL", "SAFE"], RoutineOption::Parallel(ParallelSafety::Safe)),
+        (&["PARALLEL", "RESTRICTED"], RoutineOption::Parallel(ParallelSafety::Restricted)),
+        (&["PARALLEL", "UNSAFE"], RoutineOption::Parallel(ParallelSafety::Unsafe)),
         (&["RESET", "ALL"], RoutineOption::ResetAll),
     ];
     if let Some((_, option)) = fixed.into_iter().find(|(words, _)| cursor.consume_keywords(words)) {
         return Ok(Some(option));
     }
     Ok(Some(if cursor.consume_keyword("PARALLEL") {
-        cursor.name().map(|_| RoutineOption::Hint)?
-    } else if cursor.consume_keyword("COST") || cursor.consume_keyword("ROWS") {
-        cursor.optional_number().map(|_| RoutineOption::Hint).ok_or_else(|| cursor.unexpected())?
+        let message = "parameter \"parallel\" must be SAFE, RESTRICTED, or UNSAFE";
+        return Err(SqlError::new(SqlState::SyntaxError, message));
+    } else if cursor.consume_keyword("COST") {
+        RoutineOption::Cost(estimate(cursor, "COST")?)
+    } else if cursor.consume_keyword("ROWS") {
+        RoutineOption::Rows(estimate(cursor, "ROWS")?)
     } else if cursor.consume_keyword("RESET") {
         RoutineOption::Set(setting_name(cursor)?, SetValue::Default)
     } else if cursor.consume_keyword("SET") {
@@ -234,6 +240,19 @@ fn option(cursor: &mut Cursor<'_>) -> SqlResult<Option<RoutineOption>> {
     } else {
         return Ok(None);
     }))
+}
+
+/// Parses the positive number after `keyword`, and returns it in its shortest form.
+fn estimate(cursor: &mut Cursor<'_>, keyword: &str) -> SqlResult<String> {
+    let is_negative = cursor.consume_token(&Token::Minus);
+    let digits = cursor.optional_number().ok_or_else(|| cursor.unexpected())?;
+    match digits.parse::<f32>() {
+        Ok(value) if value > 0.0 && value.is_finite() && !is_negative => Ok(value.to_string()),
+        _ => Err(SqlError::new(
+            SqlState::InvalidParameterValue,
+            format!("{keyword} must be positive"),
+        )),
+    }
 }
 
 /// Parses the rest of a `SET` clause.

@@ -2,24 +2,31 @@
 //! `DROP OWNED`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::privilege::RoleAttribute;
+use basalt_types::privilege::{GrantAction, RoleAttribute};
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
 use super::session::{set_value, setting_name};
-use crate::access_ast::{AccessStmt, Password, RoleChange, RoleOptions, SessionDefaultStmt};
+use crate::access_ast::{
+    AccessStmt, MembershipStmt, Password, RoleChange, RoleOptions, SessionDefaultStmt,
+};
 use crate::ast::{Definition, RoleName, SetValue};
 use crate::token_cursor::Cursor;
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
     let is_user = cursor.peek_keywords_at(1, &["USER"]);
-    let noun = if is_user { "USER" } else { "ROLE" };
+    let noun = ["USER", "GROUP"]
+        .into_iter()
+        .find(|noun| cursor.peek_keywords_at(1, &[noun]))
+        .unwrap_or("ROLE");
     let stmt = if cursor.consume_keywords(&["CREATE", noun]) {
         let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
         let name = cursor.name()?;
         let mut options = options(cursor, true)?;
         options.attributes.entry(RoleAttribute::Login).or_insert(is_user);
         AccessStmt::CreateRole { name, if_not_exists, options }
+    } else if cursor.consume_keywords(&["ALTER", "GROUP"]) {
+        alter_group(cursor)?
     } else if cursor.consume_keywords(&["ALTER", noun]) {
         alter_role(cursor)?
     } else if cursor.consume_keywords(&["ALTER", "DATABASE"]) {
@@ -61,6 +68,27 @@ pub fn cascade(cursor: &mut Cursor<'_>) -> bool {
 /// Parses a comma-separated list of one or more role specifications.
 pub fn roles(cursor: &mut Cursor<'_>) -> SqlResult<Vec<RoleName>> {
     cursor.list(role)
+}
+
+/// Parses the rest of `ALTER GROUP`, an old way to rename a role or to change its members.
+fn alter_group(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
+    let name = cursor.name()?;
+    if cursor.consume_keywords(&["RENAME", "TO"]) {
+        let change = RoleChange::Rename(cursor.name()?);
+        return Ok(AccessStmt::AlterRole { role: RoleName::Named(name), change });
+    }
+    let is_revoke = cursor.consume_keyword("DROP");
+    if !is_revoke {
+        cursor.expect_keyword("ADD")?;
+    }
+    cursor.expect_keyword("USER")?;
+    Ok(AccessStmt::Membership(MembershipStmt {
+        action: GrantAction { is_revoke, ..GrantAction::default() },
+        roles: vec![name],
+        members: roles(cursor)?,
+        granted_by: None,
+        is_shorthand: false,
+    }))
 }
 
 /// Parses the rest of `ALTER ROLE`.

@@ -13,20 +13,10 @@ use crate::ddl_options::engine;
 use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
 
-/// The accepted forms of `CREATE VIEW`, as (keywords, `OR REPLACE`, temporary).
-const CREATE_VIEW_FORMS: [(&[&str], bool, bool); 6] = [
-    (&["CREATE", "VIEW"], false, false),
-    (&["CREATE", "OR", "REPLACE", "VIEW"], true, false),
-    (&["CREATE", "TEMP", "VIEW"], false, true),
-    (&["CREATE", "TEMPORARY", "VIEW"], false, true),
-    (&["CREATE", "OR", "REPLACE", "TEMP", "VIEW"], true, true),
-    (&["CREATE", "OR", "REPLACE", "TEMPORARY", "VIEW"], true, true),
-];
+/// The optional words between `CREATE` and `VIEW`, in order.
+const MODIFIERS: [&[&str]; 4] = [&["OR", "REPLACE"], &["TEMP"], &["TEMPORARY"], &["RECURSIVE"]];
 
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
-    if cursor.peek_keywords(&["CREATE", "RECURSIVE", "VIEW"]) {
-        return Err(SqlError::unsupported("a recursive view"));
-    }
     if cursor.consume_keywords(&["CREATE", "MATERIALIZED", "VIEW"]) {
         return create_materialized_view(cursor).map(Some);
     }
@@ -38,10 +28,21 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
         let (name, with_data) = (cursor.qualified_name()?, with_data(cursor));
         return Ok(Some(Definition::RefreshMaterializedView { name, with_data }));
     }
-    let form = CREATE_VIEW_FORMS.iter().find(|(words, ..)| cursor.consume_keywords(words));
-    let Some((_, or_replace, is_temporary)) = form else { return Ok(None) };
-    let (or_replace, is_temporary) = (*or_replace, *is_temporary);
+    let mut length = 1;
+    let [or_replace, is_temp, is_temporary, is_recursive] = MODIFIERS.map(|words| {
+        let is_present = cursor.peek_keywords_at(length, words);
+        length += if is_present { words.len() } else { 0 };
+        is_present
+    });
+    if !cursor.peek_keywords(&["CREATE"]) || !cursor.peek_keywords_at(length, &["VIEW"]) {
+        return Ok(None);
+    }
+    (0..=length).for_each(|_| cursor.advance());
+    let is_temporary = is_temp || is_temporary;
     let (name, columns) = name_with_columns(cursor)?;
+    if is_recursive && columns.is_empty() {
+        return Err(cursor.unexpected());
+    }
     let options = cursor.consume_keyword("WITH").then(|| options(cursor)).transpose()?;
     let options = options.unwrap_or_default();
     cursor.expect_keyword("AS")?;
@@ -51,7 +52,16 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if cursor.peek_keywords(&["WITH"]) {
         return Err(SqlError::unsupported("WITH CHECK OPTION"));
     }
-    let stmt = CreateViewStmt { name, or_replace, is_temporary, columns, options, query, text };
+    let stmt = CreateViewStmt {
+        name,
+        or_replace,
+        is_temporary,
+        is_recursive,
+        columns,
+        options,
+        query,
+        text,
+    };
     Ok(Some(Definition::CreateView(stmt)))
 }
 

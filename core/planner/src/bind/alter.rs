@@ -15,7 +15,7 @@ use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
-    DropColumnProperty, RoleName, as_drop_action, fold, object_name, parse_expression,
+    DropColumnProperty, RoleName, TableAction, as_drop_action, fold, object_name, parse_expression,
 };
 use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
@@ -23,14 +23,14 @@ use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
 use basalt_types::trigger::TriggerFiring;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{
-    self, AlterColumnOperation, AlterIndexOperation, AlterTableOperation, DropBehavior,
-    GeneratedAs, Owner, RenameTableNameKind, TableConstraint,
+    self, AlterColumnOperation, AlterTableOperation, DropBehavior, GeneratedAs, Owner,
+    RenameTableNameKind, TableConstraint,
 };
 
 use super::constraint::{draft_scope, is_deferrable};
 use super::trigger::set_firing;
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder};
+use super::{Binder, ExprBinder, storage_parameters};
 
 /// The state of an `ALTER TABLE` statement while its actions are being bound.
 struct AlterTableState {
@@ -43,7 +43,11 @@ struct AlterTableState {
 }
 
 impl Binder<'_> {
-    pub(super) fn alter_table(&mut self, alter: &ast::AlterTable) -> SqlResult<Ddl> {
+    pub(super) fn alter_table(
+        &mut self,
+        alter: &ast::AlterTable,
+        actions: &[TableAction],
+    ) -> SqlResult<Ddl> {
         let tag = "ALTER TABLE";
         let name = object_name(&alter.name)?;
         let table = match self.find_relation(&name) {
@@ -59,10 +63,17 @@ impl Binder<'_> {
             alterations: Vec::new(),
             notices: Vec::new(),
         };
-        let mut operations: Vec<&AlterTableOperation> = alter.operations.iter().collect();
+        let mut operations: Vec<&AlterTableOperation> = alter
+            .operations
+            .iter()
+            .filter(|operation| !TableAction::is_placeholder(operation))
+            .collect();
         operations.sort_by_key(|operation| action_pass(operation));
         for operation in operations {
             self.alteration(&mut state, operation)?;
+        }
+        for action in actions {
+            state.apply(action)?;
         }
         let AlterTableState { table, alterations, notices, .. } = state;
         let uses_indexes = alterations.iter().any(uses_column_indexes);
@@ -131,10 +142,7 @@ impl Binder<'_> {
                 return Ok(());
             }
             AlterTableOperation::AlterColumn { column_name, op } => {
-                match self.alter_column(state, column_name, op)? {
-                    Some(alteration) => alteration,
-                    None => return Ok(()),
-                }
+                self.alter_column(state, column_name, op)?
             }
             AlterTableOperation::AddConstraint { constraint, not_valid } => {
                 return self.add_constraint(state, constraint, *not_valid);
@@ -310,29 +318,17 @@ impl Binder<'_> {
         state: &mut AlterTableState,
         name: &ast::Ident,
         operation: &AlterColumnOperation,
-    ) -> SqlResult<Option<TableAlteration>> {
+    ) -> SqlResult<TableAlteration> {
         let column = fold(name);
         let at = state.column(&column);
         let at = at.ok_or_else(|| undefined_column(&state.table, &column))?;
         let def = state.draft.columns[at].clone();
-        Ok(Some(match operation {
+        Ok(match operation {
             AlterColumnOperation::SetDefault { value } if as_drop_action(value).is_some() => {
-                match as_drop_action(value) {
-                    Some(DropColumnProperty::Identity { if_exists }) => {
-                        state.draft.columns[at].identity = None;
-                        TableAlteration::DropIdentity { column, if_exists }
-                    }
-                    _ if def.generated.is_some() => {
-                        return Err(SqlError::unsupported("DROP EXPRESSION"));
-                    }
-                    _ => {
-                        let table = &state.table.name;
-                        state.notices.push(format!(
-                            "column \"{column}\" of relation \"{table}\" is not a stored generated column, skipping"
-                        ));
-                        return Ok(None);
-                    }
-                }
+                let if_exists =
+                    as_drop_action(value) == Some(DropColumnProperty::Identity { if_exists: true });
+                state.draft.columns[at].identity = None;
+                TableAlteration::DropIdentity { column, if_exists }
             }
             AlterColumnOperation::SetDefault { value } => {
                 reject_generated_or_identity(&state.table.name, &def)?;
@@ -357,7 +353,7 @@ impl Binder<'_> {
                 let options = super::sequence::identity_options(options)?;
                 TableAlteration::AddIdentity { column, identity, sequence: None, options }
             }
-        }))
+        })
     }
 
     /// Binds `ALTER COLUMN … TYPE data_type [USING using]` for the column at index `at`. The
@@ -495,24 +491,36 @@ impl Binder<'_> {
         })
     }
 
+    /// Binds `ALTER INDEX`. Without a new name in `rename`, it only checks the user's rights.
     pub(super) fn alter_index(
         &mut self,
-        name: &ast::ObjectName,
-        operation: &AlterIndexOperation,
+        name: &QualifiedName,
+        if_exists: bool,
+        rename: Option<&str>,
     ) -> SqlResult<Ddl> {
-        let AlterIndexOperation::RenameIndex { index_name } = operation;
-        let name = object_name(name)?;
-        let Some(ObjectName { schema, name }) = self.existing_index(&name, false)? else {
+        let (tag, catalog) = ("ALTER INDEX", self.context.catalog);
+        let found = self.existing_index(name, if_exists)?;
+        let found = found.and_then(|ObjectName { schema, name }| {
+            Some((catalog.index(&schema, &name)?.0, schema, name))
+        });
+        let Some((table, schema, name)) = found else {
             let message = format!("relation \"{}\" does not exist", name.display());
+            if if_exists {
+                return Ok(Ddl::skipped(tag, format!("{message}, skipping")));
+            }
             return Err(SqlError::new(SqlState::UndefinedTable, message));
         };
-        let to = object_name(index_name)?.name;
-        let catalog = self.context.catalog;
+        let Some(to) = rename.map(str::to_owned) else {
+            return Ok(Ddl::new(
+                tag,
+                DdlRequest::AlterTable(self.alter_request(&table, false, Vec::new())),
+            ));
+        };
         if catalog.index(&schema, &to).is_some() || catalog.relation(&schema, &to).is_some() {
             let message = format!("relation \"{to}\" already exists");
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
-        Ok(Ddl::new("ALTER INDEX", DdlRequest::RenameIndex { schema, name, to }))
+        Ok(Ddl::new(tag, DdlRequest::RenameIndex { schema, name, to }))
     }
 }
 
@@ -525,6 +533,39 @@ enum Validation {
 }
 
 impl AlterTableState {
+    /// Adds the alteration for `action`. An action that has no effect is only validated.
+    fn apply(&mut self, action: &TableAction) -> SqlResult<()> {
+        match action.clone() {
+            TableAction::SetDeferral { constraint, deferral } => {
+                self.alterations.push(TableAlteration::SetDeferral { constraint, deferral });
+            }
+            TableAction::DropExpression { column, if_exists } => {
+                self.alterations.push(TableAlteration::DropExpression { column, if_exists });
+            }
+            TableAction::TuneColumn(column) => {
+                self.column(&column).ok_or_else(|| undefined_column(&self.table, &column))?;
+            }
+            TableAction::Parameters(names) => {
+                names.iter().try_for_each(|name| storage_parameters::check_heap_parameter(name))?;
+            }
+            TableAction::ClusterOn(name) => {
+                let table = &self.table;
+                if table.primary_key_name != name
+                    && table.indexes.iter().all(|index| index.name != name)
+                {
+                    let message =
+                        format!("index \"{name}\" for table \"{}\" does not exist", table.name);
+                    return Err(SqlError::new(SqlState::UndefinedObject, message));
+                }
+            }
+            TableAction::SetUnlogged => {
+                self.notices.push(format!("table \"{}\" remains logged", self.table.name));
+            }
+            TableAction::Redundant => {}
+        }
+        Ok(())
+    }
+
     /// Returns the index of the visible column called `name` in the draft.
     fn column(&self, name: &str) -> Option<usize> {
         self.draft.columns.iter().position(|column| column.name == name && !column.hidden)

@@ -16,16 +16,18 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use basalt_base::{SqlError, SqlResult};
+use basalt_catalog::ddl::remap_columns;
 use basalt_expr::Expr;
 use basalt_plan::Logical;
-use basalt_plan::logical::{AggregateCall, Mark, ProjectSet};
+use basalt_plan::logical::{AggregateCall, CorrelatedParam, Mark, ProjectSet, SetExpansion};
 use basalt_plan::window::{FrameBound, Windows};
 
 use super::subquery::PendingMark;
 use super::window::PendingWindow;
-use super::{AGGREGATE_COLUMN, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
+use super::{AGGREGATE_COLUMN, Binder, ExprBinder, MARK_COLUMN, SET_COLUMN, WINDOW_COLUMN};
 
 /// The final column indexes of the results of subqueries, window functions and set-returning
 /// functions. Expressions refer to these results by placeholder indexes until the nodes that
@@ -68,7 +70,7 @@ impl ExprBinder<'_> {
         let aggregate_inputs: Vec<&mut Expr> = keys.iter_mut().chain(in_calls).collect();
         let mut below: BTreeSet<usize> =
             aggregate_inputs.iter().flat_map(|expr| expr.columns()).collect();
-        for (at, set) in self.set_calls.iter().enumerate() {
+        for (at, set) in self.set_calls.iter().enumerate().rev() {
             if below.contains(&(SET_COLUMN + at)) {
                 below.extend(set.array.columns());
             }
@@ -106,11 +108,20 @@ impl ExprBinder<'_> {
         self.windows.iter_mut().flat_map(PendingWindow::exprs_mut).for_each(apply);
         self.set_calls.iter_mut().chain(&mut sets).map(|sets| &mut sets.array).for_each(apply);
         let input = marks_below.into_iter().fold(input, add_mark_node);
-        if sets.is_empty() {
-            return input;
-        }
-        let input = Box::new(input);
-        Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
+        add_set_nodes(input, sets)
+    }
+
+    /// Returns whether a subquery of a join condition references both inputs. The left one has `split`
+    /// columns.
+    pub(super) fn has_mark_on_both_sides(&mut self, split: usize) -> bool {
+        self.marks.iter_mut().any(|mark| {
+            let guard = mark.guard.take();
+            let columns: Vec<usize> =
+                mark.exprs_mut().iter().flat_map(|expr| expr.columns()).collect();
+            mark.guard = guard;
+            columns.iter().any(|at| (split..MARK_COLUMN).contains(at))
+                && columns.iter().any(|at| !(split..MARK_COLUMN).contains(at))
+        })
     }
 
     /// Attaches each subquery in the `ON` condition of an outer join to the side that it
@@ -146,7 +157,7 @@ impl ExprBinder<'_> {
             for expr in pending.exprs_mut() {
                 if expr.columns().any(|at| !(split..MARK_COLUMN).contains(&at)) {
                     return Err(SqlError::unsupported(
-                        "a subquery that references both sides of an outer join in its ON condition",
+                        "a subquery that references both sides of a full join in its ON condition",
                     ));
                 }
                 expr.rewrite(&mut |part| {
@@ -235,12 +246,43 @@ impl ExprBinder<'_> {
             input = Logical::Window { input: Box::new(input), windows };
         }
         input = after.into_iter().fold(input, add_mark_node);
-        if self.set_calls.is_empty() {
-            return input;
-        }
-        let (input, mut sets) = (Box::new(input), std::mem::take(&mut self.set_calls));
+        let mut sets = std::mem::take(&mut self.set_calls);
         sets.iter_mut().for_each(|sets| columns_map.apply(&mut sets.array));
-        Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
+        add_set_nodes(input, sets)
+    }
+}
+
+impl Binder<'_> {
+    /// Returns the rows of `inner`, the nullable side of an outer join, that satisfy the condition `on` of the
+    /// clause `at` for one row of the other side. `columns` are those of `inner` in the scope of the
+    /// clause. The other side's values are added to `arguments`.
+    pub(super) fn rows_matching_outer_row(
+        &mut self,
+        inner: Logical,
+        columns: Range<usize>,
+        mut on: Expr,
+        at: &mut ExprBinder<'_>,
+        arguments: &mut Vec<CorrelatedParam>,
+    ) -> Logical {
+        for expr in at.marks.iter_mut().flat_map(PendingMark::exprs_mut).chain([&mut on]) {
+            expr.rewrite(&mut |part| match part {
+                Expr::Column { index, .. } if columns.contains(index) => *index -= columns.start,
+                Expr::Column { index, .. } if *index < MARK_COLUMN => {
+                    if *index >= columns.end {
+                        *index -= columns.len();
+                    }
+                    *part = self.pass_argument(part.clone(), arguments);
+                }
+                _ => {}
+            });
+        }
+        let exprs =
+            inner.types().into_iter().enumerate().map(|(at, ty)| Expr::column(at, ty)).collect();
+        let input = Box::new(at.attach_subplans(inner, [&mut on]));
+        Logical::Project {
+            input: Box::new(Logical::Filter { input, conditions: on.conjuncts() }),
+            exprs,
+        }
     }
 }
 
@@ -264,6 +306,40 @@ fn split_below_aggregate<T>(
         side.push(element);
     }
     (below, columns)
+}
+
+/// Returns `input` with a column appended for each of `sets`, in order. A set may read the columns of
+/// earlier ones. It is then expanded once for each of their rows, by a node of its own.
+fn add_set_nodes(mut input: Logical, sets: Vec<SetExpansion>) -> Logical {
+    let width = input.width();
+    let mut levels: Vec<usize> = Vec::with_capacity(sets.len());
+    for set in &sets {
+        let read = set.array.columns().filter_map(|column| levels.get(column.checked_sub(width)?));
+        levels.push(read.max().map_or(0, |level| level + 1));
+    }
+    let mut order: Vec<usize> = (0..sets.len()).collect();
+    order.sort_by_key(|at| levels[*at]);
+    let mut places: Vec<usize> = (0..width + sets.len()).collect();
+    order.iter().enumerate().for_each(|(place, at)| places[width + at] = width + place);
+    for level in order.chunk_by(|a, b| levels[*a] == levels[*b]) {
+        let moved = |at: &usize| {
+            let array = remap_columns(sets[*at].array.clone(), |column| places[column]);
+            SetExpansion { array, ty: sets[*at].ty }
+        };
+        let sets = level.iter().map(moved).collect();
+        input = Logical::ProjectSet(ProjectSet {
+            input: Box::new(input),
+            sets,
+            with_ordinality: false,
+            keeps_empty: false,
+        });
+    }
+    if places.is_sorted() {
+        return input;
+    }
+    let types = input.types();
+    let exprs = places.into_iter().map(|place| Expr::column(place, types[place])).collect();
+    Logical::Project { input: Box::new(input), exprs }
 }
 
 fn add_mark_node(input: Logical, mark: PendingMark) -> Logical {

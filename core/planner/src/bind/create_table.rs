@@ -14,7 +14,7 @@ use basalt_catalog::ddl::{
 };
 use basalt_expr::CastContext;
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{DdlStmt, DistributedClause, fold, object_name};
+use basalt_parser::{DdlStmt, DistributedClause, fold, object_name, sentinels};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
@@ -43,8 +43,8 @@ impl Binder<'_> {
                 self.drop_objects(*object_type, *if_exists, names, *cascade)
             }
             Statement::Truncate(truncate) => self.truncate(truncate),
-            Statement::AlterTable(alter) => self.alter_table(alter),
-            Statement::AlterIndex { name, operation } => self.alter_index(name, operation),
+            Statement::AlterTable(alter) => self.alter_table(alter, &stmt.actions),
+
             other => Err(SqlError::unsupported(super::statement::statement_name(other))),
         }
     }
@@ -115,8 +115,22 @@ impl Binder<'_> {
         if let Some(ty) = serial {
             self.add_serial(table, index, ty);
         }
+        let mut nulls_not_distinct = false;
         for option in &column.options {
-            self.column_option(option, index, table)?;
+            if sentinels::marks_nulls_not_distinct(&option.option) {
+                nulls_not_distinct = true;
+            } else if let (Some(name), Some(sequence)) =
+                (sentinels::sequence_name(&option.option), table.sequences.last_mut())
+            {
+                sequence.name = Some(name.to_owned());
+            } else {
+                self.column_option(option, index, table)?;
+                if let (true, Some(unique)) =
+                    (std::mem::take(&mut nulls_not_distinct), table.uniques.last_mut())
+                {
+                    unique.nulls_not_distinct = true;
+                }
+            }
         }
         Ok(())
     }
@@ -214,7 +228,7 @@ impl Binder<'_> {
             Ok(value) => {
                 return match default_deparse::literal(expr, &value) {
                     Some(literal) => Ok(literal),
-                    None => self.stored_default(&expr.to_string(), column.ty),
+                    None => self.computed_default(expr, column.ty),
                 };
             }
             Err(error) if error.state != SqlState::CannotCoerce => return Err(error),

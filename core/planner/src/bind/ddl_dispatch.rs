@@ -38,6 +38,10 @@ impl Binder<'_> {
                     TableAlteration::AlterIdentity { column, identity, options },
                 )
             }
+            Definition::AlterIndex { name, if_exists, rename } => {
+                self.alter_index(name, *if_exists, rename.as_deref())
+            }
+            Definition::CreateView(stmt) if stmt.is_recursive => self.create_recursive_view(stmt),
             Definition::CreateView(stmt) => self.create_view(stmt),
             Definition::CreateTableAs(stmt) => self.create_table_as(stmt),
             Definition::RefreshMaterializedView { name, with_data } => {
@@ -77,7 +81,9 @@ impl Binder<'_> {
             return Ok(Ddl::skipped(tag, notice));
         }
         let table = self.relation_to_alter(name)?;
-        let request = self.alter_request(&table, if_exists, vec![alteration]);
+        let stays = matches!(&alteration, TableAlteration::SetSchema(to) if *to == table.schema);
+        let alterations = if stays { Vec::new() } else { vec![alteration] };
+        let request = self.alter_request(&table, if_exists, alterations);
         Ok(Ddl::new(tag, DdlRequest::AlterTable(request)))
     }
 

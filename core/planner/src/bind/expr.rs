@@ -1,11 +1,11 @@
 //! Binding of scalar expressions: column references, literals, parameters, operators and casts.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
 use basalt_expr::cast::CastContext;
 use basalt_expr::operator::LikeForm;
 use basalt_expr::tree::{CaseArm, Truth};
 use basalt_expr::typecheck::SLICE;
-use basalt_expr::{CompareOp, Expr};
 use basalt_parser::{fold, in_list_elements, object_name};
 use basalt_sysviews::pg_catalog;
 use basalt_types::{Datum, SqlType};
@@ -15,6 +15,7 @@ use sqlparser::ast::{
 use sqlparser::tokenizer::Span;
 
 use super::json_record::fields_of_record;
+use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
 use super::user_type::ResolvedType;
@@ -356,8 +357,10 @@ impl Binder<'_> {
         right: &ast::Expr,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        if row_fields(left).is_some() && matches!(right, ast::Expr::Subquery(_)) {
-            return Err(SqlError::unsupported("a row compared with a subquery"));
+        if let ast::Expr::Subquery(query) = right
+            && let Some(fields) = self.row_constructor(left, at)?
+        {
+            return self.compare_row_with_subquery(fields, op, query, at);
         }
         if let Some([left, right]) = self.row_operands(left, right, at)? {
             return self.compare_rows(&left, op, &right, at);
@@ -425,64 +428,6 @@ impl Binder<'_> {
             Some(position) if error.fields.position.is_none() => error.at(position),
             _ => error,
         }
-    }
-
-    /// Binds `left op right` for two row constructors, given as their lists of fields, and returns
-    /// an equivalent boolean expression over the fields. `op` is a comparison, as in
-    /// `(a, b) = (c, d)`, or `OVERLAPS`.
-    fn compare_rows(
-        &mut self,
-        left: &[ast::Expr],
-        op: &BinaryOperator,
-        right: &[ast::Expr],
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        check_same_width(left, right)?;
-        let negated = match op {
-            BinaryOperator::Eq => false,
-            BinaryOperator::NotEq => true,
-            BinaryOperator::Overlaps if left.len() == 2 => {
-                let mut args = self.exprs(left, at)?;
-                args.extend(self.exprs(right, at)?);
-                return self.exprs.call("overlaps", args);
-            }
-            op => return self.row_inequality(left, comparison(op)?, right, at),
-        };
-        let mut equal = Vec::with_capacity(left.len());
-        for (l, r) in left.iter().zip(right) {
-            let (l, r) = (self.expr(l, at)?, self.expr(r, at)?);
-            equal.push(self.exprs.binary("=", l, r)?);
-        }
-        let all = Expr::and(equal);
-        if negated { self.exprs.not(all) } else { Ok(all) }
-    }
-
-    /// Binds an ordering comparison of two row constructors, which the first unequal pair of fields
-    /// decides. `(a, b) < (c, d)` becomes `a <= c AND (a < c OR b < d)`, so that the leading column
-    /// can bound an index scan.
-    fn row_inequality(
-        &mut self,
-        left: &[ast::Expr],
-        op: CompareOp,
-        right: &[ast::Expr],
-        at: &mut ExprBinder<'_>,
-    ) -> SqlResult<Expr> {
-        let (strict, or_equal) = match op {
-            CompareOp::Lt | CompareOp::Le => ("<", "<="),
-            _ => (">", ">="),
-        };
-        let mut pairs = Vec::with_capacity(left.len());
-        for (l, r) in left.iter().zip(right) {
-            pairs.push((self.expr(l, at)?, self.expr(r, at)?));
-        }
-        let (l, r) = pairs.pop().ok_or_else(|| SqlError::internal("a row without columns"))?;
-        let mut result = self.exprs.binary(op.name(), l, r)?;
-        for (l, r) in pairs.into_iter().rev() {
-            let bound = self.exprs.binary(or_equal, l.clone(), r.clone())?;
-            let differs = self.exprs.binary(strict, l, r)?;
-            result = Expr::and([bound, Expr::or([differs, result])]);
-        }
-        Ok(result)
     }
 
     fn unary(
@@ -632,7 +577,7 @@ impl Binder<'_> {
             let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
             return self.exprs.is_distinct(left, right, negated);
         };
-        check_same_width(&left, &right)?;
+        check_same_width(left.len(), right.len())?;
         let mut pairs = Vec::with_capacity(left.len());
         for (left, right) in left.iter().zip(right.iter()) {
             let (left, right) = (self.expr(left, at)?, self.expr(right, at)?);
@@ -660,7 +605,14 @@ impl Binder<'_> {
             return if negated { self.exprs.not(any) } else { Ok(any) };
         }
         let input = self.expr(input, at)?;
-        let list = self.exprs(list, at)?;
+        let mut list = self.exprs(list, at)?;
+        // Several literals take the type of the input, whereas `=` would compare them as OIDs.
+        if input.ty().is_oid_alias() && list.len() > 1 {
+            for element in list.iter_mut().filter(|element| element.ty() == SqlType::Unknown) {
+                *element =
+                    self.exprs.coerce(element.clone(), input.ty(), -1, CastContext::Implicit)?;
+            }
+        }
         self.exprs.in_list(input, list, negated)
     }
 
@@ -724,7 +676,7 @@ impl Binder<'_> {
             _ => Vec::new(),
         };
         let (value, chain) = match names.len() {
-            0 | 1 => (self.expr(root, at)?, chain),
+            0 | 1 => (self.row_or_value(root, at)?, chain),
             count => (self.column_or_variable(&names, at)?, &chain[count - 1..]),
         };
         let (mut value, mut chain) = (value, chain);
@@ -801,12 +753,10 @@ impl Binder<'_> {
             ast::Expr::Subquery(query) => match (op, all) {
                 (BinaryOperator::Eq, false) => return self.in_subquery(left, query, false, at),
                 (BinaryOperator::NotEq, true) => return self.in_subquery(left, query, true, at),
-                _ if row_fields(left).is_some_and(|parts| parts.len() > 1) => {
-                    return Err(SqlError::unsupported(
-                        "a row compared with ANY or ALL of a subquery",
-                    ));
-                }
-                _ => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
+                _ => match self.row_constructor(left, at)? {
+                    Some(fields) => return self.quantified_row(fields, op, query, all, at),
+                    None => (self.expr(left, at)?, self.quantified_subquery(query, at)?),
+                },
             },
             _ => (self.expr(left, at)?, self.expr(right, at)?),
         };
@@ -838,20 +788,6 @@ impl Binder<'_> {
             _ => error,
         })
     }
-}
-
-/// Converts the operator of a row comparison to a `CompareOp`, or returns `0A000` if it is not a
-/// comparison.
-fn comparison(op: &BinaryOperator) -> SqlResult<CompareOp> {
-    Ok(match op {
-        BinaryOperator::Eq => CompareOp::Eq,
-        BinaryOperator::NotEq => CompareOp::Ne,
-        BinaryOperator::Lt => CompareOp::Lt,
-        BinaryOperator::LtEq => CompareOp::Le,
-        BinaryOperator::Gt => CompareOp::Gt,
-        BinaryOperator::GtEq => CompareOp::Ge,
-        other => return Err(SqlError::unsupported(format_args!("operator {other} of rows"))),
-    })
 }
 
 /// Returns a reference to the scope's column `index`. Outside aggregate calls, also records `span`
@@ -934,7 +870,7 @@ pub(super) fn row_fields(expr: &ast::Expr) -> Option<&[ast::Expr]> {
 }
 
 /// Returns the name of a binary operator as it appears in `pg_operator`.
-fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
+pub(super) fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
     use BinaryOperator as B;
     let name = match op {
         B::Plus => "+",
@@ -990,11 +926,4 @@ fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
         other => return Err(SqlError::unsupported(format_args!("operator {other}"))),
     };
     Ok(name.to_owned())
-}
-
-fn check_same_width(left: &[ast::Expr], right: &[ast::Expr]) -> SqlResult<()> {
-    if left.len() == right.len() {
-        return Ok(());
-    }
-    Err(SqlError::new(SqlState::SyntaxError, "unequal number of entries in row expressions"))
 }

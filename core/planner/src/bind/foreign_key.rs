@@ -8,7 +8,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
 use basalt_expr::foreign_key_types::has_unique_match;
 use basalt_expr::{CompareOp, Expr};
-use basalt_parser::{fold, object_name};
+use basalt_parser::{object_name, sentinels};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
 use basalt_plan::logical::Scan;
@@ -100,11 +100,15 @@ impl Binder<'_> {
                 return Err(SqlError::unsupported("MATCH PARTIAL"));
             }
         };
+        let (referenced, set_columns) = sentinels::foreign_key_columns(&key.referred_columns);
+        let delete_sets = set_columns.iter().map(|name| position_in_key(name, &columns, table));
+        let delete_sets = delete_sets.collect::<SqlResult<_>>()?;
         table.foreign_keys.push(ForeignKeyRequest {
             name,
             columns,
             references,
-            referenced: key.referred_columns.iter().map(fold).collect(),
+            referenced,
+            delete_sets,
             on_delete: action(key.on_delete),
             on_update: action(key.on_update),
             match_full,
@@ -116,6 +120,9 @@ impl Binder<'_> {
     /// Plans the foreign keys affected by the statement's modifications, following referential
     /// actions transitively. Returns `None` if no foreign key is affected.
     pub fn plan_foreign_keys(&mut self) -> SqlResult<Option<Arc<ForeignKeyPlan>>> {
+        if self.context.catalog.is_replica_session() {
+            return Ok(None);
+        }
         let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new() };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in self.changes.clone() {
@@ -233,7 +240,7 @@ impl Binder<'_> {
             deferral: key.deferral,
             is_validated: key.is_validated,
             may_lose_parents,
-            on_delete: self.fk_action(key.on_delete, &key.columns, &table)?,
+            on_delete: self.fk_action(key.on_delete, &key.columns_set_on_delete(), &table)?,
             on_update: self.fk_action(key.on_update, &key.columns, &table)?,
             children,
             finds_by_key,
@@ -325,4 +332,24 @@ fn action(action: Option<ast::ReferentialAction>) -> ReferentialAction {
         Some(ast::ReferentialAction::SetNull) => ReferentialAction::SetNull,
         Some(ast::ReferentialAction::SetDefault) => ReferentialAction::SetDefault,
     }
+}
+
+/// Returns the position of the column `name` of `table` among the referencing `columns` of a key.
+fn position_in_key(
+    name: &str,
+    columns: &[ColumnIndex],
+    table: &CreateTableRequest,
+) -> SqlResult<u16> {
+    let Some(column) = table.columns.iter().position(|column| column.name == name) else {
+        let message =
+            format!("column \"{name}\" referenced in foreign key constraint does not exist");
+        return Err(SqlError::new(SqlState::UndefinedColumn, message));
+    };
+    let position = columns.iter().position(|known| usize::from(*known) == column);
+    position.map(|at| at as u16).ok_or_else(|| {
+        let message = format!(
+            "column \"{name}\" referenced in ON DELETE SET action must be part of foreign key"
+        );
+        SqlError::new(SqlState::InvalidColumnReference, message)
+    })
 }

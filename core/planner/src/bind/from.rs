@@ -378,9 +378,24 @@ impl Binder<'_> {
         let (mut plan, mut scope) = self.scan(relation.clone(), alias)?;
         if let Relation::Table(table) = &relation {
             plan = self.visible_rows(plan, table, &scope.tables[0].name)?;
+            plan = self.with_current_names(plan, &scope)?;
         }
         self.protect_columns(&mut scope, id);
         Ok((plan, scope))
+    }
+
+    /// Makes the `regclass` and similar columns of `scan` show the current names of their objects.
+    fn with_current_names(&mut self, scan: Logical, scope: &Scope) -> SqlResult<Logical> {
+        let has_names = |ty: SqlType| ty.element().unwrap_or(ty).is_oid_alias();
+        if !scope.columns.iter().any(|column| has_names(column.ty)) {
+            return Ok(scan);
+        }
+        let current = |at: usize| match scope_expr(scope, at) {
+            column if has_names(column.ty()) => self.exprs.object(column, scope.columns[at].ty),
+            column => Ok(column),
+        };
+        let exprs = (0..scope.columns.len()).map(current).collect::<SqlResult<_>>()?;
+        Ok(Logical::Project { input: Box::new(scan), exprs })
     }
 
     /// Returns a scan of all columns of a relation and its scope, with table and column aliases
@@ -536,7 +551,7 @@ impl Binder<'_> {
         left_scope: Scope,
         join: &AstJoin,
     ) -> SqlResult<(Logical, Scope)> {
-        let ((mut right, mut right_scope), arguments) =
+        let ((mut right, mut right_scope), mut arguments) =
             self.with_preceding_scope(&left_scope, |binder| binder.factor(&join.relation))?;
         use JoinOperator as J;
         let (kind, flipped, constraint) = match &join.join_operator {
@@ -612,10 +627,33 @@ impl Binder<'_> {
                 let columns = (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
                 return Ok((Logical::Project { input: Box::new(filtered), exprs: columns }, scope));
             }
-            if at.reject_marks().is_err() {
-                ((left, right), inserted) = at.attach_to_join_sides(left, right, &mut condition)?;
+            if kind == JoinKind::Left && at.has_mark_on_both_sides(left_width) {
+                // The condition becomes a filter of the nullable side, which is scanned for each outer row.
+                if flipped {
+                    left = self.rows_matching_outer_row(
+                        left,
+                        0..left_width,
+                        condition,
+                        &mut at,
+                        &mut arguments,
+                    );
+                } else {
+                    let columns = left_width..scope.columns.len();
+                    right = self.rows_matching_outer_row(
+                        right,
+                        columns,
+                        condition,
+                        &mut at,
+                        &mut arguments,
+                    );
+                }
+            } else {
+                if at.reject_marks().is_err() {
+                    ((left, right), inserted) =
+                        at.attach_to_join_sides(left, right, &mut condition)?;
+                }
+                on = condition.conjuncts();
             }
-            on = condition.conjuncts();
         }
         let mut columns: Vec<Expr> =
             (0..scope.columns.len()).map(|at| scope_expr(&scope, at)).collect();
@@ -628,7 +666,7 @@ impl Binder<'_> {
         }
         let is_wider = left.width() + right.width() > columns.len();
         let plan = match flipped {
-            true => right_join(left, right, on, columns),
+            true => right_join(Join { arguments, ..Join::new(kind, right, left, on) }, columns),
             false => {
                 let join = Logical::Join(Join { arguments, ..Join::new(kind, left, right, on) });
                 match is_wider {
@@ -729,6 +767,10 @@ fn reject_lateral_references(arguments: &[CorrelatedParam], left: &Scope) -> Sql
 #[rustfmt::skip]
 const QUERY_FUNCTIONS: &[(&str, &str)] = &[
     ("pg_show_all_settings", "SELECT * FROM pg_catalog.pg_settings"),
+    ("pg_available_extensions", "SELECT name, default_version, comment FROM pg_catalog.pg_available_extensions"),
+    ("pg_available_extension_versions", "SELECT name, version, superuser, trusted, relocatable, schema, requires, comment \
+        FROM pg_catalog.pg_available_extension_versions"),
+    ("pg_lock_status", "SELECT * FROM pg_catalog.pg_locks"),
     ("pg_timezone_names", "SELECT * FROM pg_catalog.pg_timezone_names"),
     ("pg_timezone_abbrevs", "SELECT * FROM pg_catalog.pg_timezone_abbrevs"),
     ("pg_get_keywords", include_str!("keywords.sql")),
@@ -779,12 +821,12 @@ fn is_true(expr: &ast::Expr) -> bool {
     matches!(expr, ast::Expr::Value(value) if value.value == ast::Value::Boolean(true))
 }
 
-/// Builds `left RIGHT JOIN right` as a left join with swapped inputs, followed by a projection of
-/// `columns`. Both `columns` and the join conditions `on` refer to the original order: left
-/// columns, then right columns.
-fn right_join(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec<Expr>) -> Logical {
-    let (left_width, right_width) = (left.width(), right.width());
-    for expr in on.iter_mut().chain(&mut columns) {
+/// Builds a right join from `join`, the left join with swapped inputs, followed by a projection of
+/// `columns`. Both `columns` and the join conditions refer to the original order: left columns, then
+/// right columns.
+fn right_join(mut join: Join, mut columns: Vec<Expr>) -> Logical {
+    let (left_width, right_width) = (join.right.width(), join.left.width());
+    for expr in join.on.iter_mut().chain(&mut columns) {
         expr.rewrite(&mut |e| {
             if let Expr::Column { index, .. } = e {
                 *index =
@@ -792,7 +834,7 @@ fn right_join(left: Logical, right: Logical, mut on: Vec<Expr>, mut columns: Vec
             }
         });
     }
-    let join = Join::new(JoinKind::Left, right, left, on);
+
     Logical::Project { input: Box::new(Logical::Join(join)), exprs: columns }
 }
 

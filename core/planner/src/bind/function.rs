@@ -17,8 +17,8 @@ use super::arguments::Arguments;
 use super::expr::row_fields;
 use super::subquery::PendingMark;
 use super::{
-    AGGREGATE_COLUMN, Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, sequence,
-    set_returning, type_names,
+    Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, sequence, set_returning,
+    type_names,
 };
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
@@ -115,6 +115,9 @@ impl Binder<'_> {
         if name.name == "pg_trigger_depth" && arguments.exprs.is_empty() {
             return Ok(self.trigger_depth());
         }
+        if let Some(value) = self.sql_defined_call(name, &arguments, at)? {
+            return Ok(value);
+        }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         let first_mark = at.marks.len();
         let first = arguments.exprs.first().map(|arg| arg.span());
@@ -154,6 +157,11 @@ impl Binder<'_> {
             }
             let array = converted.pop().expect("two arguments were converted");
             return self.exprs.binary(operator, converted.remove(0), array);
+        }
+        if arguments.variadic
+            && let Some(value) = self.variadic_text_call(&name.name, &args)?
+        {
+            return Ok(value);
         }
         if arguments.variadic {
             let mut one = args.clone();
@@ -195,6 +203,34 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed. Returns `None`
+    /// for any other call.
+    fn variadic_text_call(&mut self, name: &str, args: &[Expr]) -> SqlResult<Option<Expr>> {
+        let is_computed = |array: &Expr| {
+            array.ty().element().is_some()
+                && !matches!(array, Expr::Array { .. } | Expr::Constant { .. })
+        };
+        let (function, args) = match (name, args) {
+            ("concat", [array]) if is_computed(array) => {
+                ("array_to_string", vec![array.clone(), Expr::literal("")])
+            }
+            ("concat_ws", [separator, array]) if is_computed(array) => {
+                ("array_to_string", vec![array.clone(), separator.clone()])
+            }
+            ("format", [pattern, array]) if is_computed(array) => {
+                let array = self.exprs.coerce(
+                    array.clone(),
+                    SqlType::TextArray,
+                    -1,
+                    CastContext::Explicit,
+                )?;
+                ("format_variadic", vec![pattern.clone(), array])
+            }
+            _ => return Ok(None),
+        };
+        self.exprs.call(function, args).map(Some)
+    }
+
     /// Binds `GROUPING(a, b)` as a placeholder column, which is resolved once the grouping sets are
     /// known.
     fn grouping(&mut self, arguments: &Arguments<'_>, at: &mut ExprBinder<'_>) -> SqlResult<Expr> {
@@ -232,10 +268,8 @@ impl Binder<'_> {
         arguments: &Arguments<'_>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let grouping = |message: String| SqlError::new(SqlState::GroupingError, message);
-        if at.in_aggregate {
-            return Err(grouping("aggregate function calls cannot be nested".into()));
-        }
+        at.check_not_in_aggregate()?;
+        let (outer_arguments, subqueries) = (self.outer_argument_counts(), self.subqueries.len());
         at.in_aggregate = true;
         let (saved, marks) = (std::mem::replace(&mut self.outermost, usize::MAX), at.marks.len());
         let mut bound = self.aggregate_call(call, name, arguments, at);
@@ -249,24 +283,16 @@ impl Binder<'_> {
         let call_exprs = bound.iter_mut().flat_map(|(call, _)| call.exprs_mut());
         let references_local =
             call_exprs.chain(mark_exprs).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
-        if references_outer && !references_local {
-            return Err(SqlError::unsupported("an aggregate of an outer query's columns"));
-        }
-        if at.aggregates.is_none() {
-            let message = format!("aggregate functions are not allowed in {}", at.clause);
-            return Err(grouping(message));
-        }
         let (bound, enum_type) = bound?;
-        let ty = bound.aggregate.result;
-        let calls = at.aggregates.get_or_insert_default();
-        let index = match calls.iter().position(|known| is_same_call(known, &bound)) {
-            Some(index) => index,
-            None => {
-                calls.push(bound);
-                calls.len() - 1
-            }
+        let value = if !references_outer || references_local {
+            at.add_aggregate(bound)?
+        } else if at.marks.len() == marks && self.subqueries.len() == subqueries {
+            self.add_outer_aggregate(bound, &outer_arguments, at)?
+        } else {
+            return Err(SqlError::unsupported(
+                "a subquery in an aggregate of an outer query's columns",
+            ));
         };
-        let value = Expr::column(AGGREGATE_COLUMN + index, ty);
         Ok(match enum_type {
             Some(ty) => enum_aggregates::from_ordinals(value, ty),
             None => value,
@@ -553,15 +579,4 @@ fn field_name(field: &DateTimeField) -> SqlResult<String> {
         DateTimeField::Custom(ident) => Ok(ident.value.to_lowercase()),
         field => Ok(field.to_string().to_lowercase()),
     }
-}
-
-/// Returns whether two aggregate calls can share one result. They must be nonvolatile and encode to
-/// the same bytes, because constants such as 1.0 and 1.00 compare equal but print differently.
-fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
-    let exprs = |call: &AggregateCall| {
-        let order = call.order.iter().map(|key| key.expr.clone());
-        call.args.iter().chain(&call.filter).cloned().chain(order).collect::<Vec<Expr>>()
-    };
-    let bytes = |call: &AggregateCall| exprs(call).iter().map(Expr::to_bytes).collect::<Vec<_>>();
-    a == b && !exprs(a).iter().any(Expr::is_volatile) && bytes(a) == bytes(b)
 }

@@ -6,9 +6,11 @@
 //!
 //! With several items, the grouping sets are the cross product of the items' sets.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{fold, object_name};
+use basalt_parser::{fold, object_name, sentinels};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr};
 
 use super::query::strip_parens;
@@ -49,6 +51,7 @@ impl Binder<'_> {
         if !modifiers.is_empty() {
             return Err(SqlError::unsupported("GROUP BY … WITH"));
         }
+        let (items, is_distinct) = sentinels::group_by_items(items);
         if items.is_empty() {
             return Ok(None);
         }
@@ -76,6 +79,10 @@ impl Binder<'_> {
                 bound.push(key_indexes);
             }
             sets = cross_product(&sets, &bound)?;
+        }
+        if is_distinct {
+            let mut seen = BTreeSet::new();
+            sets.retain(|set| seen.insert(set.iter().copied().collect::<BTreeSet<usize>>()));
         }
         at.aggregates = aggregates;
         at.column_refs.truncate(column_ref_count);

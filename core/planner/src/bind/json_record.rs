@@ -135,6 +135,19 @@ impl Binder<'_> {
         Ok(Some(fields))
     }
 
+    /// Binds an expression from which fields are selected. Those of a row constructor are called `f1`,
+    /// `f2` and so on.
+    pub(super) fn row_or_value(
+        &mut self,
+        expr: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let Some(fields) = self.row_constructor(expr, at)? else { return self.expr(expr, at) };
+        let named = (1..).zip(&fields).map(|(at, field)| (format!("f{at}"), field.ty())).collect();
+        let record = self.exprs.record(fields)?;
+        self.record_with_fields(record, named)
+    }
+
     /// Binds `source_expr`, a whole-row reference to `table`, as a JSON object keyed by column
     /// name. The value is NULL in rows that an outer join has null-extended.
     fn whole_row_json(

@@ -95,9 +95,7 @@ impl Binder<'_> {
             self.access.fails_if_locked |= lock.nonblock.is_some();
             self.access.locks_rows = self.access.locks_rows.max(mode);
         }
-        if self.access.skips_locked && self.access.locks_rows.is_some() {
-            return Err(SqlError::unsupported("SKIP LOCKED combined with another locking clause"));
-        }
+
         let modifiers = query_modifiers(query)?;
         self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }

@@ -8,14 +8,38 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, overload};
-use basalt_plan::Logical;
+use basalt_parser::{CreateViewStmt, Source, Stmt, parse_only};
 use basalt_plan::logical::{CteScan, RecursiveCte, WORKING_TABLE};
-use sqlparser::ast::{Cte, SetExpr, SetOperator, SetQuantifier, Spanned};
+use basalt_plan::{Ddl, Logical};
+use basalt_types::quote_identifier;
+use sqlparser::ast::{Cte, SetExpr, SetOperator, SetQuantifier, Spanned, Statement};
 
 use super::query::QueryModifiers;
 use super::{Binder, BoundCte, BoundQuery, BoundSubquery, SubqueryBody};
 
 impl Binder<'_> {
+    /// Binds `CREATE RECURSIVE VIEW` as a view whose query is a recursive CTE with the view's name.
+    pub(super) fn create_recursive_view(&mut self, stmt: &CreateViewStmt) -> SqlResult<Ddl> {
+        let columns: Vec<String> = stmt.columns.iter().map(|name| quote_identifier(name)).collect();
+        let (name, columns) = (quote_identifier(&stmt.name.name), columns.join(", "));
+        let query = self.source.part(stmt.text.clone());
+        let text =
+            format!("WITH RECURSIVE {name}({columns}) AS ({query}\n) SELECT {columns} FROM {name}");
+        let invalid = || Err(SqlError::internal("a recursive view is not defined by a query"));
+        let Some(Stmt::Sql(statement)) = parse_only(&text)?.map(|parsed| parsed.stmt) else {
+            return invalid();
+        };
+        let Statement::Query(query) = *statement else { return invalid() };
+        let source = Source::new(&text);
+        let mut binder = Binder::new(self.context, &source, Vec::new());
+        let plain =
+            CreateViewStmt { is_recursive: false, query, text: 0..text.len(), ..stmt.clone() };
+        let ddl = binder.create_view(&plain).map_err(super::copy::without_position)?;
+        self.adopt_requirements(&mut binder);
+        self.access.definitions.append(&mut binder.access.definitions);
+        Ok(ddl)
+    }
+
     /// Binds a CTE that may reference itself. Returns `None` if its body is not a `UNION`.
     ///
     /// # Errors

@@ -73,10 +73,25 @@ impl Binder<'_> {
 
     fn apply_option(&self, def: &mut FunctionDef, option: &RoutineOption) -> SqlResult<()> {
         let (name, values) = match option {
-            RoutineOption::Volatility(_) | RoutineOption::Strict(_) | RoutineOption::Hint
+            RoutineOption::Volatility(_)
+            | RoutineOption::Strict(_)
+            | RoutineOption::Cost(_)
+            | RoutineOption::Rows(_)
+            | RoutineOption::Parallel(_)
+            | RoutineOption::Leakproof(_)
                 if def.is_procedure =>
             {
                 return Err(invalid_definition("invalid attribute in procedure definition"));
+            }
+            RoutineOption::Rows(_) if !def.returns.is_set => {
+                let message = "ROWS is not applicable when function does not return a set";
+                return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+            }
+            RoutineOption::Leakproof(true)
+                if !self.context.catalog.is_superuser(self.context.user) =>
+            {
+                let message = "only superuser can define a leakproof function";
+                return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
             }
             RoutineOption::SecurityDefiner(true) if def.body == FunctionBody::Plugin => {
                 return Err(SqlError::unsupported("SECURITY DEFINER for a plugin's procedure"));
@@ -97,6 +112,12 @@ impl Binder<'_> {
                     RoutineOption::Strict(is_strict) => def.is_strict = *is_strict,
                     RoutineOption::SecurityDefiner(is_definer) => {
                         def.is_security_definer = *is_definer
+                    }
+                    RoutineOption::Cost(cost) => def.hints.cost = Some(cost.clone()),
+                    RoutineOption::Rows(rows) => def.hints.rows = Some(rows.clone()),
+                    RoutineOption::Parallel(safety) => def.hints.parallel = *safety,
+                    RoutineOption::Leakproof(is_leakproof) => {
+                        def.hints.is_leakproof = *is_leakproof
                     }
                     RoutineOption::ResetAll => (def.settings, def.route_by) = (Vec::new(), None),
                     _ => {}

@@ -11,7 +11,7 @@ use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::{QualifiedName, reject_string_ident};
-use basalt_parser::{fold, object_name};
+use basalt_parser::{fold, object_name, sentinels};
 use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
@@ -407,6 +407,11 @@ impl Binder<'_> {
         let mut outputs = SelectList::default();
         for item in items {
             match item {
+                SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }
+                    if sentinels::expanded_row(expr).is_some() =>
+                {
+                    self.expand_row(expr, at, &mut outputs)?;
+                }
                 SelectItem::UnnamedExpr(expr) => {
                     let name = column_name(expr);
                     self.output(expr, name, at, &mut outputs)?;
@@ -542,6 +547,32 @@ impl Binder<'_> {
             outputs.exprs.push(field);
         }
         Ok(true)
+    }
+
+    /// Expands `item`, which has the form `(row).*`, by appending the row's fields to `outputs`.
+    fn expand_row(
+        &mut self,
+        item: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+        outputs: &mut SelectList,
+    ) -> SqlResult<()> {
+        let Some((row, span)) = sentinels::expanded_row(item) else { return Ok(()) };
+        let row = self.row_or_value(row, at)?;
+        if !matches!(row.ty(), SqlType::Composite(_)) {
+            let message = match row.ty() {
+                SqlType::Record => "record type has not been registered".to_owned(),
+                ty => format!("type {} is not composite", ty.info().sql_name),
+            };
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        let fields = self.exprs.fields(&row)?;
+        self.record_field_expansion(span, fields.iter().map(|(name, _)| name.as_str()));
+        for (name, field) in fields {
+            let (ty, typmod) = (field.ty(), field.typmod());
+            outputs.columns.push(ResultColumn { name, ty, typmod, origin: None });
+            outputs.exprs.push(field);
+        }
+        Ok(())
     }
 
     fn order_items<'q>(

@@ -14,7 +14,7 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_parser::{Stmt, fold, parse_cached};
+use basalt_parser::{Stmt, fold, parse_cached, sentinels};
 use basalt_plan::logical::{Join, JoinKind, ProjectSet, SetExpansion};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
@@ -24,7 +24,7 @@ use super::arguments::Arguments;
 use super::json_record::is_json_record_function;
 use super::query::apply_column_aliases;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
-use super::{AGGREGATE_COLUMN, Binder, BoundQuery, ExprBinder, SET_COLUMN};
+use super::{Binder, BoundQuery, ExprBinder, SET_COLUMN};
 
 /// The built-in set-returning functions and their output column names. An empty list means a single
 /// column named after the function or its alias. Their implementations in the function table return
@@ -51,12 +51,13 @@ const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("_pg_expandarray", &["x", "n"]),
     ("pg_options_to_table", &["option_name", "option_value"]),
     ("aclexplode", &["grantor", "grantee", "privilege_type", "is_grantable"]),
+    ("pg_identify_object", &["type", "schema", "name", "identity"]),
     ("pg_listening_channels", &[]),
     ("pg_partition_ancestors", &["relid"]),
     ("pg_partition_tree", &["relid", "parentrelid", "isleaf", "level"]),
 ];
 
-fn output_names(name: &str) -> &'static [&'static str] {
+pub(super) fn output_names(name: &str) -> &'static [&'static str] {
     SET_RETURNING_FUNCTIONS
         .iter()
         .find(|(existing, _)| *existing == name)
@@ -143,10 +144,18 @@ impl Binder<'_> {
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        self.expansion_in_expr(at, |binder| match returns_records(name) {
-            true => Err(SqlError::unsupported(format_args!("a row of {name} as a value"))),
-            false => binder.srf_array(name, args),
-        })
+        if !returns_records(name) {
+            return self.expansion_in_expr(at, |binder| binder.srf_array(name, args));
+        }
+        let (mut values, mut fields) = (Vec::new(), Vec::new());
+        for field in output_names(name) {
+            let value =
+                self.expansion_in_expr(at, |binder| binder.srf_column(name, &args, field))?;
+            fields.push(((*field).to_owned(), value.ty()));
+            values.push(value);
+        }
+        let record = self.exprs.record(values)?;
+        self.record_with_fields(record, fields)
     }
 
     /// Records the set that `bind` returns in the clause `at`, and returns its placeholder column.
@@ -172,11 +181,7 @@ impl Binder<'_> {
             return Err(srf_not_allowed(at.clause));
         }
         let rows = bind(self)?;
-        if rows.array.columns().any(|index| (SET_COLUMN..AGGREGATE_COLUMN).contains(&index)) {
-            return Err(SqlError::unsupported(
-                "a set-returning function in the arguments of another",
-            ));
-        }
+
         let ty = rows.ty;
         // `ORDER BY` and `GROUP BY` reuse an identical call from the select list.
         let existing =
@@ -201,18 +206,14 @@ impl Binder<'_> {
         let ast::FunctionArguments::List(list) = &call.args else {
             return Err(SqlError::unsupported(format_args!("this form of call to {name}")));
         };
-        let [arg] = plain_arguments(&list.args)?[..] else {
-            return Err(basalt_expr::overload::no_function(name, &[]));
-        };
+
         if !output_names(name).contains(&field) {
             let message = format!("column \"{field}\" not found in data type record");
             return Err(SqlError::new(SqlState::UndefinedColumn, message));
         }
-        let arg = self.expr(arg, at)?;
-        let rows = self.srf_column(name, arg, field)?;
-        let ty = rows.ty;
-        at.set_calls.push(rows);
-        Ok(Expr::column(SET_COLUMN + at.set_calls.len() - 1, ty))
+        let args = plain_arguments(&list.args)?.into_iter().map(|arg| self.expr(arg, at));
+        let args = args.collect::<SqlResult<Vec<Expr>>>()?;
+        self.expansion_in_expr(at, |binder| binder.srf_column(name, &args, field))
     }
 
     /// Binds a call to the set-returning function `name`. The result holds an expression that
@@ -256,6 +257,10 @@ impl Binder<'_> {
         left_scope: &Scope,
         is_left_join: bool,
     ) -> SqlResult<(Logical, Scope)> {
+        if call.name == sentinels::ROWS_FROM {
+            let (plan, columns) = self.rows_from(call, left, left_scope, is_left_join)?;
+            return Ok((plan, function_scope(columns, call)?));
+        }
         let mut at = ExprBinder::new(left_scope, "FROM");
         if is_json_record_function(&call.name) {
             let (plan, columns) = self.record_in_from(call, left, is_left_join, &mut at)?;
@@ -266,7 +271,7 @@ impl Binder<'_> {
             args.push(self.expr(arg, &mut at)?);
         }
         at.reject_marks()?;
-        let mut args = Arguments::strip_void_params(args);
+        let args = Arguments::strip_void_params(args);
         let mut columns = Vec::new();
         let mut column = |name: &str, ty| {
             columns.push(ResultColumn { name: name.to_owned(), ty, typmod: -1, origin: None });
@@ -277,11 +282,8 @@ impl Binder<'_> {
                 sets.push(self.srf_array(&call.name, vec![arg])?);
             }
         } else if returns_records(&call.name) {
-            let Some(arg) = args.pop() else {
-                return Err(basalt_expr::overload::no_function(&call.name, &[]));
-            };
             for field in output_names(&call.name) {
-                sets.push(self.srf_column(&call.name, arg.clone(), field)?);
+                sets.push(self.srf_column(&call.name, &args, field)?);
             }
         } else if returns_set(&call.name) {
             sets.push(self.srf_array(&call.name, args)?);
@@ -319,8 +321,18 @@ impl Binder<'_> {
     }
 
     /// Binds the output column `field` of the record-returning function `name`, called with the
-    /// argument `arg`. Each such column is implemented as a separate set-returning function.
-    fn srf_column(&mut self, name: &str, arg: Expr, field: &str) -> SqlResult<SetExpansion> {
+    /// arguments `args`. Each such column is implemented as a separate set-returning function.
+    fn srf_column(&mut self, name: &str, args: &[Expr], field: &str) -> SqlResult<SetExpansion> {
+        let arg = match args {
+            [_, _, _] if name == "pg_identify_object" => {
+                return self.srf_array(&format!("{name}_{field}"), args.to_vec());
+            }
+            [arg] => arg.clone(),
+            _ => {
+                let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+                return Err(basalt_expr::overload::no_function(name, &types));
+            }
+        };
         match (name, field) {
             ("_pg_expandarray", "x") => self.srf_array("unnest", vec![arg]),
             ("_pg_expandarray", _) => {
@@ -367,7 +379,10 @@ fn join_call(left: Logical, runs_once: bool, append: impl FnOnce(Logical) -> Log
 /// call's table and column aliases applied. A single unnamed column takes the table alias as its
 /// name.
 fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
-    let name = call.alias.map_or_else(|| call.name.clone(), |alias| fold(&alias.name));
+    let own = || {
+        if call.name == sentinels::ROWS_FROM { columns[0].name.clone() } else { call.name.clone() }
+    };
+    let name = call.alias.map_or_else(own, |alias| fold(&alias.name));
     let value_columns = columns.len() - usize::from(call.with_ordinality);
     let is_scalar = value_columns == 1 && !is_json_record_function(&call.name);
     if is_scalar && output_names(&call.name).is_empty() {

@@ -73,6 +73,17 @@ pub(super) fn check_name(name: &str) -> SqlResult<()> {
     }
 }
 
+/// Fails unless `name` is one of PostgreSQL's storage parameters, which have no effect.
+pub(super) fn check_heap_parameter(name: &str) -> SqlResult<()> {
+    check_name(name)?;
+    if is_heap_parameter(name) {
+        return Ok(());
+    }
+    Err(SqlError::unsupported(format_args!(
+        "changing \"{name}\" together with other actions or after other parameters"
+    )))
+}
+
 fn is_heap_parameter(name: &str) -> bool {
     HEAP_PARAMETERS.contains(&name)
         || name.starts_with("autovacuum_")

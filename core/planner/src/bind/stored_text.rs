@@ -162,6 +162,21 @@ impl Binder<'_> {
         }
     }
 
+    /// Records an edit that replaces the `(row).*` at `span` with a selection of each of `fields`.
+    pub(super) fn record_field_expansion<'n>(
+        &mut self,
+        span: Span,
+        fields: impl Iterator<Item = &'n str>,
+    ) {
+        if self.edits.is_none() {
+            return;
+        }
+        let whole = self.source.bytes(span);
+        let star = whole.end - 1..whole.end;
+        let separator = format!(", {}", self.edited_text(whole.start..star.start));
+        self.push_edit(star, fields.map(quote_identifier).collect::<Vec<_>>().join(&separator));
+    }
+
     /// Records edits that make the natural `join` list the column `names` that it matches now, so
     /// that it ignores columns that are added later.
     pub(super) fn record_natural_join(&mut self, join: &ast::Join, names: &[String]) {
@@ -193,10 +208,17 @@ impl Binder<'_> {
     /// Returns the text to store: the byte range `part` of the statement, with the recorded edits.
     /// Stops recording edits.
     pub(super) fn apply_edits(&mut self, part: Range<usize>) -> String {
+        let text = self.edited_text(part);
+        self.edits = None;
+        text
+    }
+
+    /// Returns the byte range `part` of the statement, with the edits that have been recorded so far.
+    fn edited_text(&mut self, part: Range<usize>) -> String {
         for (range, text) in self.exprs.take_canonical_literals() {
             self.push_edit(range, format!("'{}'", text.replace('\'', "''")));
         }
-        let mut edits = self.edits.take().unwrap_or_default();
+        let mut edits: Vec<&TextEdit> = self.edits.iter().flatten().collect();
         edits.sort_by_key(|edit| edit.range.start);
         edits.dedup_by_key(|edit| edit.range.start);
         let (mut result, mut from) = (String::new(), part.start);
@@ -205,7 +227,7 @@ impl Binder<'_> {
                 continue;
             }
             result.push_str(self.source.part(from..range.start));
-            result.push_str(&text);
+            result.push_str(text);
             from = range.end;
         }
         result.push_str(self.source.part(from..part.end));

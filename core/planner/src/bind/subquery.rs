@@ -33,8 +33,8 @@ use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::SqlType;
 use sqlparser::ast;
 
-use super::expr::row_fields;
 use super::query::{BoundQuery, column_expr};
+use super::row_comparison::check_subquery_width;
 use super::scope::{ColumnLookup, Scope};
 use super::window::PendingWindow;
 use super::{
@@ -48,11 +48,14 @@ pub(super) struct OuterScope {
     /// The columns of this scope that the subquery references, each with the parameter that carries
     /// it.
     pub arguments: Vec<CorrelatedParam>,
+    /// The aggregates in the subquery that belong to this scope's query, each with its parameter. `None`
+    /// if the subquery is in `FROM`.
+    pub aggregates: Option<Vec<(Expr, AggregateCall)>>,
 }
 
 impl OuterScope {
     pub fn new(scope: &Scope) -> OuterScope {
-        OuterScope { scope: Rc::new(scope.clone()), arguments: Vec::new() }
+        OuterScope { scope: Rc::new(scope.clone()), arguments: Vec::new(), aggregates: None }
     }
 
     pub fn has_table(&self, schema: Option<&str>, name: &str) -> bool {
@@ -151,19 +154,23 @@ impl Binder<'_> {
     fn bind_subquery(
         &mut self,
         query: &ast::Query,
-        at: &ExprBinder<'_>,
+        at: &mut ExprBinder<'_>,
     ) -> SqlResult<SubqueryBinding> {
         if at.is_default {
             let message = "cannot use subquery in DEFAULT expression";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         let saved = std::mem::replace(&mut self.outermost, usize::MAX);
-        self.outer.push(OuterScope::new(at.scope));
+        self.outer.push(OuterScope { aggregates: Some(Vec::new()), ..OuterScope::new(at.scope) });
         let bound = self.outside_from(|binder| binder.with_depth_check(|b| b.query(query)));
         let outer = self.outer.pop().expect("pushed above");
         let is_correlated = self.outermost <= self.outer.len();
         self.outermost = self.outermost.min(saved);
-        Ok(SubqueryBinding { bound: bound?, arguments: outer.arguments, is_correlated })
+        let (bound, mut arguments) = (bound?, outer.arguments);
+        for (param, call) in outer.aggregates.into_iter().flatten() {
+            arguments.push(CorrelatedParam { param, value: at.add_aggregate(call)? });
+        }
+        Ok(SubqueryBinding { bound, arguments, is_correlated })
     }
 
     pub(super) fn scalar_subquery(
@@ -340,6 +347,58 @@ impl Binder<'_> {
         })
     }
 
+    /// Binds a test of whether a condition holds for any row of `query`. It is NULL if the condition is
+    /// never true but sometimes NULL. `condition` builds it from `values`, which are expressions of the
+    /// clause `at`, and the columns of the query.
+    pub(super) fn any_row(
+        &mut self,
+        values: Vec<Expr>,
+        query: &ast::Query,
+        at: &mut ExprBinder<'_>,
+        condition: impl FnOnce(&mut Self, Vec<Expr>, Vec<Expr>) -> SqlResult<Expr>,
+    ) -> SqlResult<Expr> {
+        let SubqueryBinding { bound, mut arguments, .. } = self.bind_subquery(query, at)?;
+        let pass = |value: Expr| match value.reads_columns() || value.is_volatile() {
+            true => self.pass_argument(value, &mut arguments),
+            false => value,
+        };
+        let values = values.into_iter().map(pass).collect();
+        let columns = (0..bound.columns.len()).map(|index| column_expr(&bound.columns, index));
+        let exprs = vec![condition(self, values, columns.collect())?];
+        Ok(at.add_mark(PendingMark {
+            subquery: Logical::Project { input: Box::new(bound.plan), exprs },
+            kind: MarkKind::In {
+                keys: vec![Expr::bool(true)],
+                matches: vec![Expr::column(0, SqlType::Bool)],
+            },
+            arguments,
+            guard: None,
+            is_call_argument: false,
+            ty: SqlType::Bool,
+        }))
+    }
+
+    /// Returns the correlated parameter that carries `value`, adding one to `arguments` if necessary.
+    pub(super) fn pass_argument(
+        &mut self,
+        value: Expr,
+        arguments: &mut Vec<CorrelatedParam>,
+    ) -> Expr {
+        if let Some(existing) =
+            arguments.iter().find(|existing| existing.value == value && !value.is_volatile())
+        {
+            return existing.param.clone();
+        }
+        let param = self.new_correlated_param(value.ty());
+        arguments.push(CorrelatedParam { param: param.clone(), value });
+        param
+    }
+
+    pub(super) fn new_correlated_param(&mut self, ty: SqlType) -> Expr {
+        self.outer_params += 1;
+        Expr::Param { index: OUTER_PARAM + self.outer_params - 1, ty }
+    }
+
     /// Binds `key IN (query)`, or `key NOT IN (query)` if `negated` is set, and returns a boolean
     /// expression. `key` may be a row constructor.
     pub(super) fn in_subquery(
@@ -349,16 +408,12 @@ impl Binder<'_> {
         negated: bool,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        let keys = match row_fields(key) {
-            Some(parts) => self.exprs(parts, at)?,
+        let keys = match self.row_constructor(key, at)? {
+            Some(fields) => fields,
             None => vec![self.expr(key, at)?],
         };
         let SubqueryBinding { bound, arguments, .. } = self.bind_subquery(query, at)?;
-        if bound.columns.len() != keys.len() {
-            let few = bound.columns.len() < keys.len();
-            let message = format!("subquery has too {} columns", if few { "few" } else { "many" });
-            return Err(SqlError::new(SqlState::SyntaxError, message));
-        }
+        check_subquery_width(bound.columns.len(), keys.len())?;
         let (mut lefts, mut rights) = (Vec::new(), Vec::new());
         for (index, (key, column)) in keys.into_iter().zip(&bound.columns).enumerate() {
             let other = Expr::Column { index, ty: column.ty, typmod: column.typmod };

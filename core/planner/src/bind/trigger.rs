@@ -146,9 +146,11 @@ impl Binder<'_> {
         keys: Option<&ForeignKeyPlan>,
     ) -> SqlResult<Option<Vec<Arc<ChangedTable>>>> {
         let changes = std::mem::take(&mut self.changes);
+        let is_replica_session = self.context.catalog.is_replica_session();
         let fires = |table: &TableRef, def: &TriggerDef| {
             let mut kinds = changes.iter().filter(|(changed, _)| changed.id == table.id);
-            def.firing.is_enabled() && kinds.any(|(_, kind)| def.events.contains(&event_of(kind)))
+            def.firing.is_enabled(is_replica_session)
+                && kinds.any(|(_, kind)| def.events.contains(&event_of(kind)))
         };
         let mut is_hosted =
             self.calls_user_code || self.needs_host || keys.is_some_and(has_user_defaults);

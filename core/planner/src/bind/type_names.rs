@@ -165,6 +165,11 @@ fn array(element: &ArrayElemTypeDef) -> SqlResult<(SqlType, i32)> {
 
 fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> {
     let qualified = object_name(name)?;
+    if qualified.schema.as_deref() == Some("information_schema")
+        && let Some(base) = standard_domain(&qualified.name)
+    {
+        return Ok(base);
+    }
     let known = match qualified.name.as_str() {
         "name" => Some(SqlType::Name),
         "oid" => Some(SqlType::Oid),
@@ -222,6 +227,18 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     }
     let message = format!("type \"{}\" does not exist", qualified.display());
     Err(SqlError::new(SqlState::UndefinedObject, message))
+}
+
+/// Returns the base type and modifier of the domain `name` in `information_schema`, if there is one.
+fn standard_domain(name: &str) -> Option<(SqlType, i32)> {
+    Some(match name {
+        "cardinal_number" => (SqlType::Int4, NO_TYPMOD),
+        "character_data" => (SqlType::Varchar, NO_TYPMOD),
+        "sql_identifier" => (SqlType::Name, NO_TYPMOD),
+        "time_stamp" => (SqlType::TimestampTz, 2),
+        "yes_or_no" => (SqlType::Varchar, 3 + TYPMOD_HEADER),
+        _ => return None,
+    })
 }
 
 /// Returns whether `name` is a PostgreSQL or Picodata type that Basalt does not support.

@@ -95,6 +95,15 @@ impl Binder<'_> {
         if !self.sees_variables() && !self.forbids_inlining {
             return Ok(record);
         }
+        self.record_with_fields(record, fields)
+    }
+
+    /// Casts `record` to the anonymous composite type with `fields`, so that they can be selected.
+    pub(super) fn record_with_fields(
+        &mut self,
+        record: Expr,
+        fields: Vec<(String, SqlType)>,
+    ) -> SqlResult<Expr> {
         let field = |(name, ty)| CompositeField {
             name,
             ty: if ty == SqlType::Unknown { SqlType::Text } else { ty },

@@ -71,6 +71,9 @@ pub struct Setting {
     pub description: &'static str,
 }
 
+/// The setting that disables foreign keys and triggers. Only a superuser may change it.
+pub const REPLICATION_ROLE: &str = "session_replication_role";
+
 /// The reported server version. Drivers parse the leading number, and the rest is informational.
 pub const SERVER_VERSION: &str = concat!("15.0 (Basalt ", env!("CARGO_PKG_VERSION"), ")");
 
@@ -358,8 +361,8 @@ static COMMON_SETTINGS: &[Setting] = &[
     row(
         "session_replication_role",
         "origin",
-        SettingKind::Only { accepted: &["origin", "local"], canonical: "origin" },
-        "Foreign keys are always enforced, and triggers always fire.",
+        SettingKind::Enum(&["origin", "replica", "local"]),
+        "Selects the triggers that fire. The value replica also disables foreign keys.",
     ),
     reported(
         "standard_conforming_strings",

@@ -234,6 +234,10 @@ impl ColdTable {
         self.files.trees().map(Tree::bytes).sum()
     }
 
+    pub(crate) fn index_disk_bytes(&self, index: IndexId) -> u64 {
+        self.files.index(index).map_or(0, |files| files.tree.bytes())
+    }
+
     /// Gives each of the write buffer's `indexes` a tree, and drops all other trees.
     pub(crate) fn match_indexes(&mut self, indexes: &[&SecondaryIndex]) {
         let is_flushing = self.flushing.strong_count() > 0;

@@ -29,6 +29,13 @@ impl Store {
         self.table_bytes(table) + cold.map_or(0, |cold| cold.disk_bytes())
     }
 
+    /// Returns the bytes of a secondary index in memory and, for a cold table, on disk.
+    pub fn index_size(&self, table: TableId, index: basalt_base::IndexId) -> u64 {
+        let Some(table) = self.tables.get(&table) else { return 0 };
+        let on_disk = table.cold.as_ref().map_or(0, |cold| cold.index_disk_bytes(index));
+        table.index(index).map_or(0, |index| index.bytes()) + on_disk
+    }
+
     /// Returns the number of keys in a table, including uncollected tombstones. For a cold table, it
     /// is an upper bound.
     pub fn table_keys(&self, table: TableId) -> u64 {

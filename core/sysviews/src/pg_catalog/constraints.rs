@@ -186,6 +186,9 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
         c.columns.clone(),
         key.map_or(Datum::Null, |key| positions(&key.referenced)),
     ];
+    row.resize(23, Datum::Null);
+    let with_list = key.filter(|key| !key.delete_sets.is_empty());
+    row.push(with_list.map_or(Datum::Null, |key| positions(&key.columns_set_on_delete())));
     row.resize(25, Datum::Null);
     row.push(c.condition.clone());
     row

@@ -140,6 +140,9 @@ fn foreign_key(table: &TableDef, key: &ForeignKeyDef, parent: &TableDef, name: &
             text += &format!(" ON {event} {}", action.as_sql());
         }
     }
+    if !key.delete_sets.is_empty() {
+        text += &format!(" ({})", names(table, &key.columns_set_on_delete()));
+    }
     text += match key.deferral {
         Deferral::NotDeferrable => "",
         Deferral::InitiallyImmediate => " DEFERRABLE",

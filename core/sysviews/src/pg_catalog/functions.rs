@@ -8,11 +8,15 @@
 //! privilege inquiry functions.
 
 mod function_deparse;
+mod index_properties;
+mod object_identity;
 mod oid_aliases;
 mod privileges;
+mod sizes;
 pub(super) mod stored_text;
+mod type_sizes;
 
-use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::namespaces;
 use basalt_cluster::ring::RingState;
@@ -39,6 +43,10 @@ pub struct RingFunctions<'a> {
     pub started: i64,
     /// Returns the size in bytes of a table's rows and indexes on this instance.
     pub table_bytes: &'a dyn Fn(TableId) -> u64,
+    /// Returns the part of that size that one secondary index takes.
+    pub index_bytes: &'a dyn Fn(TableId, IndexId) -> u64,
+    /// The address at which this instance accepts clients, as `host:port`.
+    pub address: &'a str,
 }
 
 impl CatalogFunctions for RingFunctions<'_> {
@@ -169,17 +177,23 @@ impl RingFunctions<'_> {
                 let hint = "Recovery control functions can only be executed during recovery.";
                 Err(SqlError::new(state, "recovery is not in progress").with_hint(hint))
             }
-            ("pg_relation_size" | "pg_table_size" | "pg_total_relation_size", [oid]) => {
-                Ok(self.size(oid))
-            }
-            ("pg_indexes_size", [oid]) => Ok(self.size_of_indexes(oid)),
+
             // There is only one database, and it is in one tablespace.
             ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.database_size()),
+            ("inet_server_addr", []) => Ok(self.server_address().0),
+            ("inet_server_port", []) => Ok(self.server_address().1),
+            ("pg_get_ruledef", [Datum::Oid(oid), ..]) => {
+                Ok(text_or_null(self.rule_definition(*oid)))
+            }
             ("pg_tablespace_location", [_]) => Ok(Datum::text("")),
             _ => {
                 let named = self
                     .evaluate_oid_alias(name, args)
                     .or_else(|| self.evaluate_privilege_inquiry(name, args))
+                    .or_else(|| self.evaluate_size(name, args))
+                    .or_else(|| self.evaluate_index_property(name, args).map(Ok))
+                    .or_else(|| self.evaluate_object_identity(name, args))
+                    .or_else(|| type_sizes::evaluate(name, args).map(Ok))
                     .or_else(|| acl::evaluate(&self.ring.catalog.users, name, args));
                 let functions = &self.ring.catalog.functions;
                 let described = || {
@@ -264,32 +278,29 @@ impl RingFunctions<'_> {
         text_or_null(text.map(|text| self.display(&text)))
     }
 
-    /// Returns the size of a table in bytes on this instance. The size includes its indexes, which
-    /// are stored and accounted with it, so an index has size 0. Returns NULL if the relation does
-    /// not exist.
-    fn size(&self, oid: &Datum) -> Datum {
-        let Datum::Oid(oid) = *oid else { return Datum::Null };
-        if let Some(table) = self.ring.catalog.tables.get(TableId(oid)) {
-            return Datum::Int8(i64::try_from(self.stored_bytes(table)).unwrap_or(i64::MAX));
-        }
-        if self.relation_name(oid).is_some() { Datum::Int8(0) } else { Datum::Null }
-    }
-
-    /// Returns the bytes of a table's rows and indexes, including its global indexes.
-    fn stored_bytes(&self, table: &basalt_types::schema::TableRef) -> u64 {
-        table.index_tables().chain([table]).map(|stored| (self.table_bytes)(stored.id)).sum()
-    }
-
     fn database_size(&self) -> Datum {
         let bytes = self.ring.catalog.tables.iter().map(|table| self.stored_bytes(table));
         Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
     }
 
-    fn size_of_indexes(&self, oid: &Datum) -> Datum {
-        match *oid {
-            Datum::Oid(oid) if self.relation_name(oid).is_some() => Datum::Int8(0),
-            _ => Datum::Null,
-        }
+    /// Returns the IP address and port at which this instance accepts clients. Each is NULL if it is unknown.
+    fn server_address(&self) -> (Datum, Datum) {
+        let (host, port) = self.address.rsplit_once(':').unwrap_or_default();
+        let address = basalt_types::text_format::parse(
+            basalt_types::SqlType::Inet,
+            -1,
+            host.trim_matches(['[', ']']),
+        );
+        (address.unwrap_or(Datum::Null), port.parse().map_or(Datum::Null, Datum::Int4))
+    }
+
+    /// Implements `pg_get_ruledef` for the rule that stands for a view's query.
+    fn rule_definition(&self, oid: u32) -> Option<String> {
+        let view =
+            self.ring.catalog.tables.iter().find(|view| super::relations::rule_oid(view) == oid)?;
+        let query = self.display(&view_definition(view.query()?));
+        let name = format!("{}.{}", quote_identifier(&view.schema), quote_identifier(&view.name));
+        Some(format!("CREATE RULE \"_RETURN\" AS\n    ON SELECT TO {name} DO INSTEAD {query}"))
     }
 
     /// Returns the schema and name of a table, index, composite type or system table.

@@ -12,6 +12,7 @@
 //! - [`dependencies`]: the rows of `pg_depend`
 //! - [`types_and_functions`]: `pg_type`, `pg_proc`, `pg_collation`
 //! - [`operator_classes`]: the rows of `pg_opclass`
+//! - [`operators`]: the rows of `pg_operator` and `pg_aggregate`
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
@@ -31,6 +32,7 @@ mod dependencies;
 pub mod functions;
 mod information_schema;
 mod operator_classes;
+mod operators;
 mod policies;
 mod privilege_views;
 mod rebalance_progress;

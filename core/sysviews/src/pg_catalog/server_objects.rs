@@ -396,15 +396,21 @@ fn settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let mut row = vec![
             text(s.name.as_str()),
             text(s.value.as_str()),
-            Datum::Null,
+            s.unit.map_or(Datum::Null, text),
             text("Client Connection Defaults"),
             text(s.description.as_str()),
             Datum::Null,
-            text("user"),
-            text("string"),
+            text(s.context),
+            text(s.ty),
             text(if s.value == s.default { "default" } else { "session" }),
+            s.range.map_or(Datum::Null, |(min, _)| text(min.to_string())),
+            s.range.map_or(Datum::Null, |(_, max)| text(max.to_string())),
+            if s.choices.is_empty() {
+                Datum::Null
+            } else {
+                Datum::Array(s.choices.iter().copied().map(text).collect())
+            },
         ];
-        row.resize(12, Datum::Null);
         row.extend([text(s.default.as_str()), text(s.default.as_str())]);
         row.resize(16, Datum::Null);
         row.push(Datum::Bool(false));

@@ -99,6 +99,9 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_default_acl": default_acls,
     "pg_catalog.pg_range": ranges,
     "pg_catalog.pg_shdescription": shared_descriptions,
+    "pg_catalog.pg_stat_archiver": |_| vec![vec![("archived_count", Datum::Int8(0)), ("failed_count", Datum::Int8(0))]],
+    "pg_catalog.pg_stat_bgwriter": |_| vec![Vec::new()],
+    "pg_catalog.pg_stat_wal": |_| vec![Vec::new()],
     "pg_catalog.pg_stat_ssl": connections,
     "pg_catalog.pg_stat_all_indexes": indexes,
     "pg_catalog.pg_stat_user_indexes": indexes,
@@ -124,6 +127,8 @@ static ROWS: &[(&str, RowsFn)] = rows! {
 
 /// The relations whose generators return all columns, in order.
 static FULL_ROWS: &[(&str, RowsFn)] = &[
+    ("pg_catalog.pg_aggregate", super::operators::aggregates),
+    ("pg_catalog.pg_operator", super::operators::operators),
     ("pg_catalog.pg_shadow", server_objects::shadow),
     ("information_schema.administrable_role_authorizations", privilege_views::administrable_roles),
     ("information_schema.applicable_roles", privilege_views::applicable_roles),

@@ -7,13 +7,14 @@
 use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::ADMIN;
+use basalt_expr::aggregate::{AGGREGATES, Aggregate};
 use basalt_expr::function::{self, Function, Volatility};
 use basalt_types::SqlType::{
     Bool, Char, CharArray, Float4, Int2, Int4, Name, Oid, OidArray, OidVector, Regproc, Text,
     TextArray,
 };
 use basalt_types::function_def::{
-    FunctionBody, FunctionDef, FunctionVolatility, ParameterMode, ROUTE_BY,
+    FunctionBody, FunctionDef, FunctionVolatility, ParallelSafety, ParameterMode, ROUTE_BY,
 };
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
@@ -151,6 +152,7 @@ const ENUM_IO: IoFunctionOids =
 const ANY_ENUM: u32 = 3500;
 const CSTRING: u32 = 2275;
 const INTERNAL_TYPE: u32 = 2281;
+const ANY_OID: u32 = 2276;
 const ANY_ARRAY: u32 = 2277;
 /// The OID of the `internal` language, which all built-in functions report.
 const INTERNAL: u32 = 12;
@@ -437,7 +439,9 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
     let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
     let own = own.chain(io_functions(&ENUM_IO, "anyenum", ANY_ENUM));
-    own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY))
+    // Types can share their functions, as all range types do.
+    let mut seen = std::collections::BTreeSet::new();
+    own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))
 }
 
 fn io_functions(io: &IoFunctionOids, type_name: &str, ty: u32) -> [IoFunction; 4] {
@@ -489,7 +493,24 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     });
     let catalog = &view.ring.catalog;
     let own = catalog.functions.iter().map(|def| user_function_row(catalog, def));
-    rows.chain(others).chain(own).collect()
+    rows.chain(others).chain(AGGREGATES.iter().map(aggregate_row)).chain(own).collect()
+}
+
+fn aggregate_row(aggregate: &Aggregate) -> Vec<Datum> {
+    let oid = |ty: &SqlType| if *ty == function::ANY { ANY_OID } else { ty.info().oid };
+    let (result, args) = (oid(&aggregate.result), aggregate.args.iter().map(oid).collect());
+    let Aggregate { oid, name, .. } = *aggregate;
+    let mut row = function_row(&FunctionRow {
+        oid,
+        name,
+        is_strict: false,
+        volatility: 'i',
+        variadic: 0,
+        result,
+        args,
+    });
+    (row[9], row[25]) = (letter('a'), text("aggregate_dummy"));
+    row
 }
 
 /// Returns the `pg_proc` row of a user-defined SQL function.
@@ -516,12 +537,20 @@ fn user_function_row(catalog: &Catalog, def: &FunctionDef) -> Vec<Datum> {
         FunctionBody::Plpgsql => PLPGSQL,
         _ => SQL,
     });
-    row[5] = Datum::Float4(100.0);
-    row[6] = Datum::Float4(if def.returns.is_set { 1_000.0 } else { 0.0 });
+    let estimate = |number: &Option<String>, default| {
+        Datum::Float4(number.as_ref().and_then(|n| n.parse().ok()).unwrap_or(default))
+    };
+    row[5] = estimate(&def.hints.cost, 100.0);
+    row[6] = estimate(&def.hints.rows, if def.returns.is_set { 1_000.0 } else { 0.0 });
     row[9] = letter(if def.is_procedure { 'p' } else { 'f' });
     row[10] = Datum::Bool(def.is_security_definer);
     row[13] = Datum::Bool(def.returns.is_set);
-    row[15] = letter('u');
+    row[11] = Datum::Bool(def.hints.is_leakproof);
+    row[15] = letter(match def.hints.parallel {
+        ParallelSafety::Unsafe => 'u',
+        ParallelSafety::Restricted => 'r',
+        ParallelSafety::Safe => 's',
+    });
     row[17] = small(def.inputs().filter(|parameter| parameter.default.is_some()).count());
     row[18] = Datum::Oid(result_oid(def));
     describe_parameters(def, &mut row);
@@ -632,7 +661,6 @@ fn function_row(f: &FunctionRow<'_>) -> Vec<Datum> {
 
 /// Returns the `pg_proc` row of a built-in function that statements can call.
 fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
-    const ANY_OID: u32 = 2276;
     let oid = |ty: &SqlType| match *ty {
         function::ANY => ANY_OID,
         function::ANY_ARRAY => ANY_ARRAY,

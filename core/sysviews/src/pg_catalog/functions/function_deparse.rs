@@ -2,6 +2,7 @@
 //! unknown OID.
 
 use basalt_catalog::ddl::Functions;
+use basalt_expr::aggregate::{AGGREGATES, Aggregate};
 use basalt_expr::function::{self, ANY, ANY_ARRAY, Function, SAME_ARRAY, Volatility};
 use basalt_types::function_def::ArgumentStyle;
 use basalt_types::{Datum, SqlType, quote_identifier};
@@ -16,6 +17,13 @@ pub(super) fn describe(
     name: &str,
     args: &[Datum],
 ) -> Option<Option<String>> {
+    if let ("pg_get_function_arg_default", [Datum::Oid(oid), Datum::Int4(number)]) = (name, args) {
+        let position = usize::try_from(*number).ok().and_then(|number| number.checked_sub(1));
+        let found = user_functions.by_oid(*oid).zip(position);
+        return Some(
+            found.and_then(|(def, position)| def.parameters.get(position)?.default.clone()),
+        );
+    }
     let [Datum::Oid(oid)] = args else { return None };
     if let Some(def) = user_functions.by_oid(*oid) {
         return Some(match name {
@@ -40,6 +48,9 @@ pub(super) fn describe(
 /// Formats the argument list of the built-in function `oid`, such as `text, VARIADIC "any"`.
 /// Returns `None` if there is no such function.
 fn arguments(oid: u32) -> Option<String> {
+    if let Some(of) = aggregate(oid) {
+        return Some(of.args.iter().map(|ty| argument_name(*ty)).collect::<Vec<_>>().join(", "));
+    }
     let Some(function) = function::by_oid(oid) else {
         let io = types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?;
         return Some(io.arguments.replace(',', ", "));
@@ -52,7 +63,14 @@ fn arguments(oid: u32) -> Option<String> {
     Some(formatted.collect::<Vec<_>>().join(", "))
 }
 
+fn aggregate(oid: u32) -> Option<&'static Aggregate> {
+    AGGREGATES.iter().find(|aggregate| aggregate.oid == oid)
+}
+
 fn result(oid: u32) -> Option<String> {
+    if let Some(of) = aggregate(oid) {
+        return Some(argument_name(of.result).to_owned());
+    }
     let name = match function::by_oid(oid) {
         Some(function) if function.result == SAME_ARRAY => argument_name(ANY_ARRAY),
         Some(function) => function.result.info().sql_name,
@@ -91,7 +109,10 @@ fn properties(function: &Function) -> &'static str {
 /// Returns the name of a built-in function, which is either callable from SQL or a type's I/O
 /// function.
 pub(super) fn function_name(oid: u32) -> Option<String> {
-    let callable = function::by_oid(oid).map(|f| f.name.to_owned());
+    let callable = function::by_oid(oid)
+        .map(|f| f.name)
+        .or(aggregate(oid).map(|of| of.name))
+        .map(str::to_owned);
     callable.or_else(|| {
         types_and_functions::io_functions_of_types().find(|f| f.oid == oid).map(|f| f.name)
     })

@@ -16,7 +16,17 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::RingFunctions;
 use super::function_deparse::{argument_name, function_name};
-use crate::pg_catalog::{schema_oid, schemas, types_and_functions};
+use crate::pg_catalog::{operators, schema_oid, schemas, types_and_functions};
+
+/// The pseudo-types that tools name in catalog queries, although Basalt has no values of them.
+const PSEUDO_TYPES: [(u32, &str); 6] = [
+    (2275, "cstring"),
+    (2276, "\"any\""),
+    (2280, "language_handler"),
+    (2281, "internal"),
+    (3115, "fdw_handler"),
+    (3838, "event_trigger"),
+];
 
 impl RingFunctions<'_> {
     /// Evaluates a function that converts between an object name and an OID alias type, such as
@@ -30,6 +40,15 @@ impl RingFunctions<'_> {
             let [Datum::Text(text)] = args else { return None };
             // Unlike the input functions, the `to_reg…` functions do not accept a numeric OID.
             return Some(or_null(self.find(kind, text)).map(|oid| self.oid_alias_value(kind, oid)));
+        }
+        if let (Some(function), [Datum::Array(values)]) =
+            (function.strip_prefix('_').filter(|name| name.starts_with("reg")), args)
+        {
+            let convert = |value: &Datum| {
+                self.evaluate_oid_alias(function, std::slice::from_ref(value))
+                    .unwrap_or(Ok(Datum::Null))
+            };
+            return Some(values.map(convert).map(Datum::Array));
         }
         let kind = function.strip_prefix("reg")?;
         match args {
@@ -61,7 +80,7 @@ impl RingFunctions<'_> {
                 find_signature(text).or_else(|error| self.find_user_function(text).ok_or(error))
             }
             "namespace" => self.find_schema(text),
-            "operator" => Err(SqlError::unsupported("looking up an operator by name")),
+            "operator" => find_operator(text),
             _ => self.find_role(text),
         }
     }
@@ -74,7 +93,11 @@ impl RingFunctions<'_> {
             "class" => self.relation_display_name(oid),
             "type" => match SqlType::from_oid(oid) {
                 Some(ty) => Some(ty.info().sql_name.to_owned()),
-                None => self.type_display_name(oid),
+                None => PSEUDO_TYPES
+                    .iter()
+                    .find(|(known, _)| *known == oid)
+                    .map(|(_, name)| (*name).to_owned())
+                    .or_else(|| self.type_display_name(oid)),
             },
             "proc" => {
                 let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.name.clone());
@@ -84,7 +107,7 @@ impl RingFunctions<'_> {
                 let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.signature());
                 signature(oid).or_else(own)
             }
-            "operator" => None,
+            "operator" => operators::signature(oid),
             "namespace" => {
                 let schema = schemas(&self.ring.catalog).find(|schema| schema.oid == oid);
                 schema.map(|schema| quote_identifier(schema.name))
@@ -188,7 +211,7 @@ impl RingFunctions<'_> {
 
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
     /// is not visible in the search path.
-    fn type_display_name(&self, oid: u32) -> Option<String> {
+    pub(super) fn type_display_name(&self, oid: u32) -> Option<String> {
         let Some(def) = self.ring.catalog.types.by_oid(oid) else {
             // The row type of a relation has the relation's OID.
             self.ring.catalog.by_id(basalt_base::TableId(oid))?;
@@ -301,6 +324,20 @@ fn find_signature(text: &str) -> SqlResult<u32> {
     callable.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
 }
 
+/// Resolves the signature of an operator, such as `+(integer,integer)`, to its OID.
+fn find_operator(text: &str) -> SqlResult<u32> {
+    let find = || {
+        let (name, operands) = text.trim().strip_suffix(')')?.split_once('(')?;
+        let (left, right) = operands.split_once(',')?;
+        let left =
+            if left.trim().eq_ignore_ascii_case("none") { 0 } else { find_type(left).ok()? };
+        operators::find(name.trim().trim_start_matches("pg_catalog."), left, find_type(right).ok()?)
+    };
+    find().ok_or_else(|| {
+        SqlError::new(SqlState::UndefinedFunction, format!("operator does not exist: {text}"))
+    })
+}
+
 /// Resolves the name of a built-in type to its OID. Accepts forms such as `int4`, `integer`,
 /// `pg_catalog.int4`, `character varying(10)`, `_int4` and `integer[]`.
 fn find_type(text: &str) -> SqlResult<u32> {
@@ -318,6 +355,11 @@ fn find_type(text: &str) -> SqlResult<u32> {
     let missing =
         || SqlError::new(SqlState::UndefinedObject, format!("type \"{text}\" does not exist"));
     let folded = base.to_lowercase();
+    let unqualified = folded.trim_start_matches("pg_catalog.");
+    if let Some((oid, _)) = PSEUDO_TYPES.iter().find(|(_, name)| *name == unqualified && !is_array)
+    {
+        return Ok(*oid);
+    }
     let spelled = SqlType::ALL.into_iter().find(|ty| ty.info().sql_name == folded);
     let found = spelled.or_else(|| {
         let parts = split_qualified_name(&base).ok()?;

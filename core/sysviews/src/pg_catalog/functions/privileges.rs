@@ -13,8 +13,23 @@ use basalt_types::{Datum, SqlType};
 
 use super::RingFunctions;
 use crate::pg_catalog::acl::{parse_keyword, unrecognized};
+use crate::pg_catalog::types_and_functions::PLPGSQL;
 use crate::pg_catalog::{DATABASE_OID, schema_oid, schemas};
 use crate::virtual_table;
+
+/// The OID and name of an object, and whether all roles may use it.
+type FixedObject = (u32, &'static str, bool);
+
+/// The inquiry function, noun, privileges and objects of each kind whose privileges are fixed.
+#[rustfmt::skip]
+const FIXED_PRIVILEGES: [(&str, &str, &[&str], &[FixedObject]); 5] = [
+    ("has_language_privilege", "language", &["USAGE"],
+        &[(12, "internal", true), (14, "sql", true), (15, "plugin", false), (PLPGSQL, "plpgsql", true)]),
+    ("has_tablespace_privilege", "tablespace", &["CREATE"], &[(1663, "pg_default", false), (1664, "pg_global", false)]),
+    ("has_foreign_data_wrapper_privilege", "foreign-data wrapper", &["USAGE"], &[]),
+    ("has_server_privilege", "server", &["USAGE"], &[]),
+    ("has_parameter_privilege", "parameter", &["SET", "ALTER SYSTEM"], &[]),
+];
 
 /// The privileges of one role on one object.
 #[derive(Clone, Copy)]
@@ -57,7 +72,7 @@ impl RingFunctions<'_> {
             "has_schema_privilege" => AclKind::Schema,
             "has_database_privilege" => AclKind::Database,
             "pg_has_role" => AclKind::Role,
-            _ => return None,
+            _ => return self.evaluate_fixed_privilege(function, args),
         };
         let (Datum::Text(list), mut args) = args.split_last()? else { return None };
         let mut column = None;
@@ -75,6 +90,39 @@ impl RingFunctions<'_> {
                 let has = held.privileges.intersects(wanted.privileges);
                 Datum::Bool(has || held.grantable.intersects(wanted.grantable))
             }))
+        }))
+    }
+
+    /// Evaluates an inquiry about a kind of object whose privileges cannot be changed.
+    fn evaluate_fixed_privilege(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+        let (_, noun, keywords, objects) =
+            FIXED_PRIVILEGES.iter().find(|(name, ..)| *name == function)?;
+        let [user @ .., object, Datum::Text(list)] = args else { return None };
+        let is_object = |(oid, name, _): &&FixedObject| {
+            *object == Datum::Oid(*oid) || *object == Datum::text(*name)
+        };
+        Some(self.inquired_user(user.first(), AclKind::Table).and_then(|user| {
+            let is_public = match (objects.iter().find(is_object), object) {
+                (Some((.., is_public)), _) => *is_public,
+                _ if *noun == "parameter" => false,
+                (None, Datum::Text(name)) => {
+                    return Err(SqlError::new(
+                        SqlState::UndefinedObject,
+                        format!("{noun} \"{name}\" does not exist"),
+                    ));
+                }
+                (None, _) => return Ok(Datum::Null),
+            };
+            let mut has_any = self.ring.catalog.rights(user).is_superuser();
+            for word in list.split(',').map(str::trim) {
+                let upper = word.to_ascii_uppercase();
+                let keyword = upper.trim_end_matches(" WITH GRANT OPTION");
+                if !keywords.contains(&keyword) {
+                    return Err(unrecognized(word));
+                }
+                has_any |= is_public && keyword == upper;
+            }
+            Ok(Datum::Bool(has_any))
         }))
     }
 

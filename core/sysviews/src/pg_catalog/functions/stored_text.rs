@@ -13,7 +13,16 @@ const REGCLASS_CAST: &str = "'::regclass";
 /// Returns the stored `text` as a session with only `public` on its search path would see it.
 pub(in crate::pg_catalog) fn default_display(ring: &RingState, text: &str) -> String {
     let search_path = &[PUBLIC_SCHEMA.to_owned()];
-    RingFunctions { ring, user: ADMIN, search_path, started: 0, table_bytes: &|_| 0 }.display(text)
+    RingFunctions {
+        ring,
+        user: ADMIN,
+        search_path,
+        started: 0,
+        table_bytes: &|_| 0,
+        index_bytes: &|_, _| 0,
+        address: "",
+    }
+    .display(text)
 }
 
 impl RingFunctions<'_> {

@@ -1,0 +1,298 @@
+//! Clauses that sqlparser lacks, encoded as syntax that it accepts. Each encoding contains a
+//! *sentinel*, a name or string that starts with `$`, by which the binder recognizes it.
+//!
+//! | input | encoded as |
+//! |---|---|
+//! | `(f(x)).*` | `"$fields"((f(x)), "$fields")` |
+//! | `ROWS FROM (f(), g())` | `"$rows from"(f(), g())` |
+//! | `GROUP BY DISTINCT a` | `GROUP BY "$distinct", a` |
+//! | `a int UNIQUE NULLS NOT DISTINCT` | `a int COMMENT '$nulls not distinct' UNIQUE` |
+//! | `AS IDENTITY (SEQUENCE NAME s START 2)` | `AS IDENTITY (START 2) COMMENT '$sequence s'` |
+//! | `REFERENCES p (a) ON DELETE SET NULL (b)` | `REFERENCES p (a, "$set b") ON DELETE SET NULL` |
+//! | `PRIMARY KEY (a) WITH (fillfactor = 70)` | `PRIMARY KEY (a)` |
+
+use std::ops::Range;
+
+use sqlparser::ast::{
+    ColumnOption, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident,
+};
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
+
+use crate::identifiers::fold;
+use crate::lexer::is_word;
+use crate::token_rewrite::name;
+
+/// The name of the function in `FROM` that stands for `ROWS FROM`.
+pub const ROWS_FROM: &str = "$rows from";
+const FIELDS: &str = "$fields";
+const DISTINCT: &str = "$distinct";
+const NULLS_NOT_DISTINCT: &str = "$nulls not distinct";
+const SEQUENCE: &str = "$sequence ";
+const SET_COLUMN: &str = "$set ";
+
+/// Returns the row of `(row).*`, and the span from its opening parenthesis to the asterisk. Returns
+/// `None` for any other expression.
+pub fn expanded_row(expr: &Expr) -> Option<(&Expr, Span)> {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expr else {
+        return None;
+    };
+    let first = name.0.first()?.as_ident().filter(|name| name.value == FIELDS)?;
+    match &list.args[..] {
+        [
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(row)),
+            FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Identifier(star))),
+        ] => Some((row, Span { start: first.span.start, end: star.span.end })),
+        _ => None,
+    }
+}
+
+/// Returns the items of `GROUP BY` as written, and whether `DISTINCT` precedes them.
+pub fn group_by_items(items: &[Expr]) -> (&[Expr], bool) {
+    match items {
+        [Expr::Identifier(first), rest @ ..] if first.value == DISTINCT => (rest, true),
+        all => (all, false),
+    }
+}
+
+/// Returns whether `option` says that the next option is `UNIQUE NULLS NOT DISTINCT`.
+pub fn marks_nulls_not_distinct(option: &ColumnOption) -> bool {
+    matches!(option, ColumnOption::Comment(text) if text == NULLS_NOT_DISTINCT)
+}
+
+/// Returns the `SEQUENCE NAME` that `option` gives to the preceding identity option, if any.
+pub fn sequence_name(option: &ColumnOption) -> Option<&str> {
+    let ColumnOption::Comment(text) = option else { return None };
+    text.strip_prefix(SEQUENCE)
+}
+
+/// Divides the parsed list of a foreign key's referenced columns into those columns, and the
+/// columns that `ON DELETE SET NULL` or `SET DEFAULT` names.
+pub fn foreign_key_columns(list: &[Ident]) -> (Vec<String>, Vec<String>) {
+    let set = |column: &Ident| column.value.strip_prefix(SET_COLUMN).map(str::to_owned);
+    let referenced = list.iter().filter(|column| set(column).is_none());
+    (referenced.map(fold).collect(), list.iter().filter_map(set).collect())
+}
+
+/// The visible tokens of a statement, and the edits to apply to them.
+struct Encoder<'t> {
+    tokens: Vec<&'t TokenWithSpan>,
+    /// For each parenthesis, the index of its partner.
+    partners: Vec<Option<usize>>,
+    /// The ranges of tokens to replace. They do not overlap.
+    edits: Vec<(Range<usize>, Vec<Token>)>,
+}
+
+/// Encodes all clauses in the tokens of a statement.
+pub(crate) fn encode(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let may_begin = |token: &TokenWithSpan| {
+        token.token == Token::Mul
+            || ["ROWS", "DISTINCT", "TABLE"].iter().any(|word| is_word(token, word))
+    };
+    if !tokens.iter().any(may_begin) {
+        return tokens;
+    }
+    let is_visible = |token: &&TokenWithSpan| !matches!(token.token, Token::Whitespace(_));
+    let mut encoder = Encoder::new(tokens.iter().filter(is_visible).collect());
+    let defines_table = encoder.defines_table();
+    for at in 1..encoder.tokens.len() {
+        encoder.query_clause(at);
+        if defines_table {
+            encoder.table_clause(at);
+        }
+    }
+    if encoder.edits.is_empty() { tokens } else { encoder.finish() }
+}
+
+impl<'t> Encoder<'t> {
+    fn new(tokens: Vec<&'t TokenWithSpan>) -> Encoder<'t> {
+        let (mut partners, mut open) = (vec![None; tokens.len()], Vec::new());
+        for (at, token) in tokens.iter().enumerate() {
+            if token.token == Token::LParen {
+                open.push(at);
+            } else if token.token == Token::RParen
+                && let Some(first) = open.pop()
+            {
+                (partners[first], partners[at]) = (Some(at), Some(first));
+            }
+        }
+        Encoder { tokens, partners, edits: Vec::new() }
+    }
+
+    fn finish(mut self) -> Vec<TokenWithSpan> {
+        self.edits.sort_by_key(|(range, _)| (range.start, range.end));
+        let (mut result, mut from) = (Vec::with_capacity(self.tokens.len()), 0);
+        for (range, tokens) in self.edits {
+            let Some(kept) = self.tokens.get(from..range.start) else { continue };
+            result.extend(kept.iter().copied().cloned());
+            let span = self.tokens[range.start.min(self.tokens.len() - 1)].span;
+            result.extend(tokens.into_iter().map(|token| TokenWithSpan { token, span }));
+            from = range.end;
+        }
+        result.extend(self.tokens[from..].iter().copied().cloned());
+        result
+    }
+
+    fn is(&self, at: usize, token: &Token) -> bool {
+        self.tokens.get(at).is_some_and(|found| found.token == *token)
+    }
+
+    fn has_words(&self, at: usize, words: &[&str]) -> bool {
+        (at..).zip(words).all(|(at, word)| self.tokens.get(at).is_some_and(|t| is_word(t, word)))
+    }
+
+    fn is_any(&self, at: usize, words: &[&str]) -> bool {
+        words.iter().any(|word| self.has_words(at, &[word]))
+    }
+
+    /// Returns the case-folded identifier at `at`.
+    fn identifier(&self, at: usize) -> Option<String> {
+        let TokenWithSpan { token: Token::Word(word), span } = self.tokens.get(at)? else {
+            return None;
+        };
+        Some(fold(&word.to_ident(*span)))
+    }
+
+    /// Returns the index after the possibly qualified name that starts at `at`.
+    fn after_name(&self, mut at: usize) -> usize {
+        while self.is(at + 1, &Token::Period) {
+            at += 2;
+        }
+        at + 1
+    }
+
+    /// Returns the index of the closing parenthesis, if there is an opening one at `at`.
+    fn closing(&self, at: usize) -> Option<usize> {
+        self.partners.get(at).copied().flatten().filter(|close| *close > at)
+    }
+
+    fn defines_table(&self) -> bool {
+        self.is_any(0, &["CREATE", "ALTER"]) && (1..4).any(|at| self.has_words(at, &["TABLE"]))
+    }
+
+    fn query_clause(&mut self, at: usize) {
+        match &self.tokens[at].token {
+            Token::RParen if self.is(at + 1, &Token::Period) && self.is(at + 2, &Token::Mul) => {
+                self.fields(at);
+            }
+            Token::Word(_) if self.has_words(at, &["ROWS", "FROM"]) => self.rows_from(at),
+            Token::Word(_) if self.has_words(at, &["GROUP", "BY", "DISTINCT"]) => {
+                self.edits.push((at + 2..at + 3, vec![name(DISTINCT), Token::Comma]));
+            }
+            _ => {}
+        }
+    }
+
+    fn table_clause(&mut self, at: usize) {
+        if self.has_words(at, &["UNIQUE", "NULLS"]) {
+            self.unique_nulls(at);
+        } else if self.has_words(at, &["AS", "IDENTITY"]) {
+            self.identity(at);
+        } else if self.has_words(at, &["REFERENCES"]) {
+            self.references(at);
+        } else if self.has_words(at, &["WITH"]) {
+            self.key_parameters(at);
+        }
+    }
+
+    /// Encodes the `(row).*` whose closing parenthesis is at `close`. A single name or parameter
+    /// needs no sentinel.
+    fn fields(&mut self, close: usize) {
+        let Some(open) = self.partners[close].filter(|open| *open > 0 && close > open + 2) else {
+            return;
+        };
+        if self.is(open - 1, &Token::Comma)
+            || self.is(open - 1, &Token::RParen)
+            || self.is_any(open - 1, &["SELECT", "DISTINCT", "ALL", "RETURNING"])
+        {
+            self.edits.push((open..open, vec![name(FIELDS), Token::LParen]));
+            self.edits.push((close + 1..close + 2, vec![Token::Comma]));
+            self.edits.push((close + 2..close + 3, vec![name(FIELDS), Token::RParen]));
+        }
+    }
+
+    fn rows_from(&mut self, at: usize) {
+        // In `SELECT a, rows FROM (SELECT …)`, the word is a column name.
+        let has_call = self.is(at + 2, &Token::LParen)
+            && self.identifier(at + 3).is_some()
+            && !self.is_any(at + 3, &["SELECT", "VALUES"])
+            && self.is(self.after_name(at + 3), &Token::LParen);
+        if has_call {
+            self.edits.push((at..at + 2, vec![name(ROWS_FROM)]));
+        }
+    }
+
+    fn unique_nulls(&mut self, at: usize) {
+        let is_not_distinct = self.has_words(at + 2, &["NOT"]);
+        let end = at + 3 + usize::from(is_not_distinct);
+        if !self.has_words(end - 1, &["DISTINCT"]) || self.is(end, &Token::LParen) {
+            return;
+        }
+        if is_not_distinct {
+            let start =
+                at.checked_sub(2).filter(|at| self.has_words(*at, &["CONSTRAINT"])).unwrap_or(at);
+            self.edits.push((start..start, comment(NULLS_NOT_DISTINCT.to_owned())));
+        }
+        self.edits.push((at + 1..end, Vec::new()));
+    }
+
+    fn identity(&mut self, at: usize) {
+        // The grammar of sequences parses `ALTER COLUMN … ADD GENERATED`.
+        let adds =
+            |back| at.checked_sub(back).is_some_and(|at| self.has_words(at, &["ADD", "GENERATED"]));
+        let Some(close) = self.closing(at + 2).filter(|_| !adds(3) && !adds(4)) else { return };
+        let Some(start) = (at + 3..close).find(|at| self.has_words(*at, &["SEQUENCE", "NAME"]))
+        else {
+            return;
+        };
+        let end = self.after_name(start + 2);
+        let Some(sequence) = self.identifier(end - 1).filter(|_| end <= close) else { return };
+        let is_only_option = start == at + 3 && end == close;
+        self.edits.push((if is_only_option { at + 2..close + 1 } else { start..end }, Vec::new()));
+        self.edits.push((close + 1..close + 1, comment(format!("{SEQUENCE}{sequence}"))));
+    }
+
+    fn references(&mut self, at: usize) {
+        /// The most tokens that `MATCH` and `ON UPDATE` can put before `ON DELETE`.
+        const PRECEDING_MAX: usize = 6;
+        let list = self.after_name(at + 1);
+        let list_end = self.closing(list);
+        let first = list_end.map_or(list, |close| close + 1);
+        let mut clause = (first..=first + PRECEDING_MAX).take_while(|at| {
+            self.identifier(*at).is_some() && !self.has_words(*at, &["REFERENCES"])
+        });
+        let Some(on) = clause.find(|at| self.has_words(*at, &["ON", "DELETE", "SET"])) else {
+            return;
+        };
+        let Some(close) = self.closing(on + 4).filter(|close| *close > on + 5) else { return };
+        let column = |at: usize| match self.identifier(at) {
+            Some(column) => name(&format!("{SET_COLUMN}{column}")),
+            None => self.tokens[at].token.clone(),
+        };
+        let columns = (on + 5..close).map(column);
+        let edit = match list_end {
+            Some(end) => (end..end, [Token::Comma].into_iter().chain(columns).collect()),
+            None => (
+                list..list,
+                [Token::LParen].into_iter().chain(columns).chain([Token::RParen]).collect(),
+            ),
+        };
+        self.edits.extend([edit, (on + 4..close + 1, Vec::new())]);
+    }
+
+    /// Removes the storage parameters of a key's index, which have no effect.
+    fn key_parameters(&mut self, at: usize) {
+        let is_key = |at: usize| self.is_any(at, &["KEY", "UNIQUE", "DISTINCT", "INCLUDE"]);
+        let columns = self.partners[at - 1].filter(|open| (1..at - 1).contains(open));
+        let follows_key = is_key(columns.unwrap_or(at) - 1);
+        if follows_key
+            && self.is_any(at + 2, &["FILLFACTOR", "DEDUPLICATE_ITEMS"])
+            && let Some(close) = self.closing(at + 1)
+        {
+            self.edits.push((at..close + 1, Vec::new()));
+        }
+    }
+}
+
+fn comment(text: String) -> Vec<Token> {
+    vec![Token::make_keyword("COMMENT"), Token::SingleQuotedString(text)]
+}

@@ -1,0 +1,109 @@
+//! Assignment of aggregate calls to queries.
+//!
+//! An aggregate belongs to the innermost query whose columns its arguments reference. If that is an
+//! enclosing query, it computes the aggregate and passes the result to the subquery:
+//!
+//! ```text
+//!   SELECT (SELECT name FROM u WHERE u.id = max(t.id)) FROM t
+//!
+//!   Mark, sets $outer = max
+//!   ├── Aggregate max(id)
+//!   └── Scan u  id = $outer
+//! ```
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use basalt_plan::logical::AggregateCall;
+
+use super::subquery::OuterScope;
+use super::{AGGREGATE_COLUMN, Binder, ExprBinder};
+
+impl ExprBinder<'_> {
+    /// Adds `call` to the aggregates of this clause's query, and returns its placeholder column.
+    ///
+    /// # Errors
+    /// `42803` if the clause cannot contain an aggregate here.
+    pub(super) fn add_aggregate(&mut self, call: AggregateCall) -> SqlResult<Expr> {
+        self.check_not_in_aggregate()?;
+        let Some(calls) = &mut self.aggregates else {
+            let message = format!("aggregate functions are not allowed in {}", self.clause);
+            return Err(SqlError::new(SqlState::GroupingError, message));
+        };
+        let (ty, known) =
+            (call.aggregate.result, calls.iter().position(|known| is_same_call(known, &call)));
+        let index = known.unwrap_or(calls.len());
+        calls.extend(known.is_none().then_some(call));
+        Ok(Expr::column(AGGREGATE_COLUMN + index, ty))
+    }
+
+    pub(super) fn check_not_in_aggregate(&self) -> SqlResult<()> {
+        match self.in_aggregate {
+            true => Err(SqlError::new(
+                SqlState::GroupingError,
+                "aggregate function calls cannot be nested",
+            )),
+            false => Ok(()),
+        }
+    }
+}
+
+impl Binder<'_> {
+    /// Returns the number of values that each enclosing query passes so far.
+    pub(super) fn outer_argument_counts(&self) -> Vec<usize> {
+        self.outer.iter().map(|outer| outer.arguments.len()).collect()
+    }
+
+    /// Adds `call`, which references only columns of enclosing queries, to the innermost of those.
+    /// Returns the parameter that carries its result. `counts` are the
+    /// [counts](Self::outer_argument_counts) from before the call was bound.
+    pub(super) fn add_outer_aggregate(
+        &mut self,
+        mut call: AggregateCall,
+        counts: &[usize],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let mut params = Vec::new();
+        for expr in call.exprs_mut() {
+            expr.walk(&mut |part| {
+                params.extend(matches!(part, Expr::Param { .. }).then(|| part.clone()))
+            });
+        }
+        let is_read = |outer: &OuterScope| {
+            outer.arguments.iter().any(|argument| params.contains(&argument.param))
+        };
+        // The outermost scope of an SQL function holds its parameters, and is not a query.
+        let is_query = |level: &usize| *level > 0 || self.function_stack.is_empty();
+        let Some(level) = self.outer.iter().rposition(is_read).filter(is_query) else {
+            return at.add_aggregate(call);
+        };
+        let param = self.new_correlated_param(call.aggregate.result);
+        let OuterScope { arguments, aggregates: Some(aggregates), .. } = &mut self.outer[level]
+        else {
+            let message =
+                "aggregate functions are not allowed in FROM clause of their own query level";
+            return Err(SqlError::new(SqlState::GroupingError, message));
+        };
+        for expr in call.exprs_mut() {
+            expr.rewrite(&mut |part| {
+                if let Some(argument) = arguments.iter().find(|argument| argument.param == *part) {
+                    *part = argument.value.clone();
+                }
+            });
+        }
+        // The columns that only this call reads need not be grouping keys.
+        arguments.truncate(counts[level]);
+        aggregates.push((param.clone(), call));
+        Ok(param)
+    }
+}
+
+/// Returns whether two aggregate calls can share one result. They must be nonvolatile and encode to
+/// the same bytes, because constants such as 1.0 and 1.00 compare equal but print differently.
+fn is_same_call(a: &AggregateCall, b: &AggregateCall) -> bool {
+    let exprs = |call: &AggregateCall| {
+        let order = call.order.iter().map(|key| key.expr.clone());
+        call.args.iter().chain(&call.filter).cloned().chain(order).collect::<Vec<Expr>>()
+    };
+    let bytes = |call: &AggregateCall| exprs(call).iter().map(Expr::to_bytes).collect::<Vec<_>>();
+    a == b && !exprs(a).iter().any(Expr::is_volatile) && bytes(a) == bytes(b)
+}

@@ -1,0 +1,109 @@
+//! Comparisons of a row constructor with another one, or with the rows of a subquery (PostgreSQL
+//! manual, "Row and Array Comparisons"). Each becomes a condition on the individual fields.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::Expr;
+use sqlparser::ast::{self, BinaryOperator};
+
+use super::expr::operator_name;
+use super::{Binder, ExprBinder};
+
+impl Binder<'_> {
+    /// Binds `left op right` for two row constructors, given as their lists of fields. `op` is a
+    /// comparison, as in `(a, b) = (c, d)`, or `OVERLAPS`.
+    pub(super) fn compare_rows(
+        &mut self,
+        left: &[ast::Expr],
+        op: &BinaryOperator,
+        right: &[ast::Expr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        check_same_width(left.len(), right.len())?;
+        let (left, right) = (self.exprs(left, at)?, self.exprs(right, at)?);
+        if *op == BinaryOperator::Overlaps && left.len() == 2 {
+            return self.exprs.call("overlaps", [left, right].concat());
+        }
+        self.compare_fields(left, op, right)
+    }
+
+    /// Binds the comparison of a row with `fields` and the only row of `query`.
+    pub(super) fn compare_row_with_subquery(
+        &mut self,
+        fields: Vec<Expr>,
+        op: &BinaryOperator,
+        query: &ast::Query,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let columns = self.row_subquery(query, at)?;
+        check_subquery_width(columns.len(), fields.len())?;
+        self.compare_fields(fields, op, columns)
+    }
+
+    /// Binds the comparison of a row with `fields` and any or `all` rows of `query`.
+    pub(super) fn quantified_row(
+        &mut self,
+        fields: Vec<Expr>,
+        op: &BinaryOperator,
+        query: &ast::Query,
+        all: bool,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let holds_for_any = self.any_row(fields, query, at, |binder, fields, columns| {
+            check_subquery_width(columns.len(), fields.len())?;
+            let holds = binder.compare_fields(fields, op, columns)?;
+            if all { binder.exprs.not(holds) } else { Ok(holds) }
+        })?;
+        if all { self.exprs.not(holds_for_any) } else { Ok(holds_for_any) }
+    }
+
+    /// Returns the condition for `left op right`, which have equally many fields.
+    ///
+    /// The first unequal pair decides an ordering. `(a, b) < (c, d)` becomes
+    /// `a <= c AND (a < c OR b < d)`, so that the leading column can bound an index scan.
+    fn compare_fields(
+        &mut self,
+        left: Vec<Expr>,
+        op: &BinaryOperator,
+        right: Vec<Expr>,
+    ) -> SqlResult<Expr> {
+        let mut pairs = left.into_iter().zip(right);
+        let (strict, or_equal) = match op {
+            BinaryOperator::Eq | BinaryOperator::NotEq => {
+                let equal = pairs.map(|(l, r)| self.exprs.binary("=", l, r));
+                let all = Expr::and(equal.collect::<SqlResult<Vec<Expr>>>()?);
+                return if *op == BinaryOperator::Eq { Ok(all) } else { self.exprs.not(all) };
+            }
+            BinaryOperator::Lt | BinaryOperator::LtEq => ("<", "<="),
+            BinaryOperator::Gt | BinaryOperator::GtEq => (">", ">="),
+            other => return Err(SqlError::unsupported(format_args!("operator {other} of rows"))),
+        };
+        let (l, r) = pairs
+            .next_back()
+            .ok_or_else(|| SqlError::unsupported("comparing rows without fields"))?;
+        let mut result = self.exprs.binary(&operator_name(op)?, l, r)?;
+        for (l, r) in pairs.rev() {
+            let bound = self.exprs.binary(or_equal, l.clone(), r.clone())?;
+            let differs = self.exprs.binary(strict, l, r)?;
+            result = Expr::and([bound, Expr::or([differs, result])]);
+        }
+        Ok(result)
+    }
+}
+
+/// Fails with 42601 unless two row constructors have equally many fields.
+pub(super) fn check_same_width(left: usize, right: usize) -> SqlResult<()> {
+    if left == right {
+        return Ok(());
+    }
+    Err(SqlError::new(SqlState::SyntaxError, "unequal number of entries in row expressions"))
+}
+
+/// Fails with 42601 unless a subquery has as many `columns` as the compared row has `fields`.
+pub(super) fn check_subquery_width(columns: usize, fields: usize) -> SqlResult<()> {
+    if columns == fields {
+        return Ok(());
+    }
+    let message =
+        format!("subquery has too {} columns", if columns < fields { "few" } else { "many" });
+    Err(SqlError::new(SqlState::SyntaxError, message))
+}

@@ -1,0 +1,59 @@
+//! Built-in functions that are defined by SQL text, because they read whole rows or system views.
+
+use basalt_base::SqlResult;
+use basalt_expr::Expr;
+use basalt_parser::identifiers::QualifiedName;
+use basalt_parser::parse_expression;
+use sqlparser::ast;
+
+use super::arguments::Arguments;
+use super::{Binder, ExprBinder};
+
+/// The functions without arguments that return a column of the session's row in `pg_stat_activity`.
+const ACTIVITY_COLUMNS: [(&str, &str); 3] = [
+    ("current_query", "query"),
+    ("inet_client_addr", "client_addr"),
+    ("inet_client_port", "nullif(client_port, -1)"),
+];
+
+impl Binder<'_> {
+    /// Binds a call of such a function. Returns `None` for any other call.
+    pub(super) fn sql_defined_call(
+        &mut self,
+        name: &QualifiedName,
+        arguments: &Arguments<'_>,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        let Some(text) = definition(&name.name, arguments) else { return Ok(None) };
+        if !self.sql_functions(name).is_empty() {
+            return Ok(None);
+        }
+        // The positions in this text do not refer to the statement.
+        let edits = self.edits.take();
+        let value = parse_expression(&text).and_then(|expr| self.expr(&expr, at));
+        self.edits = edits;
+        value.map(Some).map_err(super::copy::without_position)
+    }
+}
+
+fn definition(function: &str, arguments: &Arguments<'_>) -> Option<String> {
+    let (of_domain, of_column) = match function {
+        "_pg_truetypid" => ("typbasetype", "atttypid"),
+        "_pg_truetypmod" => ("typtypmod", "atttypmod"),
+        _ => {
+            let (_, column) = ACTIVITY_COLUMNS
+                .iter()
+                .find(|(name, _)| *name == function && arguments.exprs.is_empty())?;
+            return Some(format!(
+                "(SELECT {column} FROM pg_catalog.pg_stat_activity WHERE pid = pg_backend_pid())"
+            ));
+        }
+    };
+    let [column, ty] = &arguments.exprs[..] else { return None };
+    let (ast::Expr::Identifier(column), ast::Expr::Identifier(ty)) = (&**column, &**ty) else {
+        return None;
+    };
+    Some(format!(
+        "CASE WHEN {ty}.typtype = 'd' THEN {ty}.{of_domain} ELSE {column}.{of_column} END"
+    ))
+}

@@ -1,0 +1,60 @@
+//! The sizes of relations on this instance, in bytes. A table is stored in the order of its primary
+//! key, so that index has size 0.
+
+use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::Datum;
+use basalt_types::schema::TableRef;
+
+use super::RingFunctions;
+
+impl RingFunctions<'_> {
+    /// Evaluates a size function of a relation. Returns `None` for any other function.
+    pub(super) fn evaluate_size(&self, function: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
+        let [Datum::Oid(oid), fork @ ..] = args else { return None };
+        let (counts_own, counts_indexes) = match (function, fork) {
+            ("pg_total_relation_size", []) => (true, true),
+            ("pg_relation_size" | "pg_table_size", []) => (true, false),
+            ("pg_indexes_size", []) => (false, true),
+            ("pg_relation_size", [Datum::Text(fork)]) => match &**fork {
+                "main" => (true, false),
+                "fsm" | "vm" | "init" => (false, false),
+                _ => {
+                    return Some(Err(SqlError::new(
+                        SqlState::InvalidParameterValue,
+                        "invalid fork name",
+                    )));
+                }
+            },
+            _ => return None,
+        };
+        if self.relation_name(*oid).is_none() {
+            return Some(Ok(Datum::Null));
+        }
+        let (own, indexes) = self.own_and_index_bytes(*oid);
+        let bytes = own * u64::from(counts_own) + indexes * u64::from(counts_indexes);
+        Some(Ok(Datum::Int8(i64::try_from(bytes).unwrap_or(i64::MAX))))
+    }
+
+    /// Returns the size of the table or index `oid` itself, and that of its indexes.
+    fn own_and_index_bytes(&self, oid: u32) -> (u64, u64) {
+        let tables = &self.ring.catalog.tables;
+        if let Some(table) = tables.get(TableId(oid)) {
+            let indexes =
+                table.indexes.iter().map(|index| self.bytes_of_index(table, index.id)).sum();
+            return (self.stored_bytes(table).saturating_sub(indexes), indexes);
+        }
+        let table = tables.iter().find(|table| table.has_index(IndexId(oid)));
+        (table.map_or(0, |table| self.bytes_of_index(table, IndexId(oid))), 0)
+    }
+
+    fn bytes_of_index(&self, table: &TableRef, index: IndexId) -> u64 {
+        let global =
+            table.global_index(index).map_or(0, |global| (self.table_bytes)(global.table().id));
+        (self.index_bytes)(table.id, index) + global
+    }
+
+    /// Returns the bytes of a table's rows and indexes, including its global indexes.
+    pub(super) fn stored_bytes(&self, table: &TableRef) -> u64 {
+        table.index_tables().chain([table]).map(|stored| (self.table_bytes)(stored.id)).sum()
+    }
+}
