@@ -158,6 +158,7 @@ impl Generator<'_> {
             0 => format!(" group by rollup ({keys})"),
             1 => format!(" group by cube ({keys})"),
             2 => format!(" group by grouping sets (({keys}), ({}), ())", columns[0].text),
+            3 => format!(" group by distinct rollup ({keys}), rollup ({})", columns[0].text),
             _ => format!(" group by {keys}"),
         };
         if let Some(scope) = self.scopes.last_mut() {
@@ -296,7 +297,22 @@ impl Generator<'_> {
 
     fn set_function(&mut self) -> (Tree, Source) {
         let alias = self.alias("f");
-        match self.rng.below(4) {
+        match self.rng.below(6) {
+            4 => {
+                let (numbers, words) = (self.value("int4[]", 1), self.value("text[]", 0));
+                let names = format!(")) with ordinality as {alias}(c1, c2, c3)");
+                (
+                    tree!["rows from (unnest(", numbers, "), unnest(", words, names],
+                    source(&alias, &["int4", "text", "int8"], false),
+                )
+            }
+            5 => {
+                let step = self.rng.between(1, 3);
+                let text = format!(
+                    "(select generate_series(1, generate_series(0, 3), {step}), (jsonb_each_text('{{\"a\": 1, \"b\": null}}')).*) as {alias}(c1, c2, c3)"
+                );
+                (text.into(), source(&alias, &["int4", "text", "text"], false))
+            }
             0 => {
                 let end = self.value("int4", 0);
                 (
@@ -345,7 +361,8 @@ impl Generator<'_> {
     fn subquery_condition(&mut self, depth: usize) -> Tree {
         let ty = self.any_type();
         let depth = depth.min(1);
-        match self.rng.below(6) {
+        match self.rng.below(7) {
+            6 if types::is_ordered(ty) => self.row_comparison(ty, depth),
             0 | 1 => tree!["exists (", self.select(&[ty], depth), ")"],
             2 => tree!["(not exists (", self.select(&[ty], depth), "))"],
             3 => tree!["(", self.value(ty, 0), " in (", self.select(&[ty], depth), "))"],
@@ -355,6 +372,23 @@ impl Generator<'_> {
                     *self.rng.pick(&[" = any (", " < any (", " >= all (", " <> all ("]);
                 tree!["(", self.value(ty, 0), comparison, self.select(&[ty], depth), "))"]
             }
+        }
+    }
+
+    /// Generates a comparison of a row with the first, any or all rows of a subquery.
+    fn row_comparison(&mut self, ty: Type, depth: usize) -> Tree {
+        let row = tree!["((", self.value(ty, 0), ", ", self.value("int4", 0), ")"];
+        let (operator, rows) =
+            (*self.rng.pick(&[" = ", " <> ", " < ", " >= "]), self.select(&[ty, "int4"], depth));
+        match *self.rng.pick(&["any (", "all (", ""]) {
+            "" => tree![
+                row,
+                operator,
+                "(select c1, c2 from (",
+                rows,
+                ") as one order by 1, 2 limit 1))"
+            ],
+            quantifier => tree![row, operator, quantifier, rows, "))"],
         }
     }
 
