@@ -105,6 +105,7 @@ impl State {
         self.abort_orphaned_intents();
         self.sync_schema();
         self.sync_degraded_writes();
+        self.close_dropped_databases();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {

@@ -15,7 +15,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.optional_dependencies import install_separately
 from tests.harness.process import run
 
-# The only part of an example that is replaced. Like its replacement, it names no database.
+# The only part of an example that is replaced.
 EXAMPLE_ADDRESS = "postgresql://admin:pass@localhost:5432"
 EXPECTED_OUTPUT = {"asynchronous": "[<Record id=1 item='test'>]", "synchronous": "[(1, 'test')]"}
 
@@ -30,7 +30,7 @@ def test_readme_example(module, url, packages):
     (distribution,) = importlib.metadata.distributions(name="picopyn", path=[str(packages)])
     blocks = re.findall(r"```python\n(.*?)```", distribution.metadata.get_payload(), re.DOTALL)
     (code,) = [block for block in blocks if f"from picopyn.{module} " in block]
-    code = code.replace(EXAMPLE_ADDRESS, url.rpartition("/")[0])
+    code = code.replace(EXAMPLE_ADDRESS, url)
     try:
         output = run(sys.executable, "-c", code, env={"PYTHONPATH": packages})
     finally:

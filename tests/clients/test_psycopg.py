@@ -360,10 +360,9 @@ def test_authentication_failure(url):
             psycopg.connect(url, user=user, password=password, connect_timeout=10)
 
 
-def test_any_database_name(url):
-    """Any database name connects to the single database."""
-    with psycopg.connect(url, dbname="any", autocommit=True) as connection:
-        assert connection.execute("SELECT current_database()").fetchone() == ("basalt",)
+def test_unknown_database(url):
+    with pytest.raises(psycopg.OperationalError, match='database "any" does not exist'):
+        psycopg.connect(url, dbname="any")
 
 
 def test_copy(connection):

@@ -133,8 +133,9 @@ def test_create_option_restores_database_privileges_and_settings(source, target,
         "REVOKE TEMPORARY ON DATABASE basalt FROM PUBLIC;\nALTER DATABASE basalt SET app.x = 7;\n"
     )
     bank = dump_under_load(source, "--format=custom", "--file", tmp_path / "dump")
-    restore = ["--create", "--exit-on-error", "--dbname", url(target.nodes[0]), tmp_path / "dump"]
-    run("pg_restore", *restore)
+    maintenance = url(target.nodes[0]).replace("/basalt", "/postgres")
+    restore = ["--create", "--clean", "--exit-on-error", "--dbname", maintenance]
+    run("pg_restore", *restore, tmp_path / "dump")
     check_restored(source, target, bank)
     query = "SELECT has_database_privilege('basalt', 'TEMPORARY'), current_setting('app.x')"
     with psycopg.connect(target.nodes[1].url()) as db:

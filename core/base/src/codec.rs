@@ -4,6 +4,9 @@
 //! byte strings. [`Reader`] accepts untrusted input: it checks every length against the remaining
 //! bytes, so it never panics and its allocations are bounded by the input size.
 
+use std::fmt::Debug;
+use std::sync::Arc;
+
 use bytes::{Buf as _, Bytes};
 
 /// A decoding error. The input is corrupt or was written by an incompatible version. `subject`
@@ -160,6 +163,15 @@ impl Writer {
     }
 }
 
+/// A change of the references to relations in a value, which is applied while the value is decoded.
+pub trait Relocation: Debug + Send + Sync {
+    /// Returns the OID that replaces `oid`, which is `oid` itself for an object that keeps it.
+    fn oid(&self, oid: u32) -> u32;
+
+    /// Returns `text` with the OIDs in it replaced.
+    fn text(&self, text: String) -> String;
+}
+
 /// A decoder that consumes fields from the front of a buffer. Byte strings are returned without
 /// copying.
 #[derive(Clone, Debug)]
@@ -167,12 +179,32 @@ pub struct Reader {
     rest: Bytes,
     /// The name of the record or message being decoded, for error messages.
     subject: &'static str,
+    relocation: Option<Arc<dyn Relocation>>,
 }
 
 impl Reader {
     #[inline]
     pub fn new(bytes: Bytes, subject: &'static str) -> Reader {
-        Reader { rest: bytes, subject }
+        Reader { rest: bytes, subject, relocation: None }
+    }
+
+    /// Returns a reader that applies `relocation` to the IDs of relations and to strings.
+    pub fn with_relocation(self, relocation: Arc<dyn Relocation>) -> Reader {
+        Reader { relocation: Some(relocation), ..self }
+    }
+
+    /// Returns the replacement for the decoded `oid`, which may be that of a relation.
+    #[inline]
+    pub fn relocate(&self, oid: u32) -> u32 {
+        self.relocation.as_ref().map_or(oid, |relocation| relocation.oid(oid))
+    }
+
+    /// Returns the replacement for the decoded `text`, which may refer to relations.
+    pub fn relocate_text(&self, text: String) -> String {
+        match &self.relocation {
+            Some(relocation) => relocation.text(text),
+            None => text,
+        }
     }
 
     /// Returns the number of unread bytes.

@@ -19,8 +19,8 @@ use uuid::Uuid;
 use super::codec::{CodecResult, Reader, Writer};
 use super::error::{ErrorFields, QuotedValues, RetryReason, SqlError, SqlState};
 use super::ids::{
-    BucketId, CatalogVersion, ConstraintId, GroupId, IndexId, InstanceId, LogIndex, NamespaceId,
-    TableId, TransactionId, UserId,
+    BucketId, CatalogVersion, ConstraintId, DatabaseId, GroupId, IndexId, InstanceId, LogIndex,
+    NamespaceId, TableId, TransactionId, UserId,
 };
 
 /// A type with a binary encoding. `read` must consume exactly the bytes that `write` appends.
@@ -121,19 +121,32 @@ macro_rules! wire_id {
     )*};
 }
 
+macro_rules! wire_relation_id {
+    ($($name:ident),*) => {$(
+        impl Wire for $name {
+            fn write(&self, w: &mut Writer) {
+                self.0.write(w);
+            }
+            fn read(r: &mut Reader) -> CodecResult<Self> {
+                u32::read(r).map(|oid| $name(r.relocate(oid)))
+            }
+        }
+    )*};
+}
+
 wire_varint!(u8, u16, u32, u64);
 wire_id!(
     BucketId,
     CatalogVersion,
     ConstraintId,
+    DatabaseId,
     GroupId,
-    IndexId,
     InstanceId,
     LogIndex,
     NamespaceId,
-    TableId,
     UserId
 );
+wire_relation_id!(IndexId, TableId);
 
 impl Wire for TransactionId {
     fn write(&self, w: &mut Writer) {
@@ -177,7 +190,7 @@ impl Wire for String {
         w.str(self);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        r.string()
+        r.string().map(|text| r.relocate_text(text))
     }
 }
 

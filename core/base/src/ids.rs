@@ -56,6 +56,10 @@ id!(
     ConstraintId(u32)
 );
 id!(
+    /// Identifies a database, and is also its OID.
+    DatabaseId(u32)
+);
+id!(
     /// Identifies an SQL schema, and is also its OID.
     NamespaceId(u32)
 );
@@ -129,6 +133,11 @@ impl GroupId {
 impl BucketId {
     /// The single bucket that holds all rows of a global table.
     pub const GLOBAL: BucketId = BucketId(0);
+}
+
+impl DatabaseId {
+    /// The database that a new cluster has under the name `basalt`.
+    pub const DEFAULT: DatabaseId = DatabaseId(16_384);
 }
 
 impl TableId {

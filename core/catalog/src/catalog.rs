@@ -3,21 +3,34 @@
 //!
 //! A [`Catalog`] is an immutable snapshot shared through an `Arc`. The ring creates a new one for
 //! each change, so a session sees a single version for as long as it holds the `Arc`.
+//!
+//! A catalog dereferences to the [objects](DatabaseObjects) of one database, so `catalog.tables`
+//! never includes those of another. Sessions get a [view](Catalog::in_database) of their database.
+//! The ring keeps the *whole* catalog, for storage and routing, in which [`Catalog::by_id`] finds
+//! the tables of all databases.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId, Wire};
+use basalt_base::{
+    CatalogVersion, DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId, Wire,
+};
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
-    Comments, Functions, Namespaces, PG_NAMESPACE, PG_PROC, PG_TYPE, PUBLIC_SCHEMA, Relation,
-    SchemaOp, Tables, Types,
+    Comments, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_TYPE, PUBLIC_SCHEMA, Relation, SchemaOp,
 };
 pub use crate::access::Access;
 use crate::access::Acls;
-use crate::plugins::Plugins;
-use crate::roles::{User, Users, role_denied};
+use crate::databases::{self, DatabaseDef, DatabaseObjects, Databases};
+use crate::plugins::{PluginDef, Plugins};
+use crate::roles::{ADMIN, User, Users, role_denied};
 
-/// All schemas, tables, types, functions, roles and privileges at one catalog version.
+/// All databases with their objects, and all roles and privileges, at one catalog version.
+///
+/// The fields are shared by all databases. A kind of object that each database has for itself
+/// belongs in [`DatabaseObjects`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Catalog {
     pub version: CatalogVersion,
@@ -26,35 +39,88 @@ pub struct Catalog {
     pub schema_version: CatalogVersion,
     /// The next unused OID, shared by schemas, tables, indexes, roles and all other objects.
     pub next_oid: u32,
-    pub namespaces: Namespaces,
-    pub tables: Tables,
-    pub types: Types,
-    pub functions: Functions,
-    pub comments: Comments,
+    pub databases: Databases,
     pub users: Users,
-    pub acls: Acls,
+    /// The privileges on databases and roles.
+    pub shared_acls: Arc<Acls>,
+    /// The comments on databases and roles.
+    pub shared_comments: Arc<Comments>,
     pub plugins: Plugins,
+    /// The database of which this is a view, or `None` for the whole catalog.
+    scope: Option<DatabaseId>,
 }
 
 impl Default for Catalog {
     fn default() -> Catalog {
+        let databases = Databases::default();
         Catalog {
             version: CatalogVersion(0),
             schema_version: CatalogVersion(0),
             next_oid: TableId::FIRST_USER.0,
-            namespaces: Namespaces::default(),
-            tables: Tables::default(),
-            types: Types::default(),
-            functions: Functions::default(),
-            comments: Comments::default(),
             users: Users::default(),
-            acls: Acls::default(),
+            shared_acls: Arc::new(Acls::of_templates(&databases)),
+            shared_comments: Arc::new(databases::initial_comments()),
+            databases,
             plugins: Plugins::new(),
+            scope: None,
         }
     }
 }
 
+impl Deref for Catalog {
+    type Target = DatabaseObjects;
+
+    #[inline]
+    fn deref(&self) -> &DatabaseObjects {
+        self.databases.objects(self.database_id())
+    }
+}
+
+/// Panics if the database does not exist. See [`Catalog::database`].
+impl DerefMut for Catalog {
+    fn deref_mut(&mut self) -> &mut DatabaseObjects {
+        let id = self.database_id();
+        self.databases.objects_mut(id)
+    }
+}
+
 impl Catalog {
+    /// Returns the view of `database`, which shares all objects with this catalog. It is empty if
+    /// the database does not exist.
+    pub fn in_database(&self, database: DatabaseId) -> Catalog {
+        let mut view = self.clone();
+        view.set_scope(Some(database));
+        view
+    }
+
+    /// Turns this catalog into the view of a database, or into the whole catalog for `None`.
+    pub fn set_scope(&mut self, scope: Option<DatabaseId>) {
+        self.scope = scope;
+        self.users.database_owner = self.database().map_or(ADMIN, |def| def.owner);
+    }
+
+    /// Returns the database whose objects this catalog dereferences to. For the whole catalog, that
+    /// is the default database.
+    #[inline]
+    pub fn database_id(&self) -> DatabaseId {
+        self.scope.unwrap_or(DatabaseId::DEFAULT)
+    }
+
+    /// Returns the definition of this catalog's database, or fails with 3D000 if it was dropped.
+    pub fn database(&self) -> SqlResult<&DatabaseDef> {
+        self.databases.require_id(self.database_id())
+    }
+
+    /// Returns the name of this catalog's database, which is empty if it was dropped.
+    pub fn database_name(&self) -> &str {
+        self.databases.name(self.database_id())
+    }
+
+    /// Iterates over the plugins of this catalog's database, with their names.
+    pub fn own_plugins(&self) -> impl Iterator<Item = (&String, &Arc<PluginDef>)> {
+        self.plugins.iter().filter(|(_, def)| def.database == self.database_id())
+    }
+
     /// Returns the table with this name. The schema defaults to `public`.
     pub fn lookup(&self, schema: Option<&str>, name: &str) -> Option<&TableRef> {
         self.tables.by_name(schema.unwrap_or(PUBLIC_SCHEMA), name)
@@ -87,6 +153,7 @@ impl Catalog {
     /// Applies a resolved schema change to the catalog, without its effects on rows.
     pub fn apply(&mut self, op: &SchemaOp) {
         for op in op.ops() {
+            self.databases.track_table(self.database_id(), op);
             // The definition of an index table is part of that of its table.
             if op.new_definition().is_some_and(|table| table.indexed_table().is_some()) {
                 continue;
@@ -100,10 +167,10 @@ impl Catalog {
                     op.new_definition().into_iter().for_each(|table| self.put_table(table));
                 }
                 SchemaOp::DropTable(id) => {
-                    if let Some(table) = self.tables.get(*id) {
-                        self.comments.remove_obsolete(table, None);
+                    if let Some(table) = self.tables.get(*id).cloned() {
+                        self.comments.remove_obsolete(&table, None);
+                        self.tables.remove(*id);
                     }
-                    self.tables.remove(*id);
                 }
                 SchemaOp::PutNamespace(namespace) => self.namespaces.put(namespace.clone()),
                 SchemaOp::DropNamespace(id) => {
@@ -120,23 +187,52 @@ impl Catalog {
                     self.functions.remove(*oid);
                     self.comments.remove(PG_PROC, *oid);
                 }
-                SchemaOp::PutComment(comment) => self.comments.put(comment),
+                SchemaOp::PutComment(comment) => self.comments_mut(comment.class).put(comment),
                 SchemaOp::ChangePlugin(change) => change.apply(&mut self.plugins),
+                SchemaOp::CreateDatabase(new) => self.databases.create(&new.def, &new.objects),
+                SchemaOp::AlterDatabase(def) => {
+                    self.databases.alter(def);
+                    self.set_scope(self.scope);
+                }
+                SchemaOp::DropDatabase(id) => self.drop_database(*id),
                 SchemaOp::Batch(_) => {}
             }
         }
     }
 
     fn put_table(&mut self, table: &TableRef) {
-        if let Some(old) = self.tables.get(table.id) {
-            self.comments.remove_obsolete(old, Some(table));
+        if let Some(old) = self.tables.get(table.id).cloned() {
+            self.comments.remove_obsolete(&old, Some(table));
         }
         self.tables.put(table.clone());
     }
 
-    /// Returns the table with this ID, which may be an index table, if it exists.
+    fn drop_database(&mut self, id: DatabaseId) {
+        self.databases.remove(id);
+        self.comments_mut(PG_DATABASE).remove(PG_DATABASE, id.0);
+        self.users.remove_defaults(|scope| scope.database == Some(id));
+        self.plugins.retain(|_, def| def.database != id);
+    }
+
+    /// Returns the comments among which are those on the objects of the system catalog `class`.
+    pub fn comments_of(&self, class: u32) -> &Comments {
+        if Comments::is_shared(class) { &self.shared_comments } else { &self.comments }
+    }
+
+    pub(crate) fn comments_mut(&mut self, class: u32) -> &mut Comments {
+        match Comments::is_shared(class) {
+            true => Arc::make_mut(&mut self.shared_comments),
+            false => &mut self.comments,
+        }
+    }
+
+    /// Returns the table with this ID, which may be an index table, if it exists. A view finds only
+    /// the tables of its database, and the whole catalog those of all databases.
     pub fn by_id(&self, id: TableId) -> Option<&TableRef> {
-        self.tables.get(id).or_else(|| self.tables.index_tables().get(&id))
+        match self.scope {
+            Some(_) => self.tables.with_index_tables(id),
+            None => self.databases.table(id),
+        }
     }
 
     /// Returns the role that `member` assumes with `SET ROLE name`. Fails with 22023 if the role
@@ -164,31 +260,31 @@ pub fn relation_kind_name(table: &TableDef) -> &'static str {
     }
 }
 
-/// Encodes the catalog without its types, functions and comments. The ring's snapshot stores those
-/// separately, at its end, if any exist.
+/// Encodes all databases, even for a view. The result decodes as the whole catalog.
 impl Wire for Catalog {
     fn write(&self, w: &mut Writer) {
         self.version.write(w);
         self.schema_version.write(w);
         self.next_oid.write(w);
-        self.namespaces.write(w);
-        self.tables.write(w);
+        self.databases.write(w);
         self.users.write(w);
-        self.acls.write(w);
+        self.shared_acls.write(w);
+        self.shared_comments.write(w);
+        self.plugins.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        Ok(Catalog {
+        let mut catalog = Catalog {
             version: Wire::read(r)?,
             schema_version: Wire::read(r)?,
             next_oid: Wire::read(r)?,
-            namespaces: Wire::read(r)?,
-            tables: Wire::read(r)?,
-            types: Types::default(),
-            functions: Functions::default(),
-            comments: Comments::default(),
+            databases: Wire::read(r)?,
             users: Wire::read(r)?,
-            acls: Wire::read(r)?,
-            plugins: Plugins::new(),
-        })
+            shared_acls: Wire::read(r)?,
+            shared_comments: Wire::read(r)?,
+            plugins: Wire::read(r)?,
+            scope: None,
+        };
+        catalog.set_scope(None);
+        Ok(catalog)
     }
 }

@@ -6,6 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`catalog`] | name lookup |
+//! | [`databases`] | the databases, and the objects that each has for itself |
 //! | [`access`] | privileges, their checks, and the statements that change them |
 //! | [`ddl`] | resolution of DDL requests into the schema changes that shards apply |
 //! | [`roles`] | roles, their attributes and memberships |
@@ -16,6 +17,8 @@
 //!
 //! - Resolving a DDL request depends only on the request and the catalog, so every instance that
 //!   applies it gets the same IDs and definitions.
+//! - A session sees the catalog as a view of its database, in which no lookup finds an object of
+//!   another database.
 //! - Each schema change names the schema version that it builds on.
 //!
 //! # Boundaries
@@ -25,6 +28,7 @@
 
 pub mod access;
 pub mod catalog;
+pub mod databases;
 pub mod ddl;
 pub mod index_deparse;
 pub mod plugins;

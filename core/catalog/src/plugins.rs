@@ -1,12 +1,13 @@
 //! The installed plugins: their versions, services, configuration and applied migrations.
 //!
 //! Plugins are catalog objects, so a change of a plugin commits in the same ring entry as the
-//! schema changes of its migrations. Every instance starts and stops services to match.
+//! schema changes of its migrations. Every instance starts and stops services to match. A plugin
+//! belongs to one database, but its name is unique in the cluster, like those of its role and routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, UserId, wire_struct};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId, wire_struct};
 
 /// The installed plugins, by name.
 pub type Plugins = BTreeMap<String, Arc<PluginDef>>;
@@ -25,6 +26,8 @@ pub struct PluginDef {
     /// The role that was created for the plugin. It cannot be dropped or renamed while a version is
     /// installed.
     pub role: UserId,
+    /// The database in which the plugin was created. All of its SQL runs there.
+    pub database: DatabaseId,
     /// The installed versions. There are none if the plugin was dropped but its data was kept.
     pub versions: BTreeMap<String, PluginVersion>,
     /// The version that serves calls, which is a key of `versions`.
@@ -116,7 +119,7 @@ pub fn plugin_of_role(plugins: &Plugins, role: UserId) -> Option<&str> {
     installed.find(|(_, def)| def.role == role).map(|(name, _)| &**name)
 }
 
-wire_struct!(PluginDef { revision, role, versions, enabled, applied });
+wire_struct!(PluginDef { revision, role, database, versions, enabled, applied });
 wire_struct!(PluginVersion {
     id,
     description,

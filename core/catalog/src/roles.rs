@@ -6,19 +6,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId, Wire, wire_struct};
 use basalt_types::privilege::RoleAttribute;
 
-/// The ID of the bootstrap superuser, who owns the database.
+/// The ID of the bootstrap superuser, who owns the databases of a new cluster.
 pub const ADMIN: UserId = UserId(10);
 pub const ADMIN_NAME: &str = "admin";
 /// The ID that stands for all roles in an access control list. No role has it.
 pub const PUBLIC: UserId = UserId(0);
 pub const PUBLIC_NAME: &str = "public";
 
-/// The predefined role whose only, implicit member is the owner of the database.
+/// The predefined role whose only, implicit member is the owner of the current database.
 pub const DATABASE_OWNER: UserId = UserId(6_171);
 pub const READ_ALL_DATA: UserId = UserId(6_181);
 pub const WRITE_ALL_DATA: UserId = UserId(6_182);
@@ -156,8 +157,8 @@ pub struct Membership {
 pub struct DefaultScope {
     /// The role that logs in, or [`PUBLIC`] for all roles.
     pub role: UserId,
-    /// Whether the value was set for the database, which takes precedence for the same `role`.
-    pub in_database: bool,
+    /// The database, or `None` for all. A value for one takes precedence for the same `role`.
+    pub database: Option<DatabaseId>,
 }
 
 /// The parameter values that new sessions start with, by name and in the syntax of `SET`.
@@ -168,10 +169,11 @@ pub struct SessionDefaults {
 }
 
 impl SessionDefaults {
-    /// Returns the values that apply to a session of `role`.
-    pub fn for_role(&self, role: UserId) -> BTreeMap<String, String> {
-        let scopes = [(PUBLIC, false), (PUBLIC, true), (role, false), (role, true)];
-        let values = |(role, in_database)| self.by_scope.get(&DefaultScope { role, in_database });
+    /// Returns the values that apply to a session of `role` in `database`.
+    pub fn for_session(&self, role: UserId, database: DatabaseId) -> BTreeMap<String, String> {
+        let scopes =
+            [(PUBLIC, None), (PUBLIC, Some(database)), (role, None), (role, Some(database))];
+        let values = |(role, database)| self.by_scope.get(&DefaultScope { role, database });
         let mut all = BTreeMap::new();
         scopes.into_iter().filter_map(values).for_each(|values| all.extend(values.clone()));
         all
@@ -200,20 +202,22 @@ pub fn undefined(name: &str) -> SqlError {
     SqlError::new(SqlState::UndefinedObject, format!("role \"{name}\" does not exist"))
 }
 
-/// All roles and memberships.
+/// All roles and memberships. A clone shares them until it is changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Users {
-    by_id: BTreeMap<UserId, User>,
+    by_id: Arc<BTreeMap<UserId, User>>,
     /// The memberships by (member, role). They form no cycle.
-    memberships: BTreeMap<(UserId, UserId), Membership>,
-    pub defaults: SessionDefaults,
+    memberships: Arc<BTreeMap<(UserId, UserId), Membership>>,
+    pub defaults: Arc<SessionDefaults>,
+    /// The implicit member of [`DATABASE_OWNER`], which depends on the view of the catalog.
+    pub database_owner: UserId,
 }
 
 impl Default for Users {
     /// Returns the roles of a new cluster: `admin` and the predefined roles.
     fn default() -> Users {
-        let defaults = SessionDefaults::default();
-        let mut users = Users { by_id: BTreeMap::new(), memberships: BTreeMap::new(), defaults };
+        let (by_id, memberships, defaults) = Default::default();
+        let mut users = Users { by_id, memberships, defaults, database_owner: ADMIN };
         let attributes = RoleAttribute::KEYWORDS.iter().map(|(attribute, _)| *attribute).collect();
         users.put(User { attributes, ..User::new(ADMIN, ADMIN_NAME, ADMIN) });
         for (id, name) in PREDEFINED {
@@ -305,7 +309,7 @@ impl Users {
                 continue;
             }
             let direct = self.memberships.range((member, UserId(0))..=(member, UserId(u32::MAX)));
-            let implicit = (member == ADMIN).then_some(DATABASE_OWNER);
+            let implicit = (member == self.database_owner).then_some(DATABASE_OWNER);
             let roles = direct.map(|(_, membership)| membership.role).chain(implicit);
             found.extend(roles.filter(|role| seen.insert(*role)));
         }
@@ -314,25 +318,33 @@ impl Users {
 
     /// Adds a role, or replaces the role with the same ID.
     pub fn put(&mut self, user: User) {
-        self.by_id.insert(user.id, user);
+        Arc::make_mut(&mut self.by_id).insert(user.id, user);
     }
 
     /// Removes a role together with its memberships and those of its members.
     pub(crate) fn remove(&mut self, id: UserId) {
-        self.by_id.remove(&id);
-        self.defaults.by_scope.retain(|scope, _| scope.role != id);
-        self.memberships.retain(|(member, role), _| *member != id && *role != id);
-        for user in self.by_id.values_mut().filter(|user| user.creator == id) {
+        self.remove_defaults(|scope| scope.role == id);
+        Arc::make_mut(&mut self.memberships)
+            .retain(|(member, role), _| *member != id && *role != id);
+        let by_id = Arc::make_mut(&mut self.by_id);
+        by_id.remove(&id);
+        for user in by_id.values_mut().filter(|user| user.creator == id) {
             user.creator = ADMIN;
         }
     }
 
+    /// Removes the default parameter values whose scope `is_removed` accepts.
+    pub(crate) fn remove_defaults(&mut self, is_removed: impl Fn(&DefaultScope) -> bool) {
+        Arc::make_mut(&mut self.defaults).by_scope.retain(|scope, _| !is_removed(scope));
+    }
+
     pub(crate) fn put_membership(&mut self, membership: Membership) {
-        self.memberships.insert((membership.member, membership.role), membership);
+        Arc::make_mut(&mut self.memberships)
+            .insert((membership.member, membership.role), membership);
     }
 
     pub(crate) fn remove_membership(&mut self, member: UserId, role: UserId) {
-        self.memberships.remove(&(member, role));
+        Arc::make_mut(&mut self.memberships).remove(&(member, role));
     }
 }
 
@@ -347,9 +359,20 @@ impl Wire for Verifier {
 
 wire_struct!(User { id, name, attributes, connection_limit, verifier, valid_until, creator });
 wire_struct!(Membership { role, member, grantor, admin_option });
-wire_struct!(DefaultScope { role, in_database });
+wire_struct!(DefaultScope { role, database });
 wire_struct!(SessionDefaults { by_scope });
-wire_struct!(Users { by_id, memberships, defaults });
+
+impl Wire for Users {
+    fn write(&self, w: &mut Writer) {
+        self.by_id.write(w);
+        self.memberships.write(w);
+        self.defaults.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Users> {
+        let (by_id, memberships, defaults) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
+        Ok(Users { by_id, memberships, defaults, database_owner: ADMIN })
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags};
+use basalt_base::{
+    DatabaseId, GroupId, InstanceId, TableId, TransactionId, UserId, wire_struct, wire_tags,
+};
 use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
@@ -33,7 +35,7 @@ pub struct Activity {
     /// The row counts of each table on the shards that the reporting instances lead, including
     /// deleted rows that are not yet garbage collected.
     pub rows: BTreeMap<TableId, BucketUsage>,
-    pub counts: ActivityCounters,
+    pub counts: BTreeMap<DatabaseId, ActivityCounters>,
     /// The last [`LOAD_SAMPLES_MAX`] load samples of each instance, oldest first.
     pub loads: BTreeMap<InstanceId, Vec<LoadSample>>,
     pub routing: BTreeMap<InstanceId, RoutingCounters>,
@@ -153,7 +155,7 @@ pub const LOAD_PERIOD: Duration = Duration::from_secs(5);
 /// The number of load samples retained per instance, which covers five minutes.
 pub const LOAD_SAMPLES_MAX: usize = 60;
 
-/// Cumulative transaction and session counters since the instance started.
+/// The cumulative transaction and session counters of one database since the instance started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ActivityCounters {
     pub commits: u64,
@@ -172,13 +174,7 @@ pub static EMPTY: Activity = Activity {
     table_locks: Vec::new(),
     advisory: Vec::new(),
     rows: BTreeMap::new(),
-    counts: ActivityCounters {
-        commits: 0,
-        rollbacks: 0,
-        deadlocks: 0,
-        sessions: 0,
-        sessions_terminated: 0,
-    },
+    counts: BTreeMap::new(),
     loads: BTreeMap::new(),
     migrations: Vec::new(),
     routing: BTreeMap::new(),
@@ -192,6 +188,7 @@ pub struct Backend {
     /// The backend process ID, which is unique across the cluster.
     pub pid: i32,
     pub user: UserId,
+    pub database: DatabaseId,
     pub application_name: String,
     /// The client's address and port, or `None` for a Unix-domain socket.
     pub client: Option<(String, u16)>,
@@ -401,6 +398,7 @@ wire_struct!(ActivityCounters { commits, rollbacks, deadlocks, sessions, session
 wire_struct!(Backend {
     pid,
     user,
+    database,
     application_name,
     client,
     started,
@@ -440,12 +438,14 @@ impl Activity {
         self.migrations.extend(other.migrations);
         self.routing.extend(other.routing);
         self.cold.extend(other.cold);
-        let (sum, more) = (&mut self.counts, other.counts);
-        sum.commits += more.commits;
-        sum.rollbacks += more.rollbacks;
-        sum.deadlocks += more.deadlocks;
-        sum.sessions += more.sessions;
-        sum.sessions_terminated += more.sessions_terminated;
+        for (database, more) in other.counts {
+            let sum = self.counts.entry(database).or_default();
+            sum.commits += more.commits;
+            sum.rollbacks += more.rollbacks;
+            sum.deadlocks += more.deadlocks;
+            sum.sessions += more.sessions;
+            sum.sessions_terminated += more.sessions_terminated;
+        }
     }
 
     /// Maps each known transaction to the process ID of its session.
@@ -521,6 +521,7 @@ mod tests {
         let backend = Backend {
             pid: 10,
             user: UserId(1),
+            database: DatabaseId::DEFAULT,
             application_name: String::new(),
             client: None,
             started: 0,

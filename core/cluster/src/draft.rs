@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{
-    CatalogVersion, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId,
-    UserId, Wire, wire_enum, wire_struct,
+    CatalogVersion, DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId,
+    TransactionId, UserId, Wire, wire_enum, wire_struct,
 };
 use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp};
 use bytes::Bytes;
@@ -180,6 +180,7 @@ pub struct CommitRequest {
     pub opened_at: LogIndex,
     /// The replica sets on which the transaction is prepared.
     pub participants: Vec<GroupId>,
+    database: DatabaseId,
     steps: Vec<Step>,
 }
 
@@ -190,10 +191,11 @@ impl CommitRequest {
             transaction: self.transaction,
             opened_at: self.opened_at,
             base: ring.catalog.version,
+            database: self.database,
             participants: self.participants.clone(),
             changes: Vec::new(),
         };
-        Replay { state: ring.clone(), steps: self.steps.iter(), commit }
+        Replay { state: ring.in_database(self.database), steps: self.steps.iter(), commit }
     }
 }
 
@@ -245,7 +247,7 @@ pub struct Draft {
     /// The number of OIDs and versions that the draft has used.
     used: u32,
     steps: Vec<AppliedStep>,
-    /// The committed state that the steps were last resolved against.
+    /// The committed state that the steps were last resolved against, in the session's database.
     base: RingState,
     /// The result of applying the steps to `base`.
     state: Rc<RingState>,
@@ -260,8 +262,10 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Creates an empty draft on top of `ring`, in which it is open as `open`.
-    pub fn new(ring: &RingState, open: &OpenDraft) -> Draft {
+    /// Creates an empty draft on top of `ring`, in which it is open as `open`, for a session of
+    /// `database`.
+    pub fn new(ring: &RingState, database: DatabaseId, open: &OpenDraft) -> Draft {
+        let ring = ring.in_database(database);
         Draft {
             opened_at: open.opened_at,
             oids: open.first_oid..open.end_oid,
@@ -269,7 +273,7 @@ impl Draft {
             used: 0,
             steps: Vec::new(),
             base: ring.clone(),
-            state: Rc::new(ring.clone()),
+            state: Rc::new(ring),
             conflict: None,
             relations: BTreeMap::new(),
             installed: BTreeMap::new(),
@@ -294,19 +298,19 @@ impl Draft {
     /// Returns the transaction's view of the ring, after rebasing the draft on the committed state
     /// `ring`. If they conflict, the draft stays on its old base and cannot commit.
     pub fn state(&mut self, ring: &RingState) -> Rc<RingState> {
-        let version = ring.catalog.version;
+        let (version, database) = (ring.catalog.version, self.base.catalog.database_id());
         if ring.applied == self.base.applied {
             return self.state.clone();
         }
         if version == self.base.catalog.version {
             let catalog = self.state.catalog.clone();
-            self.base = ring.clone();
+            self.base = ring.in_database(database);
             self.state = Rc::new(RingState { catalog, ..ring.clone() });
         } else if self.conflict.as_ref().is_none_or(|(with, _)| *with != version) {
-            let mut state = ring.clone();
+            let mut state = ring.in_database(database);
             match state.replay(self.steps.iter().map(|applied| &applied.step)) {
                 Ok(_) => {
-                    (self.base, self.conflict) = (ring.clone(), None);
+                    (self.base, self.conflict) = (ring.in_database(database), None);
                     self.set_state(state);
                 }
                 Err(error) => self.conflict = Some((version, error)),
@@ -365,8 +369,11 @@ impl Draft {
 
     fn record_relations(&mut self, effect: &ResolvedChange) {
         for op in schema_ops(effect) {
+            let copies = op.new_database().into_iter().flat_map(|new| new.sources.keys());
+            self.relations
+                .extend(copies.map(|id| (*id, DraftRelation { is_new: true, storage: *id })));
             let Some(id) = op.relation() else { continue };
-            let definition = op.new_definition().or(self.base.catalog.by_id(id));
+            let definition = op.new_definition().or(self.base.catalog.databases.table(id));
             if definition.is_some_and(|table| table.has_storage()) {
                 let is_new = matches!(op, SchemaOp::CreateTable(_));
                 let relation =
@@ -405,7 +412,8 @@ impl Draft {
         participants: Vec<GroupId>,
     ) -> CommitRequest {
         let steps = self.steps.iter().map(|applied| applied.step.clone()).collect();
-        CommitRequest { transaction, opened_at: self.opened_at, participants, steps }
+        let database = self.base.catalog.database_id();
+        CommitRequest { transaction, opened_at: self.opened_at, participants, database, steps }
     }
 }
 
@@ -414,4 +422,4 @@ wire_enum!(Change {
     1 = Access(entries),
 });
 wire_struct!(Step { change, first_oid, version, digest });
-wire_struct!(CommitRequest { transaction, opened_at, participants, steps });
+wire_struct!(CommitRequest { transaction, opened_at, participants, database, steps });

@@ -11,10 +11,12 @@
 //! A draft that is neither open nor committed was aborted (presumed abort). A delayed `Reserve` can
 //! open a draft again, but at another log index, so it cannot revive the aborted one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use basalt_base::{CatalogVersion, GroupId, LogIndex, TransactionId, wire_enum, wire_struct};
+use basalt_base::{
+    CatalogVersion, DatabaseId, GroupId, LogIndex, TransactionId, wire_enum, wire_struct,
+};
 use basalt_catalog::ddl::SchemaOp;
 use bytes::Bytes;
 
@@ -27,6 +29,11 @@ pub enum DraftEntry {
         transaction: TransactionId,
         oids: u32,
         versions: u32,
+    },
+    /// Makes new sessions of `database` wait until the transaction's draft is closed.
+    Exclude {
+        transaction: TransactionId,
+        database: DatabaseId,
     },
     Commit(Box<DraftCommit>),
     /// Closes the draft if it is still open.
@@ -48,6 +55,8 @@ pub struct DraftCommit {
     /// The catalog version against which `changes` were last resolved. The entry is rejected at any
     /// other version.
     pub base: CatalogVersion,
+    /// The database of the transaction's session.
+    pub database: DatabaseId,
     /// The replica sets on which the transaction is prepared.
     pub participants: Vec<GroupId>,
     pub changes: Vec<ResolvedChange>,
@@ -56,8 +65,11 @@ pub struct DraftCommit {
 impl DraftCommit {
     /// Returns whether any replica set has work to do after this commit.
     pub(crate) fn concerns_replicasets(&self) -> bool {
+        let concerns = |op: &SchemaOp| {
+            op.relation().is_some() || op.new_database().is_some_and(|new| !new.sources.is_empty())
+        };
         let changes_relation = |change: &ResolvedChange| match change {
-            ResolvedChange::Schema(op) => op.ops().iter().any(|op| op.relation().is_some()),
+            ResolvedChange::Schema(op) => op.ops().iter().any(concerns),
             ResolvedChange::Access { .. } => false,
         };
         !self.participants.is_empty() || self.changes.iter().any(changes_relation)
@@ -83,6 +95,8 @@ pub struct OpenDraft {
     pub end_oid: u32,
     pub first_version: u64,
     pub end_version: u64,
+    /// The databases that the draft copies, renames or drops.
+    pub excluded: BTreeSet<DatabaseId>,
 }
 
 /// The commit decision of a draft. It is kept until its coordinator and participants cannot ask.
@@ -109,6 +123,11 @@ impl DraftRegistry {
         self.open.get(&transaction).is_some_and(|open| open.opened_at == opened_at)
     }
 
+    /// Returns whether new sessions of `database` must wait for an open draft.
+    pub fn excludes(&self, database: DatabaseId) -> bool {
+        self.open.values().any(|open| open.excluded.contains(&database))
+    }
+
     /// Records the reservation of `oids`, and of `versions` versions above `catalog`, by the entry
     /// at `index`.
     pub(crate) fn reserve(
@@ -122,9 +141,11 @@ impl DraftRegistry {
         let first_version = self.last_version.max(catalog.0) + 1;
         let end_version = first_version + u64::from(versions);
         self.last_version = end_version - 1;
-        let opened_at = self.open.get(&transaction).map_or(index, |open| open.opened_at);
+        let earlier = self.open.remove(&transaction).map(|open| (open.opened_at, open.excluded));
+        let (opened_at, excluded) = earlier.unwrap_or((index, BTreeSet::new()));
         let (first_oid, end_oid) = (oids.start, oids.end);
-        let open = OpenDraft { opened_at, first_oid, end_oid, first_version, end_version };
+        let open =
+            OpenDraft { opened_at, first_oid, end_oid, first_version, end_version, excluded };
         self.open.insert(transaction, open);
     }
 
@@ -148,12 +169,13 @@ wire_enum!(DraftEntry {
     1 = Commit(commit),
     2 = Abort { transaction },
     3 = Forget { transactions },
+    90 = Exclude { transaction, database },
 });
 wire_enum!(ResolvedChange {
     0 = Schema(op),
     1 = Access { first_oid, entries },
 });
-wire_struct!(DraftCommit { transaction, opened_at, base, participants, changes });
-wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version });
+wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, changes });
+wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version, excluded });
 wire_struct!(CommittedDraft { version, participants });
 wire_struct!(DraftRegistry { open, committed, last_version });

@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, TierBuckets, Wire,
+    BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState,
+    TierBuckets, Wire,
 };
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
@@ -70,6 +71,7 @@ pub struct RingState {
     /// buckets. A destination may hold the only copy of some rows before `buckets` lists it as
     /// their owner.
     pub migration_destinations: BTreeMap<GroupId, (u64, Vec<GroupId>)>,
+    /// The whole catalog, or the view of one database after [`RingState::in_database`].
     pub catalog: Arc<Catalog>,
     pub drafts: DraftRegistry,
     /// The services of each instance and plugin that could not start or fail their health check.
@@ -102,6 +104,11 @@ impl NameFilter {
 impl RingState {
     pub fn new() -> RingState {
         RingState::default()
+    }
+
+    /// Returns this state as the sessions of `database` see it.
+    pub fn in_database(&self, database: DatabaseId) -> RingState {
+        RingState { catalog: Arc::new(self.catalog.in_database(database)), ..self.clone() }
     }
 
     /// Returns the ID to assign to the next instance.
@@ -710,14 +717,21 @@ impl RingState {
                 if commit.base != self.catalog.version {
                     return Err(conflict("the catalog was changed concurrently"));
                 }
-                let mut next = self.clone();
+                let mut next = self.in_database(commit.database);
                 commit.changes.iter().try_for_each(|change| next.apply_change(change).map(drop))?;
                 let catalog = Arc::make_mut(&mut next.catalog);
+                catalog.set_scope(None);
                 catalog.version = next.drafts.commit(commit, catalog.version);
                 if commit.concerns_replicasets() {
                     catalog.schema_version = catalog.version;
                 }
                 *self = next;
+            }
+            DraftEntry::Exclude { transaction, database } => {
+                let Some(open) = self.drafts.open.get_mut(transaction) else {
+                    return Err(conflict("the transaction's schema changes were aborted"));
+                };
+                open.excluded.insert(*database);
             }
             DraftEntry::Abort { transaction } => {
                 return Ok(done_if(self.drafts.open.remove(transaction).is_some()));
@@ -733,6 +747,7 @@ impl RingState {
     /// size unless that is shared. Returns the next OID after the ones that a change of roles has
     /// used. After an error, the state must be discarded.
     pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<u32> {
+        self.catalog.database()?;
         let catalog = Arc::make_mut(&mut self.catalog);
         let next_oid = catalog.next_oid;
         match change {
@@ -823,23 +838,10 @@ impl RingState {
             .ok_or_else(|| conflict(format!("replica set {id} does not exist")))
     }
 
-    /// Encodes the whole state as a format byte followed by the fields. Each format appends one
-    /// field to the previous format: 2 adds the secret, 3 types, 4 comments, 5 functions and 6
-    /// migration destinations. The oldest format that can represent the state is used, so that
-    /// older builds can read it.
+    /// Encodes the whole state as a format byte followed by the fields.
     pub fn encode_snapshot(&self) -> Bytes {
         let mut w = Writer::with_capacity(4096);
-        let Catalog { types, comments, functions, plugins, .. } = &*self.catalog;
-        let format = match &self.secret {
-            _ if !plugins.is_empty() || !self.failing_services.is_empty() => SNAPSHOT_WITH_PLUGINS,
-            _ if !self.migration_destinations.is_empty() => SNAPSHOT_WITH_MIGRATIONS,
-            _ if !functions.is_empty() => SNAPSHOT_WITH_FUNCTIONS,
-            _ if !comments.is_empty() => SNAPSHOT_WITH_COMMENTS,
-            _ if !types.is_empty() => SNAPSHOT_WITH_TYPES,
-            Some(_) => SNAPSHOT_WITH_SECRET,
-            None => SNAPSHOT_FIRST,
-        };
-        w.u8(format);
+        w.u8(SNAPSHOT_FORMAT);
         self.applied.write(&mut w);
         self.cluster.write(&mut w);
         self.tiers.write(&mut w);
@@ -851,34 +853,16 @@ impl RingState {
         self.catalog.write(&mut w);
         self.drafts.write(&mut w);
         self.config.write(&mut w);
-        if format < SNAPSHOT_WITH_TYPES {
-            if let Some(secret) = &self.secret {
-                secret.write(&mut w);
-            }
-            return w.into_bytes();
-        }
         self.secret.write(&mut w);
-        types.write(&mut w);
-        if format >= SNAPSHOT_WITH_COMMENTS {
-            comments.write(&mut w);
-        }
-        if format >= SNAPSHOT_WITH_FUNCTIONS {
-            functions.write(&mut w);
-        }
-        if format >= SNAPSHOT_WITH_MIGRATIONS {
-            self.migration_destinations.write(&mut w);
-        }
-        if format >= SNAPSHOT_WITH_PLUGINS {
-            plugins.write(&mut w);
-            self.failing_services.write(&mut w);
-        }
+        self.migration_destinations.write(&mut w);
+        self.failing_services.write(&mut w);
         w.into_bytes()
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
         let mut r = Reader::new(bytes, "ring snapshot");
         let version = r.u8()?;
-        if version > SNAPSHOT_WITH_PLUGINS {
+        if version > SNAPSHOT_FORMAT {
             return Err(CodecError::NewerVersion {
                 subject: "ring snapshot",
                 version: version.into(),
@@ -893,34 +877,14 @@ impl RingState {
             notifiers: Wire::read(&mut r)?,
             buckets: Wire::read(&mut r)?,
             global_copies: Wire::read(&mut r)?,
-            migration_destinations: BTreeMap::new(),
-            failing_services: BTreeMap::new(),
-            used_names: NameFilter::default(),
             catalog: Wire::read(&mut r)?,
             drafts: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
-            secret: match version {
-                SNAPSHOT_FIRST => None,
-                SNAPSHOT_WITH_SECRET => Some(Wire::read(&mut r)?),
-                _ => Wire::read(&mut r)?,
-            },
+            secret: Wire::read(&mut r)?,
+            migration_destinations: Wire::read(&mut r)?,
+            failing_services: Wire::read(&mut r)?,
+            used_names: NameFilter::default(),
         };
-        if version >= SNAPSHOT_WITH_TYPES {
-            Arc::make_mut(&mut state.catalog).types = Wire::read(&mut r)?;
-        }
-        if version >= SNAPSHOT_WITH_COMMENTS {
-            Arc::make_mut(&mut state.catalog).comments = Wire::read(&mut r)?;
-        }
-        if version >= SNAPSHOT_WITH_FUNCTIONS {
-            Arc::make_mut(&mut state.catalog).functions = Wire::read(&mut r)?;
-        }
-        if version >= SNAPSHOT_WITH_MIGRATIONS {
-            state.migration_destinations = Wire::read(&mut r)?;
-        }
-        if version >= SNAPSHOT_WITH_PLUGINS {
-            Arc::make_mut(&mut state.catalog).plugins = Wire::read(&mut r)?;
-            state.failing_services = Wire::read(&mut r)?;
-        }
         r.finish()?;
         state.replicasets.values().for_each(|set| state.used_names.insert(&set.name));
         for instance in state.instances.values() {
@@ -937,13 +901,7 @@ impl RingState {
     }
 }
 
-const SNAPSHOT_WITH_MIGRATIONS: u8 = 6;
-const SNAPSHOT_WITH_PLUGINS: u8 = 7;
-const SNAPSHOT_WITH_FUNCTIONS: u8 = 5;
-const SNAPSHOT_WITH_COMMENTS: u8 = 4;
-const SNAPSHOT_WITH_TYPES: u8 = 3;
-const SNAPSHOT_WITH_SECRET: u8 = 2;
-const SNAPSHOT_FIRST: u8 = 1;
+const SNAPSHOT_FORMAT: u8 = 1;
 
 fn done_if(changed: bool) -> Applied {
     if changed { Applied::Done } else { Applied::NoChange(String::new()) }

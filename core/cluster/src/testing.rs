@@ -2,7 +2,7 @@
 
 use crate::draft::{Change, Draft};
 use crate::draft_registry::DraftEntry;
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlResult};
+use basalt_base::{DatabaseId, GroupId, InstanceId, LogIndex, SqlResult};
 use basalt_base::{SqlError, TransactionId, UserId};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_catalog::roles::ADMIN;
@@ -152,7 +152,7 @@ pub fn open_draft(
     oids: u32,
 ) -> SqlResult<Draft> {
     apply(state, RingEntry::Draft(DraftEntry::Reserve { transaction, oids, versions: 1 }))?;
-    Ok(Draft::new(state, &state.drafts.open[&transaction]))
+    Ok(Draft::new(state, DatabaseId::DEFAULT, &state.drafts.open[&transaction]))
 }
 
 /// Commits the draft of `transaction`, which has no participants.

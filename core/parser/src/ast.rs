@@ -74,6 +74,7 @@ pub struct DdlStmt {
 pub enum Definition {
     Trigger(crate::trigger_ast::TriggerStmt),
     Policy(crate::policy_ast::PolicyStmt),
+    Database(crate::database_ast::DatabaseStmt),
     Schema(SchemaDefinition),
     /// `ALTER TABLE … SET SCHEMA`.
     SetSchema {
@@ -269,25 +270,15 @@ pub struct CommentStmt {
 /// The object of a `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommentOn {
-    Policy {
-        policy: String,
-        table: QualifiedName,
-    },
-    Trigger {
-        trigger: String,
-        table: QualifiedName,
-    },
+    Policy { policy: String, table: QualifiedName },
+    Trigger { trigger: String, table: QualifiedName },
     Object(ObjectKind, QualifiedName),
     Column(ColumnName),
-    Constraint {
-        constraint: String,
-        table: QualifiedName,
-    },
+    Constraint { constraint: String, table: QualifiedName },
     Function(FunctionName),
     Role(String),
     Extension(String),
-    /// The only database. The name in the statement is ignored.
-    Database,
+    Database(String),
 }
 
 /// A DDL statement for a user-defined type or domain.
@@ -618,11 +609,6 @@ pub enum SessionStmt {
     /// A maintenance command such as `VACUUM` or `ANALYZE`. It has no effect, because row versions,
     /// statistics, indexes and the WAL are maintained automatically.
     Maintenance(Maintenance),
-    /// A statement of `pg_dump --create` that describes the database as it always is. It therefore
-    /// has nothing to change.
-    DescribeDatabase {
-        tag: &'static str,
-    },
     /// `SET CONSTRAINTS`.
     SetConstraints {
         /// The constraint names. Empty means `ALL`.

@@ -39,15 +39,6 @@ use crate::token_cursor::Cursor;
 /// Parses the next statement with Basalt's own grammar. Returns `None`, without consuming tokens,
 /// if the statement is left to sqlparser.
 pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
-    if let Some(stmt) = database::parse(cursor) {
-        return Ok(Some(Stmt::Session(stmt)));
-    }
-    if let Some(feature) =
-        ["CREATE", "DROP"].into_iter().find(|verb| cursor.peek_keywords(&[verb, "DATABASE"]))
-    {
-        return Err(SqlError::unsupported(format_args!("{feature} DATABASE"))
-            .with_hint("There is one database; connect to it by any name."));
-    }
     if let Some(feature) = unsupported::statement(cursor) {
         return Err(SqlError::unsupported(feature));
     }
@@ -77,6 +68,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         policy::parse,
         function::parse,
         role::parse_owned,
+        database::parse,
     ] {
         definition = match definition {
             None => parse(cursor)?,

@@ -40,6 +40,8 @@ pub fn reject_string_ident(ident: &Ident) -> SqlResult<()> {
 /// An optionally schema-qualified name, with the source span of its first part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QualifiedName {
+    /// The database, which the binder requires to be the current one.
+    pub database: Option<String>,
     pub schema: Option<String>,
     pub name: String,
     pub span: sqlparser::tokenizer::Span,
@@ -49,7 +51,7 @@ impl QualifiedName {
     /// Creates an unqualified name with an empty source span.
     pub fn plain(name: &str) -> QualifiedName {
         let span = sqlparser::tokenizer::Span::empty();
-        QualifiedName { schema: None, name: name.to_owned(), span }
+        QualifiedName { database: None, schema: None, name: name.to_owned(), span }
     }
 
     /// Formats the name as PostgreSQL does in messages: `schema.name` or `name`, without quotes.
@@ -77,8 +79,7 @@ pub fn next_name<'t>(
     Ok(ObjectName::from(parts))
 }
 
-/// Converts `name`, `schema.name` or `database.schema.name` to a case-folded [`QualifiedName`]. The
-/// database is ignored.
+/// Converts `name`, `schema.name` or `database.schema.name` to a case-folded [`QualifiedName`].
 pub fn object_name(name: &ObjectName) -> SqlResult<QualifiedName> {
     let mut parts = Vec::with_capacity(name.0.len());
     for part in &name.0 {
@@ -102,5 +103,6 @@ pub fn object_name(name: &ObjectName) -> SqlResult<QualifiedName> {
             ));
         }
     };
-    Ok(QualifiedName { schema, name: fold(name), span: parts[0].span })
+    let database = (parts.len() == 3).then(|| fold(parts[0]));
+    Ok(QualifiedName { database, schema, name: fold(name), span: parts[0].span })
 }

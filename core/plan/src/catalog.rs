@@ -72,6 +72,10 @@ impl Relation {
 /// Read access to one version of the schema. Names must already be case-folded and unquoted.
 pub trait Catalog {
     fn version(&self) -> CatalogVersion;
+    /// Returns the name of the database whose objects these are.
+    fn database_name(&self) -> &str {
+        basalt_catalog::databases::DEFAULT_NAME
+    }
     /// Returns the stored or virtual table with this name, or `None` if no such table is available
     /// to statements.
     fn relation(&self, schema: &str, name: &str) -> Option<Relation>;

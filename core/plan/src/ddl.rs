@@ -42,6 +42,12 @@ pub struct Populate {
 }
 
 impl Ddl {
+    /// Returns whether the statement creates or drops a database, which takes a transaction of its
+    /// own.
+    pub fn is_standalone(&self) -> bool {
+        matches!(self.tag, "CREATE DATABASE" | "DROP DATABASE")
+    }
+
     /// Returns whether generated statements follow the schema change.
     pub fn is_compound(&self) -> bool {
         self.populate.is_some() || self.revoke.is_some()

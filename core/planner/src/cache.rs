@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, UserId};
+use basalt_base::{CatalogVersion, DatabaseId, UserId};
 use basalt_plan::Prepared;
 use basalt_types::{FormatSettings, SqlType};
 
@@ -21,6 +21,7 @@ pub struct CacheKey {
     pub params: Vec<SqlType>,
     pub search_path: Arc<[String]>,
     pub catalog_version: CatalogVersion,
+    pub database: DatabaseId,
     /// The current user, whose privileges affect name resolution and have been checked.
     pub user: UserId,
     pub style: FormatSettings,
@@ -138,6 +139,7 @@ mod tests {
             search_path: Arc::new([]),
             is_replica_session: false,
             catalog_version: CatalogVersion(1),
+            database: DatabaseId::DEFAULT,
             user: UserId(1),
             style: FormatSettings::default(),
         }

@@ -250,6 +250,12 @@ canaries! {
     KeepGlobalIndexEntry => "replicas sql",
     /// A new global unique index gets no entries for the rows that exist already.
     SkipGlobalIndexFill => "replicas sql",
+    /// The copy of a template gets no entries in its global unique indexes.
+    TemplateSkipsIndexTables => "replicas sql",
+    /// A statement uses the cached plan of the same text in another database.
+    PlanCacheIgnoresDatabase => "sql",
+    /// A database is copied, renamed or dropped although other sessions use it.
+    DropUsedDatabase => "sql",
     /// A scan of a local secondary index searches only one replica set.
     LocalIndexOnly => "sql serializability",
     /// A replica set serves a read for a bucket that it does not own, routed by a stale bucket map.

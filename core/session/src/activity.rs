@@ -6,7 +6,7 @@
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 
-use basalt_base::UserId;
+use basalt_base::{DatabaseId, UserId};
 use basalt_cluster::activity::{Backend, BackendState, CopyProgress, QUERY_BYTES_MAX, WaitEvent};
 use basalt_types::text_format;
 
@@ -34,6 +34,7 @@ pub(super) struct SessionActivity {
 struct Login {
     pid: u32,
     user: UserId,
+    database: DatabaseId,
     settings: Rc<RefCell<Settings>>,
 }
 
@@ -54,15 +55,25 @@ impl SessionActivity {
         }
     }
 
-    /// Records the session's process ID, user and settings after a successful login. Panics if
-    /// called twice.
-    pub fn logged_in(&self, pid: u32, user: UserId, settings: Rc<RefCell<Settings>>) {
-        let first = self.login.set(Login { pid, user, settings });
+    /// Records the session's process ID, user, database and settings after a successful login.
+    /// Panics if called twice.
+    pub fn logged_in(
+        &self,
+        pid: u32,
+        user: UserId,
+        database: DatabaseId,
+        settings: Rc<RefCell<Settings>>,
+    ) {
+        let first = self.login.set(Login { pid, user, database, settings });
         assert!(first.is_ok(), "a session logs in once");
     }
 
     pub fn user(&self) -> Option<UserId> {
         self.login.get().map(|login| login.user)
+    }
+
+    pub fn database(&self) -> Option<DatabaseId> {
+        self.login.get().map(|login| login.database)
     }
 
     /// Records that the session is now active with the query `text`.
@@ -113,6 +124,7 @@ impl SessionActivity {
         Some(Backend {
             pid: login.pid.cast_signed(),
             user: login.user,
+            database: login.database,
             application_name,
             client: self.client.clone(),
             started: self.started,

@@ -1,13 +1,15 @@
 //! The session task's side of a client connection: reading messages, buffering replies and waiting.
 
+use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState, UserId};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::roles::PUBLIC;
+use basalt_cluster::activity::ActivityCounters;
 use basalt_pgwire::{Connection, ConnectionEvent, Encoding, Frame, Severity, backend};
 use basalt_runtime::{Completion, Mono};
 
@@ -43,6 +45,9 @@ pub(super) struct ClientStream {
     pub sessions: Rc<Sessions>,
     /// The user whose privileges limit the values that errors at commit may show.
     pub current_user: UserId,
+    pub database: DatabaseId,
+    /// The counters of the session's database.
+    counters: Rc<Cell<ActivityCounters>>,
     /// The client encoding, used for all text sent and received.
     pub encoding: Encoding,
     /// The lowest severity that is sent, from `client_min_messages`: 0 for notices, 1 for warnings,
@@ -73,6 +78,8 @@ impl ClientStream {
             out,
             preamble_start: None,
             current_user: PUBLIC,
+            database: DatabaseId::DEFAULT,
+            counters: Rc::default(),
             shared,
             sessions,
             encoding: Encoding::UTF8,
@@ -101,7 +108,7 @@ impl ClientStream {
                     | InterruptReason::IdleSession),
                 ) => {
                     if reason == InterruptReason::Terminated {
-                        self.sessions.counters.borrow_mut().terminated += 1;
+                        self.count(|counters| counters.sessions_terminated += 1);
                     }
                     let error = self.unknown_outcome.take().unwrap_or_else(|| reason.error());
                     self.fatal(&error);
@@ -295,10 +302,31 @@ impl ClientStream {
         }
     }
 
+    /// Counts the session, and from now on its transactions, toward `database`.
+    pub fn enter_database(&mut self, database: DatabaseId) {
+        self.database = database;
+        self.counters = self.sessions.databases.borrow_mut().entry(database).or_default().clone();
+        self.count(|counters| counters.sessions += 1);
+    }
+
+    /// Counts a commit or a rollback.
+    pub fn count_transaction(&self, is_committed: bool) {
+        self.count(|counters| {
+            counters.commits += u64::from(is_committed);
+            counters.rollbacks += u64::from(!is_committed);
+        });
+    }
+
+    fn count(&self, change: impl FnOnce(&mut ActivityCounters)) {
+        let mut counters = self.counters.get();
+        change(&mut counters);
+        self.counters.set(counters);
+    }
+
     /// Writes the queued notifications to the client.
     fn send_notifications(&mut self) {
         let shared = self.shared.clone();
-        for Notification { pid, channel, payload } in shared.channels.take_queued() {
+        for Notification { pid, channel, payload, .. } in shared.channels.take_queued() {
             self.message(|out| backend::notification_response(out, pid, &channel, &payload));
         }
     }
@@ -314,6 +342,8 @@ impl ClientStream {
         }
         if !self.has_failed() {
             self.sessions.counters.borrow_mut().error(error.state);
+            let is_deadlock = error.state == SqlState::DeadlockDetected;
+            self.count(|counters| counters.deadlocks += u64::from(is_deadlock));
             self.message(|out| backend::error_response(out, Severity::Error, error));
         }
         self.end_reply();

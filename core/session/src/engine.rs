@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_base::{
-    CatalogVersion, ConstraintId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
-    TransactionProgress, UserId,
+    CatalogVersion, ConstraintId, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId,
+    TransactionId, TransactionProgress, UserId,
 };
 use basalt_catalog::access::Required;
+use basalt_catalog::databases::DEFAULT_NAME;
 use basalt_cluster::draft::Draft;
 use basalt_exec::{
     CommandTag, ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck, RowSink,
@@ -36,7 +37,6 @@ use super::sequences::SessionSequences;
 use super::settings::{SERVER_VERSION, Settings};
 use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
-use crate::message_loop::DATABASE;
 use crate::output_queue::CommitBarrier;
 use crate::routines::{DeferredTriggers, SessionRoutines};
 
@@ -45,13 +45,28 @@ pub trait Engine: 'static {
     /// Returns the credentials of the user `name`, or `None` if there is no such role.
     fn login(&self, name: &str) -> Option<Credentials>;
 
-    /// Decides whether `user`, who has authenticated, may keep the session that it has just opened.
+    /// Finds the database `name` for a new session of `user`, after waiting for any statement that
+    /// copies, renames or drops it. The session must be registered before it waits again. Only the
+    /// admin socket passes `None`, for the default database.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 3D000 if the database does not exist, or 55000 if it does not accept
+    /// connections. Also fails if `interrupt` is raised.
+    fn open_database(
+        &self,
+        user: UserId,
+        name: Option<&str>,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<SessionDatabase>>;
+
+    /// Decides whether `user`, who has authenticated, may keep the session that it has just opened
+    /// in `database`.
     ///
     /// # Errors
     /// Fails with SQLSTATE 28000 if the role may not log in, 42501 if it lacks `CONNECT`, or 53300
-    /// if it has too many sessions.
-    fn admit(&self, user: UserId) -> impl Future<Output = SqlResult<()>> {
-        let _ = user;
+    /// if it or the database has too many sessions.
+    fn admit(&self, user: UserId, database: DatabaseId) -> impl Future<Output = SqlResult<()>> {
+        let _ = (user, database);
         async { Ok(()) }
     }
 
@@ -62,15 +77,16 @@ pub trait Engine: 'static {
     }
 
     /// Removes the values that `user` may not read from the `error` of a statement that has the
-    /// requirements `required` and ran in `transaction`.
+    /// requirements `required` and ran in `database` and `transaction`.
     fn redact(
         &self,
         user: UserId,
+        database: DatabaseId,
         transaction: Option<&Transaction>,
         required: &[Required],
         error: SqlError,
     ) -> SqlError {
-        let _ = (user, transaction, required);
+        let _ = (user, database, transaction, required);
         error
     }
 
@@ -291,7 +307,15 @@ pub struct Credentials {
     /// The password verifier. If `None`, the user has no password or it has expired, and
     /// password authentication always fails.
     pub verifier: Option<Verifier>,
-    /// The user's default settings, as name-value pairs like those in the startup packet.
+}
+
+/// The database of a new session.
+#[derive(Clone, Debug)]
+pub struct SessionDatabase {
+    pub id: DatabaseId,
+    pub name: Arc<str>,
+    /// The defaults for the database and the user, as name-value pairs like those in the startup
+    /// packet.
     pub settings: Vec<(String, String)>,
 }
 
@@ -817,6 +841,8 @@ impl Transaction {
 pub struct SessionContext {
     pub user: UserId,
     pub superuser: bool,
+    /// The database, whose name is in `values`.
+    pub database: DatabaseId,
     pub values: SessionValues,
     /// `search_path`, with `$user` replaced.
     pub search_path: Arc<[String]>,
@@ -837,12 +863,13 @@ pub struct SessionContext {
 }
 
 impl SessionContext {
-    /// Creates the context of statements that run as `user` without a client. It has no search path
-    /// and no transaction.
+    /// Creates the context of statements that run as `user` without a client. It is in the default
+    /// database, and has no search path and no transaction.
     pub fn detached(user: UserId, values: SessionValues, settings: Settings) -> SessionContext {
         SessionContext {
             user,
             superuser: false,
+            database: DatabaseId::DEFAULT,
             values,
             search_path: Arc::new([]),
             settings: Rc::new(RefCell::new(settings)),
@@ -858,12 +885,12 @@ impl SessionContext {
 }
 
 /// Returns the values of session information functions, such as `current_user`, for a new session
-/// of `user`.
+/// of `user` in the default database.
 pub fn session_values(user: &Arc<str>, backend_pid: i32, style: &FormatSettings) -> SessionValues {
     SessionValues {
         current_user: user.clone(),
         session_user: user.clone(),
-        database: DATABASE.into(),
+        database: DEFAULT_NAME.into(),
         version: format!("PostgreSQL {SERVER_VERSION}").into(),
         backend_pid,
         style: style.clone(),

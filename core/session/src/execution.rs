@@ -129,7 +129,7 @@ async fn run_into<E: Engine>(
         client.out.truncate(mark);
     }
     match &context.transaction {
-        None => client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok()),
+        None => client.count_transaction(outcome.result.is_ok()),
         Some(transaction) if outcome.result.is_ok() && prepared.access.locks_any_rows() => {
             transaction.record_row_locks();
         }
@@ -140,7 +140,13 @@ async fn run_into<E: Engine>(
     }
     let required = &prepared.access.required;
     outcome.result = outcome.result.map_err(|error| {
-        engine.redact(context.user, context.transaction.as_deref(), required, error)
+        engine.redact(
+            context.user,
+            context.database,
+            context.transaction.as_deref(),
+            required,
+            error,
+        )
     });
     let result = apply_outcome(client, outcome, mark);
     if result.is_err() {
@@ -190,9 +196,10 @@ pub(super) async fn commit<E: Engine>(
             wait(engine, &shared, &client.sessions, timeout, running).await
         }
     };
-    client.sessions.counters.borrow_mut().transaction(outcome.result.is_ok());
-    outcome.result =
-        outcome.result.map_err(|error| engine.redact(client.current_user, None, &[], error));
+    client.count_transaction(outcome.result.is_ok());
+    outcome.result = outcome
+        .result
+        .map_err(|error| engine.redact(client.current_user, client.database, None, &[], error));
     apply_outcome(client, outcome, mark)
 }
 

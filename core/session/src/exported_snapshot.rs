@@ -1,30 +1,40 @@
 //! `pg_export_snapshot()` and `SET TRANSACTION SNAPSHOT`, with which several sessions read the same
 //! snapshot, as in `pg_dump --jobs`.
 //!
-//! A snapshot's identifier is the id of the transaction that exported it, so it is valid on every
-//! instance until that transaction ends.
+//! A snapshot's identifier consists of the id of the transaction that exported it and the OID of its
+//! database, so it is valid on every instance until that transaction ends.
 
-use basalt_base::{InstanceId, SqlError, SqlResult, SqlState, TransactionId};
+use basalt_base::{DatabaseId, InstanceId, SqlError, SqlResult, SqlState, TransactionId};
 
-use crate::engine::Transaction;
+use crate::engine::{SessionContext, Transaction};
 use crate::settings::Settings;
 
-/// Returns the identifier of the snapshot of `transaction`. Outside a transaction block, the
+/// Returns the identifier of the snapshot of the session `context`. Outside a transaction block, the
 /// snapshot ends with the statement, so the identifier names no transaction.
-pub fn identifier(transaction: Option<&Transaction>) -> String {
-    let id = transaction.map(Transaction::id);
+pub fn identifier(context: &SessionContext) -> String {
+    let id = context.transaction.as_deref().map(Transaction::id);
     let (instance, number) = id.map_or((0, 0), |id| (id.instance.0, id.number));
-    format!("{instance:08X}-{number:016X}-1")
+    format!("{instance:08X}-{number:016X}-{}", context.database)
 }
 
-/// Returns the transaction that exported the snapshot `identifier`, or fails with 22023.
-pub fn exporter(identifier: &str) -> SqlResult<TransactionId> {
+/// Returns the transaction that exported the snapshot `identifier`.
+///
+/// # Errors
+/// 22023 for a malformed identifier, and 0A000 if the snapshot is not one of `database`.
+pub fn exporter(identifier: &str, database: DatabaseId) -> SqlResult<TransactionId> {
     let parsed = || {
-        let (instance, number) = identifier.strip_suffix("-1")?.split_once('-')?;
+        let (transaction, database) = identifier.rsplit_once('-')?;
+        let (instance, number) = transaction.split_once('-').filter(|(_, n)| n.len() == 16)?;
         let instance = InstanceId(u64::from_str_radix(instance, 16).ok()?);
-        Some(TransactionId { instance, number: u64::from_str_radix(number, 16).ok()? })
+        let id = TransactionId { instance, number: u64::from_str_radix(number, 16).ok()? };
+        Some((id, DatabaseId(database.parse().ok()?)))
     };
-    parsed().ok_or_else(|| invalid_identifier(identifier))
+    let (exporter, exported_from) = parsed().ok_or_else(|| invalid_identifier(identifier))?;
+    if exported_from != database {
+        let message = "cannot import a snapshot from a different database";
+        return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+    }
+    Ok(exporter)
 }
 
 /// Returns the 22023 error for an identifier that names no snapshot.

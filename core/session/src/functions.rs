@@ -73,9 +73,7 @@ fn call(functions: &SessionFunctions<'_>, name: &str, args: &[Datum]) -> Option<
             Some(set_config(functions, setting, value, local))
         }
         ("pg_notify", [channel, payload]) => Some(notify(context, channel, payload)),
-        ("pg_export_snapshot", []) => {
-            Some(Ok(Datum::text(exported_snapshot::identifier(context.transaction.as_deref()))))
-        }
+        ("pg_export_snapshot", []) => Some(Ok(Datum::text(exported_snapshot::identifier(context)))),
         ("pg_is_in_recovery", []) if is_standby() => Some(Ok(Datum::Bool(true))),
         ("pg_is_wal_replay_paused", []) if is_standby() => Some(Ok(Datum::Bool(false))),
         ("pg_listening_channels", []) => {

@@ -106,9 +106,12 @@ impl SessionHandle {
         }
     }
 
-    /// Queues a notification if the session listens on its channel. Terminates the session if its
-    /// queue overflows.
+    /// Queues a notification if the session listens on its channel in its database. Terminates the
+    /// session if its queue overflows.
     pub fn notify(&self, notification: &Notification) {
+        if self.shared.status.database() != Some(notification.database) {
+            return;
+        }
         match self.shared.channels.notify(notification) {
             (true, true) => self.shared.end(InterruptReason::Terminated),
             (true, false) => self.shared.wake(),

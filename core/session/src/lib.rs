@@ -89,14 +89,13 @@ mod utility;
 
 pub use engine::{
     Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
-    LockReleaseScope, LockWait, Notice, Outcome, Role, RoutineState, SessionContext, Tag,
-    Transaction, ViolatedKey, depends_on_schema, session_values,
+    LockReleaseScope, LockWait, Notice, Outcome, Role, RoutineState, SessionContext,
+    SessionDatabase, Tag, Transaction, ViolatedKey, depends_on_schema, session_values,
 };
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};
 pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
-pub use message_loop::DATABASE;
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use planning::{check_populated, check_row_security};
 pub use result_rows::{ResultFormats, RowWriter};

@@ -38,12 +38,26 @@ pub(super) async fn run<E: Engine>(
         return;
     };
     handle.shared.logged_in();
+    // The admin socket ignores the user name, so that is no default for its database.
+    let name = Some(&*login.startup.database);
+    let name = name.filter(|name| kind != ConnKind::Admin || *name != login.startup.user);
+    let opened = engine.open_database(login.credentials.id, name, &handle.shared.interrupt);
+    let database = match Box::pin(opened).await {
+        Ok(database) => database,
+        Err(error) => {
+            client.fatal(&error);
+            client.flush();
+            return handle.shared.finish();
+        }
+    };
     let key = sessions.register(&handle, if login.startup.minor >= 2 { 32 } else { 4 });
-    let mut session = Session::new(client, engine, login, &key);
+    let mut session = Session::new(client, engine, login, database, &key);
     // The admin socket must stay usable for repairing roles and privileges.
     let admitted = match kind {
         ConnKind::Admin => Ok(()),
-        ConnKind::Postgres => Box::pin(session.engine.admit(session.login.id)).await,
+        ConnKind::Postgres => {
+            Box::pin(session.engine.admit(session.login.id, session.context.database)).await
+        }
     };
     if let Err(error) = admitted {
         session.client.fatal(&error);

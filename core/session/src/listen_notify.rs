@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, wire_struct};
 
 use super::engine::Engine;
 use crate::message_loop::Session;
@@ -34,11 +34,12 @@ const ACTION_BYTES_MAX: usize = 16 << 20;
 pub struct Notification {
     /// The process ID of the notifying session.
     pub pid: i32,
+    pub database: DatabaseId,
     pub channel: String,
     pub payload: String,
 }
 
-wire_struct!(Notification { pid, channel, payload });
+wire_struct!(Notification { pid, database, channel, payload });
 
 /// A `LISTEN`, `UNLISTEN` or `NOTIFY` that takes effect when its transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -258,11 +259,11 @@ impl<E: Engine> Session<E> {
         }
         let durable = self.wait_for_barriers().await;
         durable.inspect_err(|error| self.abandon_channel_actions(&action, error))?;
-        let pid = self.context.values.backend_pid;
+        let (pid, database) = (self.context.values.backend_pid, self.context.database);
         let mut notifications = Vec::new();
         for (position, action) in action.into_iter().enumerate() {
             if let ChannelAction::Notify { channel, payload } = action {
-                notifications.push((Notification { pid, channel, payload }, position));
+                notifications.push((Notification { pid, database, channel, payload }, position));
             } else {
                 self.context.channels.apply(action);
             }

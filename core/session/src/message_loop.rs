@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_cluster::activity::BackendState;
+use basalt_expr::SessionValues;
 use basalt_pgwire::{CancelKey, ConnectionEvent, Frame, Message, backend};
 use basalt_plan::Prepared;
 use basalt_sysviews::virtual_table::{SESSION_TABLE_OIDS, SessionObjects};
@@ -21,7 +22,7 @@ use basalt_types::{Datum, FormatSettings, TextContext};
 
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
-use super::engine::{Engine, Notice, Role, SessionContext, session_values};
+use super::engine::{Engine, Notice, Role, SessionContext, SessionDatabase, session_values};
 use super::execution::{self, Execution};
 use super::planning::{check_populated, check_row_security};
 use super::settings::{LoginInfo, Settings};
@@ -32,9 +33,6 @@ use crate::result_rows::ResultFormats;
 use crate::temporary_tables::TempTables;
 use crate::transaction_block::TransactionBlock;
 use crate::utility;
-
-/// The name of the only database.
-pub const DATABASE: &str = "basalt";
 
 /// The state of an authenticated session, owned by its task.
 pub(super) struct Session<E> {
@@ -51,7 +49,7 @@ pub(super) struct Session<E> {
     pub(super) statements: Statements,
     pub(super) portals: Portals,
     share: TurnQuota,
-    /// The defaults from `ALTER ROLE … SET`, until they are applied.
+    /// The defaults from `ALTER DATABASE … SET` and `ALTER ROLE … SET`, until they are applied.
     role_settings: Vec<(String, String)>,
     /// The settings from the startup packet, until they are applied.
     startup_settings: Vec<(String, String)>,
@@ -69,6 +67,7 @@ impl<E: Engine> Session<E> {
         mut client: ClientStream,
         engine: Rc<E>,
         login: AuthenticatedClient,
+        database: SessionDatabase,
         key: &CancelKey,
     ) -> Session<E> {
         let AuthenticatedClient { user, startup, credentials } = login;
@@ -77,11 +76,14 @@ impl<E: Engine> Session<E> {
         let settings = Rc::new(RefCell::new(settings));
         let user: Arc<str> = user.into();
         let values = session_values(&user, key.pid.cast_signed(), FormatSettings::defaults());
-        client.shared.status.logged_in(key.pid, credentials.id, settings.clone());
+        let values = SessionValues { database: database.name, ..values };
+        client.shared.status.logged_in(key.pid, credentials.id, database.id, settings.clone());
+        client.enter_database(database.id);
         client.current_user = credentials.id;
         let context = SessionContext {
             user: credentials.id,
             superuser,
+            database: database.id,
             values,
             search_path: Arc::new([]),
             settings: settings.clone(),
@@ -104,7 +106,7 @@ impl<E: Engine> Session<E> {
             statements: Statements::default(),
             portals: Portals::default(),
             share: TurnQuota::default(),
-            role_settings: credentials.settings,
+            role_settings: database.settings,
             startup_settings: startup.settings,
             login: Role { id: credentials.id, superuser },
             session_role: Role { id: credentials.id, superuser },

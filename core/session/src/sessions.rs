@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use basalt_base::{ConnId, InstanceId, SqlState};
-use basalt_cluster::activity::Backend;
+use basalt_base::{ConnId, DatabaseId, InstanceId, SqlState};
+use basalt_cluster::activity::{ActivityCounters, Backend};
 use basalt_exec::{Pool, SpoolSpace};
 use basalt_pgwire::CancelKey;
 use basalt_runtime::{ConnKind, Rng, Spawner};
@@ -73,6 +73,8 @@ pub struct Sessions {
     /// The session number at which the search for a free process ID starts.
     next_number: Cell<u32>,
     pub(super) counters: RefCell<SessionCounters>,
+    /// The counters of each database that has had a session, which its sessions update.
+    pub(super) databases: RefCell<BTreeMap<DatabaseId, Rc<Cell<ActivityCounters>>>>,
 }
 
 /// Cumulative statistics over all sessions.
@@ -82,22 +84,11 @@ pub struct SessionCounters {
     pub statements: u64,
     /// The number of errors sent to clients, by SQLSTATE.
     pub errors: BTreeMap<SqlState, u64>,
-    /// The number of committed transactions, including statements outside transaction blocks.
-    pub commits: u64,
-    pub rollbacks: u64,
-    /// The number of sessions ended by `pg_terminate_backend`.
-    pub terminated: u64,
 }
 
 impl SessionCounters {
     pub fn error(&mut self, state: SqlState) {
         *self.errors.entry(state).or_default() += 1;
-    }
-
-    /// Counts a commit or a rollback.
-    pub fn transaction(&mut self, is_committed: bool) {
-        self.commits += u64::from(is_committed);
-        self.rollbacks += u64::from(!is_committed);
     }
 }
 
@@ -132,6 +123,7 @@ impl Sessions {
             instance,
             next_number: Cell::new(1 + first),
             counters: RefCell::default(),
+            databases: RefCell::default(),
         })
     }
 
@@ -142,6 +134,25 @@ impl Sessions {
 
     pub fn counters(&self) -> SessionCounters {
         self.counters.borrow().clone()
+    }
+
+    /// Returns the cumulative counters of each database that has had a session.
+    pub fn database_counters(&self) -> BTreeMap<DatabaseId, ActivityCounters> {
+        self.databases.borrow().iter().map(|(id, counters)| (*id, counters.get())).collect()
+    }
+
+    /// Terminates the sessions, and discards the counters, of the databases that `exists` rejects.
+    pub fn close_dropped_databases(&self, exists: impl Fn(DatabaseId) -> bool) {
+        let known = self.databases.borrow().len();
+        self.databases.borrow_mut().retain(|id, _| exists(*id));
+        if self.databases.borrow().len() == known {
+            return;
+        }
+        for RegisteredSession { handle, .. } in self.registered.borrow().values() {
+            if handle.shared.status.database().is_some_and(|id| !exists(id)) {
+                handle.terminate();
+            }
+        }
     }
 
     /// Spawns the session task for the new connection `conn` and returns its handle. `kind`

@@ -171,7 +171,7 @@ impl<E: Engine> Session<E> {
         self.engine.roll_back(&block.transaction);
         self.temporary().end_transaction(false);
         self.client.shared.status.set_transaction(None);
-        self.client.sessions.counters.borrow_mut().transaction(false);
+        self.client.count_transaction(false);
         self.settings.borrow_mut().roll_back(block.settings);
     }
 
@@ -443,7 +443,7 @@ impl<E: Engine> Session<E> {
             has_savepoint,
             &self.settings.borrow(),
         )?;
-        let exporter = exported_snapshot::exporter(identifier)?;
+        let exporter = exported_snapshot::exporter(identifier, self.context.database)?;
         match self.engine.import_snapshot(&block.transaction, exporter).await? {
             true => Ok(()),
             false => Err(exported_snapshot::invalid_identifier(identifier)),
@@ -565,6 +565,7 @@ fn standalone_command(plan: &Plan) -> Option<&'static str> {
             "CREATE INDEX" => "CREATE INDEX CONCURRENTLY",
             _ => "DROP INDEX CONCURRENTLY",
         }),
+        Plan::Ddl(ddl, _) if ddl.is_standalone() => Some(ddl.tag),
         Plan::Plugin(stmt) => Some(stmt.tag()),
         Plan::Session(SessionStmt::Maintenance(Maintenance::Vacuum)) => Some("VACUUM"),
         Plan::Session(SessionStmt::Discard(DiscardTarget::All)) => Some("DISCARD ALL"),

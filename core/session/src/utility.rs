@@ -94,7 +94,6 @@ pub(super) fn run<E: Engine>(
             Maintenance::Reindex => "REINDEX",
             Maintenance::Cluster => "CLUSTER",
         }),
-        SessionStmt::DescribeDatabase { tag } => done(tag),
         SessionStmt::CreateExtension { name, if_not_exists } => {
             session.client.notice(&create_extension(name, *if_not_exists)?);
             done("CREATE EXTENSION")

@@ -1,5 +1,6 @@
 //! The advisory lock functions (`pg_advisory_lock` and related): their arguments and results.
 
+use basalt_base::DatabaseId;
 use basalt_types::Datum;
 use basalt_types::lock_tag::{AdvisoryKey, AdvisoryLock};
 
@@ -18,9 +19,9 @@ pub enum LockCall {
     ReleaseAll,
 }
 
-/// Parses a function name and arguments into an advisory lock call. Returns `None` for any other
-/// function.
-pub fn parse_lock_call(name: &str, args: &[Datum]) -> Option<LockCall> {
+/// Parses a function name and arguments into an advisory lock call in `database`. Returns `None`
+/// for any other function.
+pub fn parse_lock_call(database: DatabaseId, name: &str, args: &[Datum]) -> Option<LockCall> {
     let name = name.strip_prefix("pg_")?;
     let (waits, name) = match name.strip_prefix("try_") {
         Some(name) => (false, name),
@@ -28,8 +29,10 @@ pub fn parse_lock_call(name: &str, args: &[Datum]) -> Option<LockCall> {
     };
     let name = name.strip_prefix("advisory_")?;
     let key = match args {
-        [Datum::Int8(number)] => AdvisoryKey::from_bigint(*number),
-        [Datum::Int4(first), Datum::Int4(second)] => AdvisoryKey::from_pair(*first, *second),
+        [Datum::Int8(number)] => AdvisoryKey::from_bigint(database, *number),
+        [Datum::Int4(first), Datum::Int4(second)] => {
+            AdvisoryKey::from_pair(database, *first, *second)
+        }
         _ => return (name == "unlock_all").then_some(LockCall::ReleaseAll),
     };
     let (name, is_shared) = match name.strip_suffix("_shared") {

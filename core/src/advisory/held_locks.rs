@@ -260,7 +260,8 @@ mod tests {
         assert!(claims.record_ack(of(4, 1), at(3)));
         assert_eq!(claims.lease_start, at(3));
         // A new registration does not extend the lease on locks that were already held.
-        let key = basalt_types::lock_tag::AdvisoryKey::from_bigint(1);
+        let key =
+            basalt_types::lock_tag::AdvisoryKey::from_bigint(basalt_base::DatabaseId::DEFAULT, 1);
         let lock = AdvisoryLock { key, is_shared: false };
         let claim = claims.request(1, lock, at(3)).unwrap();
         claims.resolve(claim, Some(LockScope::Session));

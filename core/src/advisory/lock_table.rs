@@ -338,7 +338,10 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(3);
 
     fn claim(number: u64, pid: i32, object: i64, is_shared: bool) -> Claim {
-        let lock = AdvisoryLock { key: AdvisoryKey::from_bigint(object), is_shared };
+        let lock = AdvisoryLock {
+            key: AdvisoryKey::from_bigint(basalt_base::DatabaseId::DEFAULT, object),
+            is_shared,
+        };
         Claim { number, pid, lock }
     }
 

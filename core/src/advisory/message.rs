@@ -119,7 +119,8 @@ pub fn examples() -> Vec<AdvisoryRequest> {
 
 #[cfg(test)]
 pub fn claims() -> ClaimReport {
-    let key = basalt_types::lock_tag::AdvisoryKey::from_pair(-1, 2);
+    let key =
+        basalt_types::lock_tag::AdvisoryKey::from_pair(basalt_base::DatabaseId::DEFAULT, -1, 2);
     let lock = AdvisoryLock { key, is_shared: true };
     let incarnation = Incarnation { instance: InstanceId(2), number: 1 << 60 };
     ClaimReport {

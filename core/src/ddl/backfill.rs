@@ -27,7 +27,6 @@ use bytes::Bytes;
 
 use super::message::{DraftRequest, Installation};
 use super::owners::{Owners, Placement};
-use super::ring_view::RingView;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
@@ -82,7 +81,7 @@ pub async fn run(
 
 /// Reads `table` one page at a time, and stores the rows that `convert` derives from each page in
 /// private storage.
-async fn fill_from(
+pub async fn fill_from(
     owners: Owners<'_>,
     table: &TableDef,
     mut convert: impl FnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
@@ -241,7 +240,7 @@ impl State {
         rows: &[Bytes],
     ) -> SqlResult<Vec<RowWrite>> {
         let Call { prepared, params, context, .. } = *call;
-        let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
+        let ring = self.ring_for(context)?;
         let side_effects = &SideEffects::default();
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let reader = &StoreReader::new(None, &ring, context.user, &[], Timestamp::MAX);

@@ -99,7 +99,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     deferred_fk::check(instance, transaction, interrupt).await?;
     deferred_keys::validate(owners, &[]).await?;
     let (opened_at, mut groups, tables) = owners.with_draft(|draft, ring| {
-        let storage = |id: &TableId, storage| ring.catalog.by_id(*id).map(|_| storage);
+        let storage = |id: &TableId, storage| ring.catalog.databases.table(*id).map(|_| storage);
         let relations = draft.relations().iter();
         let tables: BTreeMap<_, _> =
             relations.map(|(id, r)| (*id, storage(id, r.storage))).collect();

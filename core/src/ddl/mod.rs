@@ -20,13 +20,14 @@
 //! | role | modules |
 //! |---|---|
 //! | the session's instance | [`statement`], [`owners`], [`backfill`], [`sequences`], [`commit`] |
-//! | | [`deferred_keys`] |
+//! | | [`databases`], [`deferred_keys`] |
 //! | a replica set's leader | [`participant`], [`schema_sync`] |
 //! | the ring leader | [`decision`] |
 //! | shared | [`message`], [`propose`], [`ring_view`], [`roles_and_parameters`] |
 
 pub mod backfill;
 pub mod commit;
+pub mod databases;
 pub mod decision;
 pub mod deferred_keys;
 pub mod message;

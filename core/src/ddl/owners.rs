@@ -400,7 +400,7 @@ fn pending_installations(
             // The change was rolled back to a savepoint.
             return Some(Installation { table, draft: None, committed: None });
         };
-        let definition = ring.catalog.by_id(table)?;
+        let definition = ring.catalog.databases.table(table)?;
         if draft.installed.get(&table) == Some(&Some(definition.version)) {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use basalt_base::{GroupId, LogIndex, SqlResult};
+use basalt_base::{GroupId, LogIndex, SqlResult, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
@@ -55,5 +55,31 @@ pub async fn propose(
         Some(result) => result,
         None if sent.get() => Err(outcome_unknown()),
         None => Err(interrupt.check().err().unwrap_or_else(|| no_leader(GroupId::RING))),
+    }
+}
+
+/// Proposes `entry`, which is harmless to apply twice, until its outcome is known. Otherwise like
+/// [`propose`].
+///
+/// # Errors
+/// `57P03` if the outcome is still unknown at `deadline`, or the reason why the entry was rejected.
+pub async fn propose_repeatedly(
+    instance: &InstanceHandle,
+    interrupt: &Interrupt,
+    entry: &RingEntry,
+    deadline: Mono,
+) -> SqlResult<LogIndex> {
+    loop {
+        let error = match propose(instance, interrupt, entry, deadline).await {
+            Ok(index) => return Ok(index),
+            Err(error) => error,
+        };
+        interrupt.check()?;
+        if error.state != SqlState::TransactionResolutionUnknown {
+            return Err(error);
+        }
+        if instance.borrow().now.mono >= deadline {
+            return Err(no_leader(GroupId::RING));
+        }
     }
 }

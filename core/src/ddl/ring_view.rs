@@ -1,9 +1,10 @@
-//! The ring state as a session sees it, including its transaction's uncommitted catalog changes.
+//! The ring state as a session sees it: the objects of its database, including its transaction's
+//! uncommitted catalog changes.
 
 use std::ops::Deref;
 use std::rc::Rc;
 
-use basalt_base::SqlResult;
+use basalt_base::{DatabaseId, SqlResult};
 use basalt_cluster::RingState;
 use basalt_session::Transaction;
 
@@ -12,12 +13,32 @@ use crate::replication::ring_replica::RingReplica;
 
 /// The ring state against which a statement is planned and executed.
 pub enum RingView<'a> {
+    /// The committed state with the whole catalog.
     Committed(&'a RingState),
-    Draft(Rc<RingState>),
+    Database(Rc<RingState>),
 }
 
 impl<'a> RingView<'a> {
-    /// Returns the view of a statement in `transaction`, given this instance's replica of the ring.
+    /// Returns the view of a statement in `database` and `transaction`, given this instance's
+    /// replica of the ring.
+    ///
+    /// # Errors
+    /// `57P03` if the instance has no replica yet, or `3D000` if the database does not exist.
+    pub fn of(
+        ring: Option<&'a RingReplica>,
+        database: DatabaseId,
+        transaction: Option<&Transaction>,
+    ) -> SqlResult<RingView<'a>> {
+        let view = match RingView::new(ring, transaction)? {
+            RingView::Database(draft) => draft,
+            RingView::Committed(_) => ring.ok_or_else(starting)?.in_database(database),
+        };
+        view.catalog.database()?;
+        Ok(RingView::Database(view))
+    }
+
+    /// Returns the view of the draft of `transaction`, or the whole catalog if there is no draft.
+    /// The result is suitable only for looking up tables by ID.
     ///
     /// # Errors
     /// `57P03` if the instance has no replica yet.
@@ -27,7 +48,7 @@ impl<'a> RingView<'a> {
     ) -> SqlResult<RingView<'a>> {
         let ring = &ring.ok_or_else(starting)?.state;
         let draft = transaction.and_then(|own| Some(own.draft.borrow_mut().as_mut()?.state(ring)));
-        Ok(draft.map_or(RingView::Committed(ring), RingView::Draft))
+        Ok(draft.map_or(RingView::Committed(ring), RingView::Database))
     }
 }
 
@@ -37,7 +58,7 @@ impl Deref for RingView<'_> {
     fn deref(&self) -> &RingState {
         match self {
             RingView::Committed(ring) => ring,
-            RingView::Draft(ring) => ring,
+            RingView::Database(ring) => ring,
         }
     }
 }

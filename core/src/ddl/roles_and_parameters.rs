@@ -8,7 +8,7 @@ use basalt_catalog::access::{
     RoleAlteration, RoleProperties,
 };
 use basalt_catalog::ddl::Namespace;
-use basalt_catalog::ddl::namespaces::{self, DATABASE};
+use basalt_catalog::ddl::namespaces;
 use basalt_catalog::roles::{PUBLIC_NAME, Verifier};
 use basalt_cluster::password::check_password;
 use basalt_cluster::{RingEntry, RingState};
@@ -168,14 +168,12 @@ impl Translator<'_> {
     }
 
     fn default(&self, stmt: &SessionDefaultStmt) -> SqlResult<DefaultChange> {
-        if let Some(name) = &stmt.database {
-            self.named_object(AclKind::Database, name)?;
-        }
+        let database = stmt.database.as_ref().map(|name| self.ring.catalog.databases.require(name));
+        let database = database.transpose()?.map(|def| def.id);
         let role = stmt.role.as_ref().map(|role| self.name(role));
         let setting = stmt.setting.as_ref().map(|(name, value)| self.setting(name, value));
         let (name, value) = setting.transpose()?.unzip();
-        let in_database = stmt.database.is_some();
-        Ok(DefaultChange { role, in_database, name, value: value.flatten() })
+        Ok(DefaultChange { role, database, name, value: value.flatten() })
     }
 
     /// Validates `SET name = value` by applying it to scratch session settings. Returns the
@@ -254,11 +252,7 @@ impl Translator<'_> {
     fn named_object(&self, kind: AclKind, name: &str) -> SqlResult<u32> {
         match kind {
             AclKind::Schema => Ok(self.schema(name)?.id.0),
-            AclKind::Database if name == DATABASE => Ok(0),
-            AclKind::Database => {
-                let message = format!("database \"{name}\" does not exist");
-                Err(SqlError::new(SqlState::InvalidCatalogName, message))
-            }
+            AclKind::Database => Ok(self.ring.catalog.databases.require(name)?.id.0),
             _ => Ok(self.ring.catalog.users.require(name)?.id.0),
         }
     }

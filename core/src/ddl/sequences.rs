@@ -24,7 +24,8 @@ impl Owners<'_> {
         operation: SequenceOperation,
     ) -> SqlResult<Vec<i64>> {
         let (bucket, _) = self.with_draft(|_, ring| {
-            let table = ring.catalog.by_id(sequence).ok_or_else(SqlError::table_changed)?;
+            let table =
+                ring.catalog.databases.table(sequence).ok_or_else(SqlError::table_changed)?;
             row_location(table)
         })??;
         let group = self.instance.borrow().bucket_map.owner(bucket);

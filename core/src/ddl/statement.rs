@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::{DdlRequest, SchemaOp, TableAlteration};
 use basalt_cluster::RingEntry;
@@ -26,10 +26,10 @@ use basalt_types::sequence::SequenceValue;
 
 use super::message::SequenceOperation;
 use super::owners::Owners;
-use super::propose::propose;
+use super::propose::{propose, propose_repeatedly};
 use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_entries};
-use super::{backfill, commit, deferred_keys, roles_and_parameters};
+use super::{backfill, commit, databases, deferred_keys, roles_and_parameters};
 use crate::errors::{no_leader, starting};
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
@@ -186,6 +186,7 @@ async fn apply(
     }
     let owners = Owners { instance, transaction, interrupt: call.interrupt };
     let (mut held, mut is_current) = (BTreeMap::new(), false);
+    let mut vacated = None;
     // Each wait lets the catalog change, so resolve the statement again until nothing is missing.
     loop {
         let resolved = instance.borrow_mut().resolve_change(call, transaction);
@@ -205,8 +206,14 @@ async fn apply(
             None => Some(resolution.oids),
         };
         if let Some(count) = shortage {
-            reserve(owners, count, deadline).await?;
+            reserve(owners, call.context.database, count, deadline).await?;
             is_current = true;
+            continue;
+        }
+        let unused = databases::must_be_unused(owners, call.prepared)?;
+        if let Some(database) = unused.filter(|_| unused != vacated) {
+            databases::vacate(owners, call, database, deadline).await?;
+            vacated = unused;
             continue;
         }
         let locks =
@@ -224,30 +231,27 @@ async fn apply(
     }
 }
 
-/// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft if it
-/// has none.
-async fn reserve(owners: Owners<'_>, oids: u32, deadline: Mono) -> SqlResult<()> {
+/// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft in
+/// `database` if it has none.
+async fn reserve(
+    owners: Owners<'_>,
+    database: DatabaseId,
+    oids: u32,
+    deadline: Mono,
+) -> SqlResult<()> {
     let Owners { instance, transaction, interrupt } = owners;
     let versions = if transaction.has_draft() { oids.max(1) } else { 1 };
     let entry =
         RingEntry::Draft(DraftEntry::Reserve { transaction: transaction.id(), oids, versions });
     // A lost response leaves only an unused reservation.
-    while let Err(error) = propose(instance, interrupt, &entry, deadline).await {
-        interrupt.check()?;
-        if error.state != SqlState::TransactionResolutionUnknown {
-            return Err(error);
-        }
-        if instance.borrow().now.mono >= deadline {
-            return Err(no_leader(GroupId::RING));
-        }
-    }
+    propose_repeatedly(instance, interrupt, &entry, deadline).await?;
     let state = instance.borrow();
     let ring = &state.ring.as_ref().ok_or_else(starting)?.state;
     let open = ring.drafts.open.get(&transaction.id()).ok_or_else(transaction_lost)?;
     match &mut *transaction.draft.borrow_mut() {
         Some(draft) if draft.opened_at != open.opened_at => return Err(transaction_lost()),
         Some(draft) => draft.extend(open),
-        none => *none = Some(Box::new(Draft::new(ring, open))),
+        none => *none = Some(Box::new(Draft::new(ring, database, open))),
     }
     Ok(())
 }
@@ -263,13 +267,16 @@ fn required_locks(
     let mut require = |id: TableId, mode: TableLockMode| {
         // The locks of a table also cover its index tables.
         let is_locked = |table: &&TableRef| table.has_storage() && table.indexed_table().is_none();
-        if let Some(table) = draft.base().catalog.by_id(id).filter(is_locked) {
+        if let Some(table) = draft.base().catalog.databases.table(id).filter(is_locked) {
             let (_, strongest) = locks.entry(id).or_insert((table.clone(), mode));
             *strongest = mode.max(*strongest);
         }
     };
     for op in resolution.ops() {
-        let Some(old) = op.relation().and_then(|id| catalog.by_id(id)) else { continue };
+        for template_table in op.new_database().into_iter().flat_map(|new| new.sources.values()) {
+            require(*template_table, TableLockMode::Share);
+        }
+        let Some(old) = op.relation().and_then(|id| catalog.databases.table(id)) else { continue };
         require(
             old.id,
             match op {
@@ -327,7 +334,8 @@ async fn execute_resolved(
             draft.relations().get(id).is_some_and(|r| r.is_new) && !draft.installed.contains_key(id)
         };
         let changed = ops.iter().filter_map(SchemaOp::relation).filter(|id| !is_unused(id));
-        let tables = changed.filter_map(|id| ring.catalog.by_id(id)).filter(|t| t.has_storage());
+        let tables =
+            changed.filter_map(|id| ring.catalog.databases.table(id)).filter(|t| t.has_storage());
         tables.map(|table| (table.id, table.clone())).collect()
     })?;
     let old = |op: &SchemaOp| stored.get(&op.relation()?);
@@ -359,6 +367,9 @@ async fn execute_resolved(
     owners.install(stored.keys().copied().chain(sequences.iter().map(|(id, _)| *id))).await?;
     for (sequence, SequenceValue { last, is_called }) in sequences {
         owners.change_sequence(sequence, SequenceOperation::Set { last, is_called }).await?;
+    }
+    for new in ops.iter().filter_map(SchemaOp::new_database) {
+        databases::copy_rows(owners, &catalog, new).await?;
     }
     // Fill the global indexes first, because the validation of foreign keys may use them.
     let tables = stored.keys().filter_map(|id| catalog.by_id(*id));
@@ -414,13 +425,14 @@ impl State {
             }
             Plan::Access(stmt) => {
                 let inputs = AccessInputs::new(self);
-                let ring = RingView::new(self.ring.as_ref(), Some(transaction))?;
+                let ring =
+                    RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
                 let entries = access_entries(&ring, call.context, stmt, inputs, &mut messages)?;
                 Change::Access(entries.iter().map(RingEntry::encode).collect())
             }
             _ => return Err(SqlError::internal("statement does not change the catalog")),
         };
-        let ring = RingView::new(self.ring.as_ref(), Some(transaction))?;
+        let ring = RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
         let mut resolution = match &*transaction.draft.borrow() {
             Some(draft) => draft.resolve(&change),
             None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),

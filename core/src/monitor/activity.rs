@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
-use basalt_cluster::activity::{Activity, ActivityCounters, StatementWait};
+use basalt_cluster::activity::{Activity, StatementWait};
 use basalt_session::Interrupt;
 
 use super::wait_events::SessionWait;
@@ -74,14 +74,6 @@ impl State {
             since: waiting.since,
             lock: waiting.transaction.and_then(|transaction| wanted.remove(&transaction)),
         };
-        let sessions = self.clients.counters();
-        let counts = ActivityCounters {
-            commits: sessions.commits,
-            rollbacks: sessions.rollbacks,
-            deadlocks: sessions.errors.get(&SqlState::DeadlockDetected).copied().unwrap_or(0),
-            sessions: self.monitor.collector.metrics.connections_opened,
-            sessions_terminated: sessions.terminated,
-        };
         let leads_ring =
             self.group(GroupId::RING).is_some_and(|ring| ring.may_serve(self.now.mono));
         let led = self.shard.as_ref().filter(|_| self.is_shard_leader());
@@ -90,7 +82,7 @@ impl State {
         let advisory_table = self.ring_leader_term().and_then(|term| self.advisory.table.get(term));
         Activity {
             rows: tables.map(|(shard, t)| (t.id, shard.store.bucket_usage(t.id))).collect(),
-            counts,
+            counts: self.clients.sessions.iter().flat_map(|all| all.database_counters()).collect(),
             cold: self
                 .cold_statistics()
                 .map(|cold| (self.instance_id(), cold))

@@ -88,7 +88,7 @@ impl Instance {
             return None;
         }
         let mut balances = BTreeMap::new();
-        for table in ring.catalog.tables.iter() {
+        for table in ring.catalog.databases.relations() {
             for index in &table.indexes {
                 let balance = audit(shard, table, index);
                 let balance = balance.expect("stored rows can be decoded");

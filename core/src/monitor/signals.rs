@@ -163,7 +163,7 @@ impl State {
     /// Checks that the user `by` may cancel or terminate a session of the user `target`. If
     /// `target` is `None`, only a superuser may. `words` are the verb, object and past participle
     /// for the `42501` error message.
-    fn check_may_signal(
+    pub fn check_may_signal(
         &self,
         by: UserId,
         target: Option<UserId>,

@@ -39,21 +39,27 @@ const IDLE_CONTEXTS_MAX: usize = 64;
 const RESERVED_PATHS: [&str; 5] =
     ["/", "/metrics", "/health/live", "/health/ready", "/api/v1/cluster"];
 
-/// Returns a new session context for the role of `plugin`.
+/// Returns a new session context for the role of `plugin`, in the plugin's database.
 ///
 /// # Errors
-/// `42704` if the role has been dropped or renamed.
+/// `42704` if the plugin or its role has been dropped.
 pub fn new_context(state: &State, plugin: &str, is_postgresql: bool) -> SqlResult<SessionContext> {
-    let users = &state.ring.as_ref().ok_or_else(starting)?.state.catalog.users;
-    let role = users.require(&role_name(plugin))?;
+    let catalog = &state.ring.as_ref().ok_or_else(starting)?.state.catalog;
+    let role = catalog.users.require(&role_name(plugin))?;
+    let Some(database) = catalog.plugins.get(plugin).map(|def| def.database) else {
+        let message = format!("plugin \"{plugin}\" does not exist");
+        return Err(SqlError::new(SqlState::UndefinedObject, message));
+    };
     let (name, superuser): (Arc<str>, _) = (role.name.as_str().into(), role.is_superuser());
     let mut settings = Settings::new(&LoginInfo { user: &name, superuser }).restricted();
     // New objects are created in the first schema.
     let schemas = if is_postgresql { [plugin, PUBLIC_SCHEMA] } else { [PUBLIC_SCHEMA, plugin] };
-    let values = session_values(&name, 0, settings.text_style());
+    let mut values = session_values(&name, 0, settings.text_style());
+    values.database = catalog.databases.name(database).into();
     settings.set_startup("search_path", &schemas.map(basalt_types::quote_identifier).join(", "))?;
     Ok(SessionContext {
         superuser,
+        database,
         search_path: schemas.map(str::to_owned).into(),
         ..SessionContext::detached(role.id, values, settings)
     })

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::{LogIndex, TransactionId, wire_enum, wire_struct};
+use basalt_base::{DatabaseId, LogIndex, TransactionId, wire_enum, wire_struct};
 use basalt_catalog::plugins::PluginDef;
 use bytes::Bytes;
 use uuid::Uuid;
@@ -25,6 +25,7 @@ pub enum PluginRequest {
 /// caller's privileges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CallRequest {
+    pub database: DatabaseId,
     /// The OID of the procedure.
     pub procedure: u32,
     /// The encoded values of the input parameters.
@@ -68,4 +69,4 @@ wire_enum!(PluginRequest {
 });
 wire_struct!(Proposal { plugin, version, def, transaction, index, holds_calls });
 wire_struct!(RpcRequest { plugin, version, service, path, id, body });
-wire_struct!(CallRequest { procedure, arguments, is_read_only, index });
+wire_struct!(CallRequest { database, procedure, arguments, is_read_only, index });

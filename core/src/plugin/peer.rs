@@ -124,7 +124,8 @@ fn have_started(state: &State, proposal: &Proposal) -> SqlResult<bool> {
             (None, None) => return Ok(false),
         }
     }
-    procedure::check_declarations(&ring.state.catalog, def, &services).map(|()| true)
+    procedure::check_declarations(&ring.in_database(def.database).catalog, def, &services)
+        .map(|()| true)
 }
 
 /// Runs an RPC handler of the sender's version if that is running, and otherwise of the enabled

@@ -3,7 +3,7 @@
 //! A procedure belongs to the plugin whose role owns it, and runs as that role. Only a superuser or
 //! the plugin itself can therefore expose one of its handlers to SQL.
 
-use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::plugins::{PluginDef, plugin_of_role};
 use basalt_plugin_abi::protocol::{Callback, Input, Output, Route, ValueKind};
@@ -85,6 +85,7 @@ pub fn call(
             .with_hint("Call it outside a transaction block, or in a serializable one."));
     }
     let call = admit(host, def)?;
+    check_database(&host.instance.borrow(), def, host.context.database)?;
     let values =
         def.inputs().zip(arguments).map(|(parameter, datum)| to_value(parameter.ty, datum));
     let input = Input::Arguments(values.collect());
@@ -93,6 +94,19 @@ pub fn call(
         return Err(SqlError::internal("the plugin's procedure has returned no values"));
     };
     to_datums(&output_types(def), outputs)
+}
+
+/// Fails with `55000` if the plugin of the procedure `def` belongs to a database other than
+/// `database`, which has a copy of the procedure because of its template or a restored dump.
+pub fn check_database(state: &State, def: &FunctionDef, database: DatabaseId) -> SqlResult<()> {
+    match plugin_of(state, def) {
+        Some(plugin) if state.plugin_defs()[plugin].database != database => {
+            let message = format!("procedure {} is not available", def.signature());
+            Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_detail(format!("Plugin \"{plugin}\" belongs to another database.")))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn output_types(def: &FunctionDef) -> Vec<SqlType> {

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, wire_struct};
+use basalt_base::{DatabaseId, GroupId, InstanceId, SqlError, SqlResult, SqlState, wire_struct};
 use basalt_plan::CallPlan;
 use basalt_session::{Call, Interrupt, RoutineState};
 use basalt_types::Datum;
@@ -67,7 +67,9 @@ pub async fn send(
         (tiers, state.ring.as_ref().ok_or_else(starting)?.applied, state.leader_wait_deadline())
     };
     let is_read_only = call.context.settings.borrow().read_only();
-    let request = CallRequest { procedure: def.oid, arguments, is_read_only, index };
+    let database = call.context.database;
+    procedure::check_database(&instance.borrow(), def, database)?;
+    let request = CallRequest { database, procedure: def.oid, arguments, is_read_only, index };
     while !tiers.is_empty() {
         call.interrupt.check()?;
         if instance.borrow().now.mono >= deadline {
@@ -130,7 +132,7 @@ pub async fn serve(
     request: CallRequest,
     interrupt: &Interrupt,
 ) -> SqlResult<ResponseKind> {
-    let find = || hosted_procedure(&instance.borrow(), request.procedure);
+    let find = || hosted_procedure(&instance.borrow(), request.database, request.procedure);
     // The procedure or the placement of its service may be new to this instance.
     let deadline = instance.borrow().leader_wait_deadline();
     let is_behind =
@@ -163,8 +165,9 @@ pub async fn serve(
 }
 
 /// Returns the plugin procedure `oid`, unless no service in this instance's tier registers it.
-fn hosted_procedure(state: &State, oid: u32) -> Option<Arc<FunctionDef>> {
-    let def = state.ring.as_ref()?.state.catalog.functions.iter().find(|def| def.oid == oid)?;
+fn hosted_procedure(state: &State, database: DatabaseId, oid: u32) -> Option<Arc<FunctionDef>> {
+    let def =
+        state.ring.as_ref()?.state.catalog.databases.objects(database).functions.by_oid(oid)?;
     let is_hosted =
         def.body == FunctionBody::Plugin && !matches!(procedure::find(state, def), Lookup::Missing);
     is_hosted.then(|| def.clone())

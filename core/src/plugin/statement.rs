@@ -98,9 +98,19 @@ impl<'a, 'h> Change<'a, 'h> {
         let (instance, deadline) = (host.instance, deadline(host.instance, stmt));
         host.wait(readiness::sync_with_ring(instance, deadline))?
             .ok_or_else(|| no_leader(GroupId::RING))?;
-        let catalog = instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.clone();
-        let def =
-            catalog.plugins.get(&stmt.name).map(|def| PluginDef::clone(def)).unwrap_or_default();
+        let database = host.context.database;
+        let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.in_database(database);
+        let catalog = ring.catalog.clone();
+        let def = match catalog.plugins.get(&stmt.name) {
+            None => PluginDef { database, ..PluginDef::default() },
+            Some(def) if def.database == database => PluginDef::clone(def),
+            Some(def) => {
+                let (name, other) = (&stmt.name, catalog.databases.name(def.database));
+                let message = format!("plugin \"{name}\" belongs to database \"{other}\"");
+                return Err(SqlError::new(SqlState::ObjectInUse, message)
+                    .with_hint("A plugin can be in only one database of a cluster."));
+            }
+        };
         Ok(Change { host, prepared, stmt, catalog, def, deadline })
     }
 

@@ -30,6 +30,10 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.version
     }
 
+    fn database_name(&self) -> &str {
+        self.ring.catalog.database_name()
+    }
+
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
         if let Some(table) = self.ring.catalog.lookup(Some(schema), name) {
             return Some(Relation::Table(table.clone()));

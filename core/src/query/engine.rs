@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use basalt_base::{
-    CatalogVersion, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId, UserId,
+    CatalogVersion, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    UserId,
 };
 use basalt_catalog::access::Required;
 use basalt_exec::{CommandTag, RowSink};
@@ -19,8 +20,8 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
     Call, Channels, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt,
-    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, SessionContext, Tag,
-    Transaction,
+    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, SessionContext,
+    SessionDatabase, Tag, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
@@ -65,8 +66,17 @@ impl Engine for InstanceEngine {
         login::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
     }
 
-    fn admit(&self, user: UserId) -> impl Future<Output = SqlResult<()>> {
-        login::admit(&self.instance, user)
+    async fn open_database(
+        &self,
+        user: UserId,
+        name: Option<&str>,
+        interrupt: &Interrupt,
+    ) -> SqlResult<SessionDatabase> {
+        login::open_database(&self.instance, user, name, interrupt).await
+    }
+
+    fn admit(&self, user: UserId, database: DatabaseId) -> impl Future<Output = SqlResult<()>> {
+        login::admit(&self.instance, user, database)
     }
 
     fn role_name(&self, id: UserId) -> Option<String> {
@@ -76,19 +86,21 @@ impl Engine for InstanceEngine {
     fn redact(
         &self,
         user: UserId,
+        database: DatabaseId,
         transaction: Option<&Transaction>,
         required: &[Required],
         error: SqlError,
     ) -> SqlError {
-        match RingView::new(self.instance.borrow().ring.as_ref(), transaction) {
+        match RingView::of(self.instance.borrow().ring.as_ref(), database, transaction) {
             Ok(ring) => ring.catalog.redact(user, required, error),
+            Err(cause) if error.fields.quoted.is_some() => cause,
             Err(_) => error,
         }
     }
 
     fn role(&self, context: &SessionContext, member: UserId, name: &str) -> SqlResult<Role> {
         let state = self.instance.borrow();
-        let ring = RingView::new(state.ring.as_ref(), context.transaction.as_deref())?;
+        let ring = state.ring_for(context)?;
         let role = ring.catalog.assumable_role(member, name)?;
         Ok(Role { id: role.id, superuser: role.is_superuser() })
     }

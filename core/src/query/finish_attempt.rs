@@ -177,7 +177,12 @@ impl State {
         if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
             &attempt.statement.prepared.plan
         {
-            self.set_constraints(progress, names, *is_deferred)?;
+            self.set_constraints(
+                attempt.statement.context.database,
+                progress,
+                names,
+                *is_deferred,
+            )?;
         }
         transaction.inspect(|transaction| transaction.advance(group, !outcome.writes.is_empty()));
         Ok(outcome)

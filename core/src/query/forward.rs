@@ -70,6 +70,7 @@ pub fn build_request(
     }
     let statement = ForwardedStatement {
         user: call.context.user,
+        database: call.context.database,
         sql: call.prepared.text.to_string(),
         parameters,
         search_path: call.context.search_path.to_vec(),
@@ -173,7 +174,7 @@ async fn run_request(
     interrupt: &Interrupt,
 ) -> SqlResult<Option<PendingResponse>> {
     let (types, params) = decode_parameters(&forwarded.parameters)?;
-    let context = instance.borrow().forwarded_context(forwarded)?;
+    let context = session_context(instance, forwarded, interrupt).await?;
     let prepared = plan_forwarded(instance, forwarded, &context, &types, interrupt).await?;
     if forwarded.follower.is_none() && !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
@@ -223,6 +224,31 @@ async fn run_request(
     }))
 }
 
+/// Reconstructs the session of a forwarded statement, first catching up with the ring if its
+/// database is unknown.
+pub async fn session_context(
+    instance: &InstanceHandle,
+    forwarded: &ForwardedStatement,
+    interrupt: &Interrupt,
+) -> SqlResult<SessionContext> {
+    let context = instance.borrow().forwarded_context(forwarded);
+    if !context.as_ref().is_err_and(SqlError::is_table_changed) {
+        return context;
+    }
+    Box::pin(catch_up(instance, interrupt)).await?;
+    instance.borrow().forwarded_context(forwarded)
+}
+
+/// Waits for the newer catalog that the sender of a statement has.
+async fn catch_up(instance: &InstanceHandle, interrupt: &Interrupt) -> SqlResult<()> {
+    basalt_runtime::sometimes!("statement: sender has a newer catalog");
+    let renewed = refresh_catalog(instance, &SqlError::table_changed(), interrupt).await;
+    interrupt.check()?;
+    // Report a retryable error, because a leader with a stale catalog will soon transfer
+    // leadership.
+    renewed.map_err(|_| SqlError::table_changed())
+}
+
 /// Plans a forwarded statement, first catching up with the ring if the sender's catalog is newer.
 /// Fails with SQLSTATE `40001` if the plan uses other definitions than the sender's, because the
 /// client relies on the sender's column descriptions.
@@ -235,12 +261,7 @@ pub async fn plan_forwarded(
 ) -> SqlResult<Arc<Prepared>> {
     let newest = forwarded.definitions.iter().max();
     if newest.is_some_and(|version| *version > instance.borrow().catalog_version()) {
-        basalt_runtime::sometimes!("statement: sender has a newer catalog");
-        let renewed = refresh_catalog(instance, &SqlError::table_changed(), interrupt).await;
-        interrupt.check()?;
-        // Report a retryable error, because a leader with a stale catalog will soon transfer
-        // leadership.
-        renewed.map_err(|_| SqlError::table_changed())?;
+        catch_up(instance, interrupt).await?;
     }
     match instance.borrow_mut().prepare(context, &forwarded.sql, types) {
         // The sender would not have forwarded a statement that it knew to run user code.

@@ -1,16 +1,17 @@
-//! The checks that a role must pass to open a session.
+//! The checks that a role must pass to open a session, and the choice of the session's database.
 
-use basalt_base::{SqlError, SqlResult, SqlState, UserId};
-use basalt_catalog::access::Securable;
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_catalog::databases::{self, DatabaseDef};
 use basalt_pgwire::scram;
-use basalt_session::Credentials;
-use basalt_types::privilege::{Privileges, RoleAttribute};
+use basalt_session::{Credentials, Interrupt, SessionDatabase};
+use basalt_types::privilege::RoleAttribute;
 
+use super::planning::refresh_catalog;
 use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
-use crate::state::InstanceHandle;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
 
 /// Returns the credentials of the role `name`, without its password if that has expired by `now`,
 /// in microseconds since 2000-01-01 UTC.
@@ -21,36 +22,118 @@ pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credential
         id: user.id,
         superuser: user.is_superuser(),
         verifier: verifier.and_then(|verifier| scram::Verifier::parse(&verifier.0)),
-        settings: catalog.users.defaults.for_role(user.id).into_iter().collect(),
     })
 }
 
-/// Checks that `user` may keep its new session, which must already be registered. The connection
-/// limit counts the sessions on all instances that respond.
+/// Returns the database `name`, or the default one for `None`, for a new session of `user`. Waits
+/// while a statement [excludes](crate::ddl::databases) new sessions from it.
 ///
 /// # Errors
-/// `28000` without `LOGIN`, `53300` above the connection limit, and `42501` without `CONNECT`.
-pub async fn admit(instance: &InstanceHandle, user: UserId) -> SqlResult<()> {
-    let catalog = instance.borrow().ring.as_ref().map(|ring| ring.state.catalog.clone());
-    let catalog = catalog.ok_or_else(starting)?;
+/// `3D000` if it does not exist, `55000` if it does not accept connections, `57P03` if the catalog
+/// may be stale, or the error of `interrupt`.
+pub async fn open_database(
+    instance: &InstanceHandle,
+    user: UserId,
+    name: Option<&str>,
+    interrupt: &Interrupt,
+) -> SqlResult<SessionDatabase> {
+    let mut is_current = false;
+    loop {
+        let found = instance.borrow().try_open_database(user, name);
+        match found {
+            Ok(Some(database)) => return Ok(database),
+            Ok(None) => {
+                basalt_runtime::sometimes!("login: a statement excludes new sessions");
+                wait::pause(instance).await;
+            }
+            Err(error) if is_current => return Err(error),
+            Err(error) => {
+                refresh_catalog(instance, &error, interrupt).await?;
+                is_current = true;
+            }
+        }
+        interrupt.check()?;
+    }
+}
+
+impl State {
+    /// Does the work of [`open_database`], but returns `None` instead of waiting.
+    fn try_open_database(
+        &self,
+        user: UserId,
+        name: Option<&str>,
+    ) -> SqlResult<Option<SessionDatabase>> {
+        let ring = &self.ring.as_ref().ok_or_else(starting)?.state;
+        let def = find_database(&ring.catalog, user, name)?;
+        let settings = ring.catalog.users.defaults.for_session(user, def.id).into_iter().collect();
+        let database = SessionDatabase { id: def.id, name: def.name.as_str().into(), settings };
+        Ok((!ring.drafts.excludes(def.id)).then_some(database))
+    }
+}
+
+fn find_database<'a>(
+    catalog: &'a Catalog,
+    user: UserId,
+    name: Option<&str>,
+) -> SqlResult<&'a DatabaseDef> {
+    let Some(name) = name else {
+        // The admin socket must find a database, whichever of them have been dropped or closed.
+        let open = || catalog.databases.iter().filter(|def| def.allows_connections);
+        let default = open().find(|def| def.id == DatabaseId::DEFAULT);
+        let found = default.or_else(|| open().min_by_key(|def| def.is_template));
+        let found = found.or_else(|| catalog.databases.iter().next());
+        return found.ok_or_else(|| databases::undefined(databases::DEFAULT_NAME));
+    };
+    match catalog.databases.require(name) {
+        Ok(def) if def.allows_connections => Ok(def),
+        Ok(_) => {
+            let message = format!("database \"{name}\" is not currently accepting connections");
+            Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+        }
+        Err(error) if name == catalog.users.name(user) => Err(error.with_hint(
+            "The database defaults to the user name. A new cluster has \"basalt\" and \"postgres\".",
+        )),
+        Err(error) => Err(error),
+    }
+}
+
+/// Checks that `user` may keep its new session in `database`, which must already be registered. The
+/// connection limits count the sessions on all instances that respond.
+///
+/// # Errors
+/// `28000` without `LOGIN`, `53300` above a connection limit, and `42501` without `CONNECT`.
+pub async fn admit(instance: &InstanceHandle, user: UserId, database: DatabaseId) -> SqlResult<()> {
+    let ring = instance.borrow().ring.as_ref().ok_or_else(starting)?.in_database(database);
+    let (catalog, def) = (&ring.catalog, ring.catalog.database()?);
     let name = catalog.users.name(user);
     let Some(role) = catalog.users.get(user).filter(|role| role.has(RoleAttribute::Login)) else {
         let message = format!("role \"{name}\" is not permitted to log in");
         return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
     };
-    if let Some(limit) =
-        usize::try_from(role.connection_limit).ok().filter(|_| !role.is_superuser())
-    {
-        let (activity, _) = collect_from_all(instance).await;
-        if activity.backends.iter().filter(|backend| backend.user == user).count() > limit {
-            let message = format!("too many connections for role \"{name}\"");
-            return Err(SqlError::new(SqlState::TooManyConnections, message));
-        }
+    if role.is_superuser() {
+        return Ok(());
     }
-    if !catalog.rights(user).privileges(&Securable::DATABASE).contains(Privileges::CONNECT) {
-        let message = format!("permission denied for database \"{DATABASE}\"");
+    let sessions = match role.connection_limit >= 0 || def.connection_limit >= 0 {
+        true => collect_from_all(instance).await.0.backends,
+        false => Vec::new(),
+    };
+    let of_role = sessions.iter().filter(|session| session.user == user);
+    check_limit(of_role.count(), role.connection_limit, "role", name)?;
+    if !catalog.rights(user).may_connect(def) {
+        let message = format!("permission denied for database \"{}\"", def.name);
         return Err(SqlError::new(SqlState::InsufficientPrivilege, message)
             .with_detail("User does not have CONNECT privilege."));
+    }
+    let of_database = sessions.iter().filter(|session| session.database == database);
+    check_limit(of_database.count(), def.connection_limit, "database", &def.name)
+}
+
+/// Fails with `53300` if the role or database `name` has more `sessions` than its `limit`. A
+/// negative limit allows any number.
+fn check_limit(sessions: usize, limit: i32, kind: &str, name: &str) -> SqlResult<()> {
+    if usize::try_from(limit).is_ok_and(|limit| sessions > limit) {
+        let message = format!("too many connections for {kind} \"{name}\"");
+        return Err(SqlError::new(SqlState::TooManyConnections, message));
     }
     Ok(())
 }

@@ -39,7 +39,8 @@ impl State {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let ring = RingView::new(self.ring.as_ref(), context.transaction.as_deref())?;
+        let ring =
+            RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())?;
         let store = self.shard.as_ref().map(|shard| &shard.store);
         let is_distributed = self.bucket_map.groups().len() > 1;
         let session_user = &*context.values.session_user;
@@ -58,6 +59,10 @@ impl State {
             params: types.to_vec(),
             search_path: context.search_path.clone(),
             catalog_version: ring.catalog.version,
+            database: match basalt_runtime::canary!(PlanCacheIgnoresDatabase) {
+                true => basalt_base::DatabaseId::DEFAULT,
+                false => context.database,
+            },
             user: context.user,
             style: context.values.style.clone(),
             is_replica_session,
@@ -191,12 +196,15 @@ pub fn stale_catalog_error(error: &SqlError) -> SqlError {
 }
 
 impl State {
-    /// Reconstructs the session context of a forwarded statement.
+    /// Reconstructs the session context of a forwarded statement. Fails with
+    /// [`SqlError::table_changed`] if this instance does not know its database.
     pub fn forwarded_context(&self, forwarded: &ForwardedStatement) -> SqlResult<SessionContext> {
         let Some(ring) = &self.ring else { return Err(starting()) };
         let Some(known) = ring.state.catalog.users.get(forwarded.user) else {
             return Err(SqlError::new(SqlState::UndefinedObject, "the user was dropped"));
         };
+        let database = ring.state.catalog.databases.get(forwarded.database);
+        let database = database.ok_or_else(SqlError::table_changed)?.name.as_str().into();
         let (name, superuser): (Arc<str>, _) = (known.name.as_str().into(), known.is_superuser());
         let session_user = forwarded.settings.iter().find(|(name, _)| name == SESSION_USER);
         let session_user = session_user.map_or(name.clone(), |(_, user)| user.as_str().into());
@@ -207,7 +215,8 @@ impl State {
         Ok(SessionContext {
             user: forwarded.user,
             superuser,
-            values: SessionValues { session_user, ..values },
+            database: forwarded.database,
+            values: SessionValues { session_user, database, ..values },
             search_path: forwarded.search_path.as_slice().into(),
             settings: Rc::new(RefCell::new(settings)),
             objects: Rc::default(),

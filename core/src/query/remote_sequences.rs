@@ -137,8 +137,10 @@ impl State {
         let (bucket, _) = sequences::row_location(table)?;
         let group = self.bucket_map.owner(bucket);
         let name = format!("{}.{}", quote_identifier(&table.schema), quote_identifier(&table.name));
-        let mut forwarded =
-            ForwardedStatement::as_superuser(query(&format!("'{}'", name.replace('\'', "''"))));
+        let mut forwarded = ForwardedStatement::as_superuser(
+            context.database,
+            query(&format!("'{}'", name.replace('\'', "''"))),
+        );
         let context = self.forwarded_context(&forwarded)?;
         let prepared = self.prepare(&context, &forwarded.sql, &[])?;
         forwarded.definitions.clone_from(&prepared.access.definitions);

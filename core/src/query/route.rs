@@ -107,7 +107,7 @@ impl State {
         let Some(catalog) = self.ring.as_ref().map(|ring| &ring.state.catalog) else {
             return false;
         };
-        catalog.tables.iter().filter(|table| table.is_cold()).any(|table| {
+        catalog.databases.relations().filter(|table| table.is_cold()).any(|table| {
             let children =
                 table.constraints.referenced_by.iter().filter_map(|id| catalog.by_id(*id));
             let mut keys =

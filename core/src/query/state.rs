@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::TransactionId;
 use basalt_base::limits::STACK_BYTES;
+use basalt_base::{DatabaseId, TransactionId};
 use basalt_fiber::StackPool;
 use basalt_plpgsql::Program;
 use basalt_shard::sequences::Sequences;
@@ -16,6 +16,16 @@ use basalt_types::function_def::FunctionDef;
 use super::distributed::held_writes::HeldWrites;
 use super::scheduler::SliceScheduler;
 use super::shared_resources::StatementResources;
+
+/// The identity of a parsed routine body, which keeps the plans of its statements.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProgramKey {
+    pub database: DatabaseId,
+    /// The OID of the routine, which is the same in the copies of a template.
+    pub routine: u32,
+    /// The OID of the table for a trigger.
+    pub variant: u32,
+}
 
 /// The state that all statements of an instance share.
 pub struct QueryState {
@@ -29,8 +39,8 @@ pub struct QueryState {
     pub stacks: Rc<StackPool>,
     /// The latest result of `clock_timestamp()`, in microseconds since 2000-01-01 UTC.
     pub clock_time: Cell<Option<i64>>,
-    /// The parsed bodies of routines, by OID and by the table of a trigger.
-    pub programs: BTreeMap<(u32, u32), (Arc<FunctionDef>, Rc<Program>)>,
+    /// The parsed bodies of routines.
+    pub programs: BTreeMap<ProgramKey, (Arc<FunctionDef>, Rc<Program>)>,
     pub held_writes: BTreeMap<TransactionId, HeldWrites>,
 }
 

@@ -60,8 +60,8 @@ impl State {
     /// `context` sees.
     ///
     /// # Errors
-    /// `57P03` if the instance has no catalog yet.
+    /// `57P03` if the instance has no catalog yet, or `3D000` if the database was dropped.
     pub fn ring_for(&self, context: &SessionContext) -> SqlResult<RingView<'_>> {
-        RingView::new(self.ring.as_ref(), context.transaction.as_deref())
+        RingView::of(self.ring.as_ref(), context.database, context.transaction.as_deref())
     }
 }

@@ -20,7 +20,7 @@ const SLEEP_SECONDS_MAX: f64 = 1e9;
 impl CallContext<'_> {
     /// Evaluates `name(args)`, or returns `None` if it is not a waiting function.
     pub fn call_waiting_function(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {
-        if let Some(call) = parse_lock_call(name, args) {
+        if let Some(call) = parse_lock_call(self.statement.context.database, name, args) {
             return Some(self.call_lock_function(call));
         }
         let by = self.statement.context.user;

@@ -11,7 +11,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use basalt_base::{GroupId, LogIndex, Term};
+use basalt_base::{DatabaseId, GroupId, LogIndex, Term};
 use basalt_cluster::{Applied, ApplyOutcome, RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
@@ -57,6 +57,8 @@ impl CommitWaiter for Proposer {
 pub struct RingReplica {
     pub group: Group,
     pub state: RingState,
+    /// The views of `state` that sessions have asked for since it last changed.
+    views: RefCell<BTreeMap<DatabaseId, Rc<RingState>>>,
     /// The index of the last entry applied to `state`.
     pub applied: LogIndex,
     /// The tasks waiting for the outcomes of their proposals.
@@ -79,6 +81,7 @@ impl RingReplica {
             changed_leaders: state.replicasets.keys().copied().collect(),
             group,
             state,
+            views: RefCell::default(),
             applied,
             proposers: CommitWaiters::default(),
             outcomes: OutcomeSlot::default(),
@@ -87,6 +90,12 @@ impl RingReplica {
             readers: BTreeMap::new(),
             next_reader: 0,
         }
+    }
+
+    /// Returns the state as the sessions of `database` see it.
+    pub fn in_database(&self, database: DatabaseId) -> Rc<RingState> {
+        let new = || Rc::new(self.state.in_database(database));
+        self.views.borrow_mut().entry(database).or_insert_with(new).clone()
     }
 
     /// Proposes `entry` and returns a completion for its outcome, or `None` if this replica cannot
@@ -152,6 +161,7 @@ impl RingReplica {
                     if let RingEntry::SetReplicasetMaster { id, .. } = decoded {
                         self.changed_leaders.push(id);
                     }
+                    self.views.get_mut().clear();
                     self.state.apply(entry.index, &decoded)
                 }
                 Err(error) => {
@@ -173,6 +183,7 @@ impl RingReplica {
     pub fn restore(&mut self, state: RingState, index: LogIndex) {
         self.changed_leaders = state.replicasets.keys().copied().collect();
         self.state = state;
+        self.views.get_mut().clear();
         self.advance_applied(index);
         self.proposers.snapshot_installed(index);
     }

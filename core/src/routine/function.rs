@@ -17,6 +17,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::frames::Frame;
 use super::host::SqlHost;
+use crate::query::state::ProgramKey;
 
 /// The maximum number of nested calls.
 const CALLS_MAX: u32 = 1_000;
@@ -92,7 +93,7 @@ impl SqlHost<'_> {
 
     /// Returns the parsed body of `def`. Each `variant` has plans of its own.
     fn program(&self, def: &Arc<FunctionDef>, variant: u32) -> SqlResult<Rc<Program>> {
-        let key = (def.oid, variant);
+        let key = ProgramKey { database: self.context.database, routine: def.oid, variant };
         let cached = self.instance.borrow().query.programs.get(&key).cloned();
         if let Some((_, program)) = cached.filter(|(known, _)| Arc::ptr_eq(known, def)) {
             return Ok(program);

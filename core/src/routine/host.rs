@@ -396,7 +396,8 @@ impl SqlHost<'_> {
         let actions = self.context.channels.statement_actions.borrow_mut().take();
         let notifications = actions.into_iter().filter_map(|action| match action {
             ChannelAction::Notify { channel, payload } => {
-                Some(Notification { pid: self.context.values.backend_pid, channel, payload })
+                let (pid, database) = (self.context.values.backend_pid, self.context.database);
+                Some(Notification { pid, database, channel, payload })
             }
             other => {
                 self.context.channels.apply(other);
@@ -420,6 +421,12 @@ impl SqlHost<'_> {
 
     /// Checks that a routine may run `prepared`.
     fn check_statement(&self, prepared: &Prepared) -> SqlResult<()> {
+        if let Plan::Ddl(ddl, _) = &prepared.plan
+            && ddl.is_standalone()
+        {
+            let message = format!("{} cannot be executed from a function", ddl.tag);
+            return Err(SqlError::new(SqlState::ActiveSqlTransaction, message));
+        }
         let is_temporary = on_commit_action(prepared).is_some();
         // Only PL/pgSQL and functions act on behalf of a session.
         let lacks_session = self.frames.trace.is_none() || self.context.values.backend_pid == 0;
@@ -532,9 +539,10 @@ impl SqlHost<'_> {
                     .take()
                     .into_iter()
                     .for_each(|notice| self.add_notice(notice));
-                let SessionContext { user, transaction, .. } = &self.context;
+                let SessionContext { user, database, transaction, .. } = &self.context;
                 Err(self.engine.redact(
                     *user,
+                    *database,
                     transaction.as_deref(),
                     &prepared.access.required,
                     error,

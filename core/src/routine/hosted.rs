@@ -81,7 +81,8 @@ impl SqlHost<'_> {
                 return self.doom(in_use);
             }
             let transaction = self.context.transaction.as_deref();
-            self.engine().redact(self.context.user, transaction, &prepared.access.required, error)
+            let (user, database) = (self.context.user, self.context.database);
+            self.engine().redact(user, database, transaction, &prepared.access.required, error)
         })
     }
 

@@ -129,7 +129,7 @@ pub async fn serve(
     interrupt: &Interrupt,
 ) -> ResponseKind {
     let served = async {
-        let context = instance.borrow().forwarded_context(statement)?;
+        let context = forward::session_context(instance, statement, interrupt).await?;
         let types: Vec<_> = statement.parameters.iter().map(|(ty, _)| *ty).collect();
         let prepared =
             forward::plan_forwarded(instance, statement, &context, &types, interrupt).await?;

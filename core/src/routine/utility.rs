@@ -81,7 +81,7 @@ impl SqlHost<'_> {
                 SqlState::ActiveSqlTransaction,
                 "VACUUM cannot be executed from a function",
             )),
-            SessionStmt::Maintenance(_) | SessionStmt::DescribeDatabase { .. } => Ok(()),
+            SessionStmt::Maintenance(_) => Ok(()),
             SessionStmt::Begin { .. }
             | SessionStmt::Commit { .. }
             | SessionStmt::Rollback { .. }

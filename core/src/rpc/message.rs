@@ -326,8 +326,8 @@ mod tests {
     use super::*;
     use crate::rpc::stream_message::{Shipment, StreamBatch, StreamRef, StreamRequest};
     use crate::txn::fragment_message::FragmentResponse;
-    use basalt_base::TransactionProgress;
     use basalt_base::{BucketId, CatalogVersion, SqlState, TableId, Term, TransactionId, UserId};
+    use basalt_base::{DatabaseId, TransactionProgress};
     use basalt_cluster::activity::Activity;
     use basalt_cluster::activity::{
         ActivityCounters, AdvisoryLockStatus, Backend, BackendState, LoadSample, LockHolder,
@@ -367,6 +367,7 @@ mod tests {
             backends: vec![Backend {
                 pid: 1 << 18 | 1,
                 user: UserId(10),
+                database: DatabaseId::DEFAULT,
                 application_name: "psql".into(),
                 client: Some(("10.0.0.1".into(), 40_000)),
                 started: -1,
@@ -389,13 +390,17 @@ mod tests {
             holders: vec![LockHolder { transaction, tables: vec![TableId(16_384)] }],
             rows: [(TableId(16_384), basalt_types::bucket::BucketUsage::of([1, 2].into_iter()))]
                 .into(),
-            counts: ActivityCounters {
-                commits: 1,
-                rollbacks: 2,
-                deadlocks: 3,
-                sessions: 4,
-                sessions_terminated: 5,
-            },
+            counts: [(
+                DatabaseId::DEFAULT,
+                ActivityCounters {
+                    commits: 1,
+                    rollbacks: 2,
+                    deadlocks: 3,
+                    sessions: 4,
+                    sessions_terminated: 5,
+                },
+            )]
+            .into(),
             loads: [(InstanceId(2), vec![LoadSample { statements: 9, mean_us: 80, p99_us: 500 }])]
                 .into(),
             routing: [(InstanceId(2), RoutingCounters { request_bytes: 9, ..Default::default() })]
@@ -444,6 +449,7 @@ mod tests {
                 statement: ForwardedStatement {
                     random_seed: Some([7; 32]),
                     user: UserId(10),
+                    database: DatabaseId::DEFAULT,
                     sql: "select $1".into(),
                     parameters: vec![
                         (SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1]))),

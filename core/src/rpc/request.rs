@@ -4,7 +4,7 @@ use crate::ddl::message::DraftStatus;
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, Term, TransactionId,
+    CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, TransactionId,
     TransactionProgress, UserId, Wire,
 };
 use basalt_catalog::roles::ADMIN;
@@ -333,6 +333,7 @@ impl RequestKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedStatement {
     pub user: UserId,
+    pub database: DatabaseId,
     pub sql: String,
     /// The type and binary value of each parameter. `None` is NULL.
     pub parameters: Vec<(SqlType, Option<Bytes>)>,
@@ -357,10 +358,11 @@ pub struct ForwardedStatement {
 }
 
 impl ForwardedStatement {
-    /// Returns an internal statement that runs as the superuser, outside any session.
-    pub fn as_superuser(sql: String) -> ForwardedStatement {
+    /// Returns an internal statement that runs in `database` as the superuser, outside any session.
+    pub fn as_superuser(database: DatabaseId, sql: String) -> ForwardedStatement {
         ForwardedStatement {
             user: ADMIN,
+            database,
             sql,
             search_path: vec!["public".into()],
             ..ForwardedStatement::default()
@@ -371,6 +373,7 @@ impl ForwardedStatement {
 impl Wire for ForwardedStatement {
     fn write(&self, w: &mut Writer) {
         w.u32(self.user.0);
+        self.database.write(w);
         w.str(&self.sql);
         self.parameters.write(w);
         w.list(&self.search_path, |w, schema| w.str(schema));
@@ -387,6 +390,7 @@ impl Wire for ForwardedStatement {
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
         Ok(ForwardedStatement {
             user: UserId(r.u32()?),
+            database: Wire::read(r)?,
             sql: r.string()?,
             parameters: Wire::read(r)?,
             search_path: r.list(Reader::string)?,

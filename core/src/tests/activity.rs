@@ -71,7 +71,7 @@ fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     let accepted =
         Event::Accepted { conn, kind: ConnKind::Postgres, remote: "10.0.0.9:40000".into() };
     world.push(at, 0, NodeInput::Event(Box::new(accepted)));
-    let login = Login { user, database: "x", password: Some("T0psecret"), nonce: "n" };
+    let login = Login { user, database: "basalt", password: Some("T0psecret"), nonce: "n" };
     let mut client = Client::new(login);
     let mut out = BytesMut::new();
     client.startup(&mut out);

@@ -5,7 +5,7 @@
 //! and locks them. If one replica set owns all data, its leader runs the checks locally instead.
 
 use crate::ddl::ring_view::RingView;
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{DatabaseId, SqlError, SqlResult};
 use basalt_exec::{DeferredFkCheck, Slice};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::TableAccess;
@@ -31,12 +31,14 @@ const ROWS_PER_TURN: usize = 1_000;
 /// not a deferrable constraint.
 pub async fn set_constraints(
     instance: &InstanceHandle,
+    database: DatabaseId,
     transaction: &Transaction,
     names: &[QualifiedName],
     is_deferred: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let names = instance.borrow().resolve_deferrable(Some(transaction), names, is_deferred)?;
+    let names =
+        instance.borrow().resolve_deferrable(database, Some(transaction), names, is_deferred)?;
     if !is_deferred {
         check_if(
             instance,

@@ -8,8 +8,8 @@ use basalt_session::Transaction;
 use std::cell::RefCell;
 
 use basalt_base::{
-    CatalogVersion, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
-    TransactionProgress,
+    CatalogVersion, DatabaseId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp,
+    TransactionId, TransactionProgress,
 };
 use basalt_exec::{ConstraintLocks, ConstraintMode, ConstraintName, DeferredFkCheck, Memory};
 use basalt_parser::identifiers::QualifiedName;
@@ -164,11 +164,12 @@ impl State {
     /// that is not a deferrable constraint.
     pub fn set_constraints(
         &mut self,
+        database: DatabaseId,
         progress: TransactionProgress,
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<()> {
-        let names = self.resolve_deferrable(None, names, is_deferred)?;
+        let names = self.resolve_deferrable(database, None, names, is_deferred)?;
         if !is_deferred {
             self.check_deferred_fks(progress.id, &names)?;
         }
@@ -185,12 +186,13 @@ impl State {
     /// attempt to defer a unique or primary key constraint.
     pub fn resolve_deferrable(
         &self,
+        database: DatabaseId,
         transaction: Option<&Transaction>,
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<Vec<ConstraintName>> {
         let named = |name: &QualifiedName| {
-            self.check_deferrable(transaction, name, is_deferred)?;
+            self.check_deferrable(database, transaction, name, is_deferred)?;
             Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
         };
         names.iter().map(named).collect()
@@ -198,11 +200,12 @@ impl State {
 
     fn check_deferrable(
         &self,
+        database: DatabaseId,
         transaction: Option<&Transaction>,
         name: &QualifiedName,
         is_deferred: bool,
     ) -> SqlResult<()> {
-        let ring = RingView::new(self.ring.as_ref(), transaction)?;
+        let ring = RingView::of(self.ring.as_ref(), database, transaction)?;
         let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
         let tables = || ring.catalog.tables.iter();
         let has_constraint = |table: &&TableRef| {

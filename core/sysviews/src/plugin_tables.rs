@@ -25,7 +25,7 @@ fn installed<'a>(view: &VirtualTableContext<'a>) -> Vec<Installed<'a>> {
             is_enabled: all.enabled.as_ref() == Some(version),
         })
     };
-    view.ring.catalog.plugins.iter().flat_map(|(plugin, all)| versions(plugin, all)).collect()
+    view.ring.catalog.own_plugins().flat_map(|(plugin, all)| versions(plugin, all)).collect()
 }
 
 pub(super) fn plugins(view: &VirtualTableContext<'_>) -> Rows {
@@ -69,7 +69,7 @@ pub(super) fn routes(view: &VirtualTableContext<'_>) -> Rows {
 
 pub(super) fn migrations(view: &VirtualTableContext<'_>) -> Rows {
     let mut rows = Vec::new();
-    for (plugin, def) in &view.ring.catalog.plugins {
+    for (plugin, def) in view.ring.catalog.own_plugins() {
         for applied in &def.applied {
             rows.push([&**plugin, &applied.file, &applied.hash].map(text).to_vec());
         }

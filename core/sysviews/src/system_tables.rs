@@ -513,7 +513,7 @@ fn privileges(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             None => add(grantor, member, "execute", "role", role.0.into()),
         }
     }
-    for (object, acl) in catalog.acls.iter() {
+    for (object, acl) in catalog.stored_acls() {
         let (kind, id) = match object {
             AclObject::Relation(id) => ("table", id.0),
             AclObject::Schema(id) => ("schema", id.0),

@@ -54,6 +54,13 @@ pub struct VirtualTableContext<'a> {
     pub now: i64,
 }
 
+impl<'a> VirtualTableContext<'a> {
+    /// Returns the name of the current database.
+    pub fn database(&self) -> &'a str {
+        self.ring.catalog.database_name()
+    }
+}
+
 /// The OIDs of the tables that need activity reports from all instances.
 pub const ACTIVITY_TABLE_OIDS: [u32; 12] = [
     PG_STAT_ACTIVITY,

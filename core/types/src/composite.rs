@@ -363,7 +363,10 @@ impl Wire for CompositeType {
         DECODED_DEPTH.set(depth + 1);
         let def = CompositeDef::read(r);
         DECODED_DEPTH.set(depth);
-        def.map(CompositeType::intern)
+        // The row type of a table is identified by that table.
+        let def = def?;
+        let (oid, relation_oid) = (r.relocate(def.oid), r.relocate(def.relation_oid));
+        Ok(CompositeType::intern(CompositeDef { oid, relation_oid, ..def }))
     }
 }
 

@@ -1,11 +1,13 @@
 //! The keys and modes of advisory locks, and the modes of table locks.
 
-use basalt_base::{wire_struct, wire_tags};
+use basalt_base::{DatabaseId, wire_struct, wire_tags};
 
 /// The object that an advisory lock protects: one `bigint` key or a pair of `integer` keys.
-/// The fields correspond to the `classid`, `objid` and `objsubid` columns of `pg_locks`.
+/// The fields correspond to the `database`, `classid`, `objid` and `objsubid` columns of
+/// `pg_locks`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AdvisoryKey {
+    pub database: DatabaseId,
     /// The high 32 bits of a `bigint` key, or the first key of a pair.
     pub class: u32,
     /// The low 32 bits of a `bigint` key, or the second key of a pair.
@@ -16,14 +18,14 @@ pub struct AdvisoryKey {
 }
 
 impl AdvisoryKey {
-    pub fn from_bigint(number: i64) -> AdvisoryKey {
+    pub fn from_bigint(database: DatabaseId, number: i64) -> AdvisoryKey {
         let [class, object] = [number >> 32, number].map(|half| half as u32);
-        AdvisoryKey { class, object, key_space: 1 }
+        AdvisoryKey { database, class, object, key_space: 1 }
     }
 
-    pub fn from_pair(first: i32, second: i32) -> AdvisoryKey {
+    pub fn from_pair(database: DatabaseId, first: i32, second: i32) -> AdvisoryKey {
         let [class, object] = [first, second].map(i32::cast_unsigned);
-        AdvisoryKey { class, object, key_space: 2 }
+        AdvisoryKey { database, class, object, key_space: 2 }
     }
 }
 
@@ -131,7 +133,7 @@ wire_tags!(TableLockMode {
     Redefine = 8,
     AccessExclusive = 9,
 });
-wire_struct!(AdvisoryKey { class, object, key_space });
+wire_struct!(AdvisoryKey { database, class, object, key_space });
 wire_struct!(AdvisoryLock { key, is_shared });
 
 #[cfg(test)]
@@ -159,8 +161,12 @@ mod tests {
 
     #[test]
     fn bigint_key_is_split_into_class_and_object() {
-        let key = AdvisoryKey::from_bigint(-2);
+        let database = DatabaseId::DEFAULT;
+        let key = AdvisoryKey::from_bigint(database, -2);
         assert_eq!((key.class, key.object), (u32::MAX, u32::MAX - 1));
-        assert_ne!(AdvisoryKey::from_bigint(1 << 32 | 2), AdvisoryKey::from_pair(1, 2));
+        assert_ne!(
+            AdvisoryKey::from_bigint(database, 1 << 32 | 2),
+            AdvisoryKey::from_pair(database, 1, 2)
+        );
     }
 }

@@ -61,6 +61,25 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
     result + &text[from..]
 }
 
+/// Returns `text` with `new(oid)` in place of the OID of each reference, and of each literal such as
+/// `'16390'::regclass`.
+pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
+    let (mut result, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let (before, from_digits) = rest.split_at(start);
+        rest = from_digits.trim_start_matches(|c: char| c.is_ascii_digit());
+        let digits = &from_digits[..from_digits.len() - rest.len()];
+        let is_oid = before.ends_with(PREFIX) && rest.starts_with('"')
+            || before.ends_with('\'') && rest.starts_with("'::regclass");
+        result.push_str(before);
+        match digits.parse().ok().filter(|_| is_oid) {
+            Some(oid) => result.push_str(&new(oid).to_string()),
+            None => result.push_str(digits),
+        }
+    }
+    result + rest
+}
+
 /// A reference in a text, with its byte offsets.
 struct Reference {
     oid: u32,
@@ -96,6 +115,13 @@ fn identifier_length(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_oids_are_replaced() {
+        let text = r#"f(7, '7', nextval('7'::regclass), NULL::"$7".t7)"#;
+        let replaced = r#"f(7, '7', nextval('70'::regclass), NULL::"$70".t7)"#;
+        assert_eq!(with_oids(text, |oid| 10 * oid), replaced);
+    }
 
     #[test]
     fn references_are_replaced_by_current_names() {

@@ -1,5 +1,6 @@
 //! The seed corpus for the codec target: one value of each kind, in the current encoding.
 
+use basalt_base::DatabaseId;
 use basalt_core::base::codec::Writer;
 use basalt_core::base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
@@ -98,6 +99,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
     let statement = ForwardedStatement {
         random_seed: Some([7; 32]),
         user: UserId(1),
+        database: DatabaseId::DEFAULT,
         sql: "SELECT $1".into(),
         parameters: vec![(SqlType::Int4, Some(Bytes::from_static(&[0, 0, 0, 1])))],
         search_path: vec!["public".into()],
@@ -280,6 +282,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         transaction,
         opened_at: LogIndex(5),
         base: CatalogVersion(129),
+        database: DatabaseId::DEFAULT,
         participants: vec![GroupId(1)],
         changes: vec![ResolvedChange::Schema(create)],
     };

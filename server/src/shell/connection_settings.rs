@@ -48,7 +48,8 @@ impl Target {
             address: Address::AdminSocket(socket.to_owned()),
             user: "admin".to_owned(),
             password: None,
-            database: DEFAULT_DATABASE.to_owned(),
+            // The server chooses, because the default database may have been renamed or dropped.
+            database: String::new(),
             parameters: Vec::new(),
         }
     }

@@ -407,11 +407,12 @@ fn logins() {
         assert_eq!(error.severity(), "FATAL");
         assert_eq!(sqlstate(connect(config.clone().user("nobody")).await), "28P01");
         assert_eq!(sqlstate(connect(config.clone().options("-c nothing=1")).await), "42704");
-        // There is a single database, and a connection to any name reaches it.
-        let client = connect(config.clone().dbname("any").application_name("test")).await.unwrap();
+        assert_eq!(sqlstate(connect(config.clone().dbname("any")).await), "3D000");
+        let client =
+            connect(config.clone().dbname("postgres").application_name("test")).await.unwrap();
         let row = client.query_one("SELECT current_database(), current_user::text", &[]).await;
         let row = row.unwrap();
-        assert_eq!((row.get(0), row.get(1)), ("basalt", "admin"));
+        assert_eq!((row.get(0), row.get(1)), ("postgres", "admin"));
         let row = client.query_one("SHOW application_name", &[]).await.unwrap();
         assert_eq!(row.get::<_, &str>(0), "test");
     });

@@ -6,9 +6,12 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId, Wire, wire_struct};
+use basalt_base::{
+    DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId, Wire, wire_struct,
+};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::privilege::{AclKind, GrantAction, Privileges};
 use basalt_types::schema::{ColumnIndex, TableDef};
@@ -16,6 +19,7 @@ use basalt_types::user_type::TypeDef;
 
 use super::errors::invalid_grant;
 use crate::catalog::Catalog;
+use crate::databases::{DatabaseDef, Databases};
 use crate::ddl::Namespace;
 use crate::ddl::namespaces::PUBLIC_NAMESPACE;
 use crate::roles::{ADMIN, DATABASE_OWNER, PUBLIC};
@@ -41,7 +45,7 @@ pub struct Acl {
 /// The key under which an ACL is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AclObject {
-    Database,
+    Database(DatabaseId),
     Schema(NamespaceId),
     Relation(TableId),
     /// A column, by its [identifier](TableDef::column_id).
@@ -51,6 +55,13 @@ pub enum AclObject {
     Role(UserId),
     /// Objects that will be created in the future.
     Default(DefaultAcl),
+}
+
+impl AclObject {
+    /// Returns whether all databases share the object.
+    pub(super) fn is_shared(self) -> bool {
+        matches!(self, AclObject::Database(_) | AclObject::Role(_))
+    }
 }
 
 /// The scope of an `ALTER DEFAULT PRIVILEGES` entry: the objects of one kind that a role will
@@ -73,8 +84,9 @@ pub struct Securable {
 }
 
 impl Securable {
-    pub const DATABASE: Securable =
-        Securable { object: AclObject::Database, kind: AclKind::Database, owner: ADMIN };
+    pub fn database(def: &DatabaseDef) -> Securable {
+        Securable { object: AclObject::Database(def.id), kind: AclKind::Database, owner: def.owner }
+    }
 
     pub fn schema(schema: &Namespace) -> Securable {
         Securable {
@@ -271,14 +283,14 @@ impl AclEditor<'_> {
     }
 }
 
-/// The stored ACLs of all objects.
+/// The stored ACLs of the objects of one database, or of those that all databases share.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Acls {
     by_object: BTreeMap<AclObject, Acl>,
 }
 
 impl Default for Acls {
-    /// Returns the ACLs of a new cluster, in which all roles have `USAGE` on the schema `public`.
+    /// Returns the ACLs of a new database, in which all roles have `USAGE` on the schema `public`.
     fn default() -> Acls {
         let mut acl = Acl::initial(AclKind::Schema, DATABASE_OWNER);
         let (privileges, grantable) = (Privileges::USAGE, Privileges::NONE);
@@ -287,7 +299,39 @@ impl Default for Acls {
     }
 }
 
+impl Catalog {
+    /// Returns the ACLs among which is that of `object`.
+    pub fn acls_of(&self, object: AclObject) -> &Acls {
+        if object.is_shared() { &self.shared_acls } else { &self.acls }
+    }
+
+    pub(super) fn acls_mut(&mut self, object: AclObject) -> &mut Acls {
+        if object.is_shared() { Arc::make_mut(&mut self.shared_acls) } else { &mut self.acls }
+    }
+
+    /// Returns the ACL that applies to an object.
+    pub fn acl(&self, securable: &Securable) -> Cow<'_, Acl> {
+        self.acls_of(securable.object).effective(securable)
+    }
+
+    /// Iterates over the stored ACLs of this database's objects and of the shared ones.
+    pub fn stored_acls(&self) -> impl Iterator<Item = (AclObject, &Acl)> {
+        self.acls.iter().chain(self.shared_acls.iter())
+    }
+}
+
 impl Acls {
+    /// Returns the shared ACLs of a new cluster, in which `PUBLIC` may only connect to a template.
+    pub(crate) fn of_templates(databases: &Databases) -> Acls {
+        let acl = |def: &DatabaseDef| {
+            let mut acl = Acl::initial(AclKind::Database, def.owner);
+            let public = acl.items.iter_mut().filter(|item| item.grantee == PUBLIC);
+            public.for_each(|item| item.privileges = Privileges::CONNECT);
+            (AclObject::Database(def.id), acl)
+        };
+        Acls { by_object: databases.iter().filter(|def| def.is_template).map(acl).collect() }
+    }
+
     /// Returns the stored ACL of `object`, or `None` if its default ACL applies.
     pub fn stored(&self, object: AclObject) -> Option<&Acl> {
         self.by_object.get(&object)
@@ -343,7 +387,7 @@ impl Acls {
 impl Wire for AclObject {
     fn write(&self, w: &mut Writer) {
         match *self {
-            AclObject::Database => w.u8(0),
+            AclObject::Database(id) => (0u8, id).write(w),
             AclObject::Schema(id) => (1u8, id).write(w),
             AclObject::Relation(id) => (2u8, id).write(w),
             AclObject::Column(table, column) => (3u8, (table, column)).write(w),
@@ -356,7 +400,7 @@ impl Wire for AclObject {
 
     fn read(r: &mut Reader) -> CodecResult<AclObject> {
         Ok(match r.u8()? {
-            0 => AclObject::Database,
+            0 => AclObject::Database(Wire::read(r)?),
             1 => AclObject::Schema(Wire::read(r)?),
             2 => AclObject::Relation(Wire::read(r)?),
             3 => AclObject::Column(Wire::read(r)?, Wire::read(r)?),

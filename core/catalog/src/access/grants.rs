@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 
@@ -15,7 +15,6 @@ use super::acl::{Acl, AclChange, AclEditor, AclItem, AclObject, DefaultAcl, Secu
 use super::errors::{denied, invalid_grant};
 use super::request::{DefaultPrivilegeChange, GrantSpec, PrivilegeChange};
 use super::{Editor, check_change_count};
-use crate::ddl::namespaces::DATABASE;
 
 /// A `GRANT` or `REVOKE` whose grantees have been resolved.
 struct Statement<'a> {
@@ -101,7 +100,10 @@ impl Editor {
     ) -> SqlResult<Target> {
         let catalog = &self.catalog;
         let found = match kind {
-            AclKind::Database => Some((Securable::DATABASE, DATABASE)),
+            AclKind::Database => {
+                let database = catalog.databases.get(DatabaseId(oid));
+                database.map(|def| (Securable::database(def), &*def.name))
+            }
             AclKind::Schema => {
                 let schema = catalog.namespaces.by_id(NamespaceId(oid));
                 schema.map(|schema| (Securable::schema(schema), &*schema.name))
@@ -185,7 +187,7 @@ impl Editor {
 
     fn change_acl(&mut self, statement: &Statement<'_>, target: &Target) -> SqlResult<()> {
         let Target { securable, relation, .. } = target;
-        let acls = &self.catalog.acls;
+        let acls = self.catalog.acls_of(securable.object);
         let acl = acls.effective(securable).into_owned();
         let mut sources = acl.clone();
         sources.items.extend(relation.iter().flat_map(|r| acls.effective(r).into_owned().items));
@@ -197,7 +199,7 @@ impl Editor {
             editor.apply(AclChange { action, grantee, grantor, privileges: grantable })?;
         }
         let acl = editor.acl;
-        self.catalog.acls.put(securable, acl);
+        self.catalog.acls_mut(securable.object).put(securable, acl);
         Ok(())
     }
 
@@ -302,11 +304,11 @@ impl Editor {
         securable: &Securable,
         edit: impl FnOnce(&mut AclEditor<'_>) -> SqlResult<()>,
     ) -> SqlResult<()> {
-        let acl = self.catalog.acls.effective(securable).into_owned();
+        let acl = self.catalog.acl(securable).into_owned();
         let mut editor = AclEditor { catalog: &self.catalog, owner: securable.owner, acl };
         edit(&mut editor)?;
         let acl = editor.acl;
-        self.catalog.acls.put(securable, acl);
+        self.catalog.acls_mut(securable.object).put(securable, acl);
         Ok(())
     }
 
@@ -317,7 +319,7 @@ impl Editor {
             let role = self.catalog.users.require(name)?.id;
             self.catalog.check_may_drop_owned(self.requester, role)?;
             self.catalog.acls.remove_defaults(|scope| scope.creator == role);
-            let mentioning = self.catalog.acls.iter().filter(|(_, acl)| acl.mentions(role));
+            let mentioning = self.catalog.stored_acls().filter(|(_, acl)| acl.mentions(role));
             let objects = mentioning.filter_map(|(object, _)| self.catalog.securable(object));
             let objects: Vec<Securable> = objects.filter(|object| object.owner != role).collect();
             for securable in objects {

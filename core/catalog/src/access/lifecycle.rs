@@ -8,7 +8,7 @@ use super::acl::{AclObject, DefaultAcl, Securable};
 use super::errors::denied;
 use crate::catalog::Catalog;
 use crate::ddl::describe_policy;
-use crate::ddl::namespaces::{DATABASE, RESERVED_PREFIX};
+use crate::ddl::namespaces::RESERVED_PREFIX;
 use crate::ddl::{SchemaOp, describe_relation, format_dependents, qualified_name};
 
 impl Catalog {
@@ -31,6 +31,11 @@ impl Catalog {
             SchemaOp::DropNamespace(id) => {
                 self.acls.remove(AclObject::Schema(*id));
                 self.acls.remove_defaults(|scope| scope.schema == Some(*id));
+            }
+            SchemaOp::AlterDatabase(def) => self.put_object(&Securable::database(def), ""),
+            SchemaOp::DropDatabase(id) => {
+                let object = AclObject::Database(*id);
+                self.acls_mut(object).remove(object);
             }
             SchemaOp::DropType(oid) => self.acls.remove(AclObject::Type(*oid)),
             SchemaOp::DropFunction(oid) => self.acls.remove(AclObject::Function(*oid)),
@@ -64,7 +69,7 @@ impl Catalog {
     }
 
     fn change_owner(&mut self, object: AclObject, old: UserId, new: UserId) {
-        if let Some(acl) = self.acls.get_mut(object).filter(|_| old != new) {
+        if let Some(acl) = self.acls_mut(object).get_mut(object).filter(|_| old != new) {
             acl.change_owner(old, new);
         }
     }
@@ -86,7 +91,7 @@ impl Catalog {
     /// Returns the object whose ACL is stored under `object`, or `None` if it does not exist.
     pub fn securable(&self, object: AclObject) -> Option<Securable> {
         Some(match object {
-            AclObject::Database => Securable::DATABASE,
+            AclObject::Database(id) => Securable::database(self.databases.get(id)?),
             AclObject::Schema(id) => Securable::schema(self.namespaces.by_id(id)?),
             AclObject::Relation(id) => Securable::relation(self.tables.get(id)?),
             AclObject::Column(id, _) => {
@@ -121,10 +126,25 @@ impl Catalog {
     }
 
     /// Lists the objects that a role owns or has privileges on, one per line in order of creation.
-    /// Returns `None` if there are none.
+    /// Those in other databases are only counted. Returns `None` if there are none.
     pub(super) fn describe_dependents(&self, role: UserId) -> Option<String> {
+        let mut lines = self.dependents(role, true);
+        for def in self.databases.iter().filter(|def| def.id != self.database_id()) {
+            match self.in_database(def.id).dependents(role, false).len() {
+                0 => {}
+                1 => lines.push(format!("1 object in database {}", def.name)),
+                count => lines.push(format!("{count} objects in database {}", def.name)),
+            }
+        }
+        (!lines.is_empty()).then(|| format_dependents(lines))
+    }
+
+    /// Describes each object of this database that depends on a role, and each shared one if
+    /// `includes_shared` is set.
+    fn dependents(&self, role: UserId, includes_shared: bool) -> Vec<String> {
         let relations = self.tables.iter().map(|table| Securable::relation(table));
         let all = relations
+            .chain(self.databases.iter().map(Securable::database))
             .chain(self.namespaces.iter().map(Securable::schema))
             .chain(self.types.iter().map(|def| Securable::user_type(def)))
             .chain(self.functions.iter().map(|def| Securable::function(def)));
@@ -132,7 +152,7 @@ impl Catalog {
             .filter(|owned| owned.owner == role)
             .map(|owned| (owned.object, "owner of"))
             .collect();
-        for (object, acl) in self.acls.iter() {
+        for (object, acl) in self.stored_acls() {
             let is_own_default = matches!(object, AclObject::Default(s) if s.creator == role);
             if is_own_default {
                 dependents.push((object, "owner of"));
@@ -141,6 +161,7 @@ impl Catalog {
                 dependents.push((object, "privileges for"));
             }
         }
+        dependents.retain(|(object, _)| includes_shared || !object.is_shared());
         dependents.sort_by_key(|(object, _)| (creation_order(*object), *object));
         let line = |(object, relationship): &(AclObject, &str)| {
             format!("{relationship} {}", self.describe(*object).unwrap_or_default())
@@ -150,13 +171,13 @@ impl Catalog {
             let policies = table.security.policies.iter().filter(|of| of.roles.contains(&role));
             lines.extend(policies.map(|of| format!("target of {}", describe_policy(table, of))));
         }
-        (!lines.is_empty()).then(|| format_dependents(lines))
+        lines
     }
 
     /// Describes an object as PostgreSQL's dependency messages do, such as `column a of table t`.
     fn describe(&self, object: AclObject) -> Option<String> {
         Some(match object {
-            AclObject::Database => format!("database {DATABASE}"),
+            AclObject::Database(id) => format!("database {}", self.databases.name(id)),
             AclObject::Schema(id) => format!("schema {}", self.namespaces.by_id(id)?.name),
             AclObject::Relation(id) => describe_relation(self.tables.get(id)?),
             AclObject::Column(table, id) => {
@@ -189,7 +210,7 @@ impl Catalog {
 /// Returns a key that sorts objects by OID. Default privileges have no OID and come last.
 fn creation_order(object: AclObject) -> u32 {
     match object {
-        AclObject::Database => 0,
+        AclObject::Database(id) => id.0,
         AclObject::Schema(id) => id.0,
         AclObject::Relation(id) | AclObject::Column(id, _) => id.0,
         AclObject::Function(oid) | AclObject::Type(oid) => oid,

@@ -54,6 +54,7 @@ impl Catalog {
     /// catalog, which is lost if the statement fails.
     pub fn into_changed(self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
         let AccessRequest { requester, session_user, change } = request;
+        self.database()?;
         let mut editor = Editor {
             catalog: self,
             requester: *requester,
@@ -75,7 +76,9 @@ impl Catalog {
 
     /// Returns whether `other` has the same roles and privileges.
     pub fn has_same_access(&self, other: &Catalog) -> bool {
-        self.users == other.users && self.acls == other.acls
+        self.users == other.users
+            && self.acls == other.acls
+            && self.shared_acls == other.shared_acls
     }
 }
 

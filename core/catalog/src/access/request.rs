@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{UserId, Wire, wire_struct};
+use basalt_base::{DatabaseId, UserId, Wire, wire_struct};
 use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, RoleAttribute};
 
 use crate::roles::Verifier;
@@ -74,8 +74,8 @@ pub enum RoleAlteration {
 pub struct DefaultChange {
     /// The role whose sessions are affected, or `None` for all roles.
     pub role: Option<String>,
-    /// Whether the statement names the database.
-    pub in_database: bool,
+    /// The database whose sessions are affected, or `None` for all databases.
+    pub database: Option<DatabaseId>,
     /// The parameter, or `None` to remove the values of all parameters.
     pub name: Option<String>,
     /// The new value, or `None` to remove it.
@@ -113,7 +113,7 @@ pub struct PrivilegeChange {
     pub grant: GrantSpec,
     /// The kind that the statement names. `Table` also covers sequences.
     pub kind: AclKind,
-    /// The OIDs of the objects. The value is ignored for the database.
+    /// The OIDs of the objects.
     pub objects: Vec<u32>,
 }
 
@@ -166,7 +166,7 @@ wire_struct!(AccessRequest { requester, session_user, change });
 wire_struct!(RoleProperties { attributes, password, connection_limit, valid_until });
 wire_struct!(CreateRole { name, if_not_exists, properties, in_roles, members, admins });
 wire_struct!(AlterRole { name, alteration });
-wire_struct!(DefaultChange { role, in_database, name, value });
+wire_struct!(DefaultChange { role, database, name, value });
 wire_struct!(DropRoles { names, if_exists });
 wire_struct!(MembershipChange { action, roles, members, granted_by });
 wire_struct!(GrantSpec { action, privileges, grantees });

@@ -112,7 +112,7 @@ impl Catalog {
         if held.intersects(wanted) || is_refresh {
             return Ok(());
         }
-        Err(denied(denial_message(Access::Relation(table, wanted))))
+        Err(denied(denial_message(self, Access::Relation(table, wanted))))
     }
 
     fn check_trusts_owner(&self, user: UserId, id: TableId) -> SqlResult<()> {

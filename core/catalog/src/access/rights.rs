@@ -9,7 +9,8 @@ use basalt_types::user_type::TypeDef;
 use super::acl::{Acl, AclItem, AclObject, Securable};
 use super::errors::denied;
 use crate::catalog::{Catalog, relation_kind_name};
-use crate::ddl::namespaces::{DATABASE, TEMPORARY_PREFIX};
+use crate::databases::DatabaseDef;
+use crate::ddl::namespaces::TEMPORARY_PREFIX;
 use crate::ddl::{Namespace, qualified_name};
 use crate::roles::{
     ALTER_ROLES, ALTER_TABLES, CREATE_TABLES, DROP_ROLES, DROP_TABLES, PUBLIC, READ_ALL_DATA,
@@ -26,6 +27,8 @@ pub enum Access<'a> {
     /// `ALTER TABLE`, `CREATE INDEX`, `DROP INDEX`, `COMMENT`.
     AlterTable(&'a TableDef),
     DropTable(&'a TableDef),
+    /// `ALTER DATABASE`, `DROP DATABASE`.
+    OwnDatabase(&'a DatabaseDef),
     /// `CREATE SCHEMA`.
     CreateNamespace,
     /// Looking up objects in a schema.
@@ -90,13 +93,13 @@ impl Rights<'_> {
         if self.is_superuser {
             return Privileges::EVERY;
         }
-        let acl = self.catalog.acls.effective(securable);
+        let acl = self.catalog.acl(securable);
         self.granted(&acl, |item| item.privileges) | self.predefined(securable.kind)
     }
 
     /// Returns the privileges on an object that the role may grant to others.
     pub fn grantable(&self, securable: &Securable) -> Privileges {
-        self.grantable_in(&self.catalog.acls.effective(securable), securable.owner)
+        self.grantable_in(&self.catalog.acl(securable), securable.owner)
     }
 
     pub(super) fn grantable_in(&self, acl: &Acl, owner: UserId) -> Privileges {
@@ -145,7 +148,7 @@ impl Rights<'_> {
 
     /// Fails with 42501 unless the role has the privileges for `access`.
     pub fn check(&self, access: Access<'_>) -> SqlResult<()> {
-        if self.allows(access) { Ok(()) } else { Err(denied(denial_message(access))) }
+        if self.allows(access) { Ok(()) } else { Err(denied(denial_message(self.catalog, access))) }
     }
 
     /// Returns whether the role has the privileges for `access`.
@@ -154,18 +157,21 @@ impl Rights<'_> {
         let owns_or_has = |table: &TableDef, privilege| {
             self.includes(table.owner) || has(Securable::relation(table), privilege)
         };
+        let has_on_database =
+            |wanted| self.catalog.database().is_ok_and(|def| has(Securable::database(def), wanted));
         match access {
             Access::Relation(table, any) => has(Securable::relation(table), any),
             Access::OwnTable(table) => self.includes(table.owner),
             Access::AlterTable(table) => owns_or_has(table, Privileges::ALTER),
             Access::DropTable(table) => owns_or_has(table, Privileges::DROP),
-            Access::CreateNamespace => has(Securable::DATABASE, Privileges::CREATE),
+            Access::OwnDatabase(def) => self.includes(def.owner),
+            Access::CreateNamespace => has_on_database(Privileges::CREATE),
             Access::UseSchema(schema) => has(Securable::schema(schema), Privileges::USAGE),
             Access::CreateIn(schema) if schema.name.starts_with(TEMPORARY_PREFIX) => {
                 self.allows(Access::CreateTemporary)
             }
             Access::CreateIn(schema) => has(Securable::schema(schema), Privileges::CREATE),
-            Access::CreateTemporary => has(Securable::DATABASE, Privileges::TEMPORARY),
+            Access::CreateTemporary => has_on_database(Privileges::TEMPORARY),
             Access::OwnSchema(schema) => self.includes(schema.owner),
             Access::UseType(def) => has(Securable::user_type(def), Privileges::USAGE),
             Access::OwnType(def) => self.includes(def.owner),
@@ -173,6 +179,11 @@ impl Rights<'_> {
             Access::OwnFunction(def) => self.includes(def.owner),
             Access::Administer => self.is_superuser,
         }
+    }
+
+    /// Returns whether the role has the `CONNECT` privilege on a database.
+    pub fn may_connect(&self, database: &DatabaseDef) -> bool {
+        self.privileges(&Securable::database(database)).contains(Privileges::CONNECT)
     }
 
     /// Returns whether the role owns an object or has any privilege on it or on its columns, which
@@ -189,7 +200,8 @@ impl Rights<'_> {
 }
 
 /// Returns the error message for a denied access, in PostgreSQL's wording where PostgreSQL has one.
-pub(super) fn denial_message(access: Access<'_>) -> String {
+pub(super) fn denial_message(catalog: &Catalog, access: Access<'_>) -> String {
+    let database = catalog.database_name();
     match access {
         Access::Relation(table, _) => {
             format!("permission denied for {} {}", relation_kind_name(table), table.name)
@@ -197,12 +209,13 @@ pub(super) fn denial_message(access: Access<'_>) -> String {
         Access::OwnTable(table) | Access::AlterTable(table) | Access::DropTable(table) => {
             format!("must be owner of {} {}", relation_kind_name(table), table.name)
         }
-        Access::CreateNamespace => format!("permission denied for database {DATABASE}"),
+        Access::OwnDatabase(def) => format!("must be owner of database {}", def.name),
+        Access::CreateNamespace => format!("permission denied for database {database}"),
         Access::UseSchema(schema) | Access::CreateIn(schema) => {
             format!("permission denied for schema {}", schema.name)
         }
         Access::CreateTemporary => {
-            format!("permission denied to create temporary tables in database \"{DATABASE}\"")
+            format!("permission denied to create temporary tables in database \"{database}\"")
         }
         Access::OwnSchema(schema) => format!("must be owner of schema {}", schema.name),
         Access::UseType(def) => {

@@ -217,8 +217,8 @@ impl Editor {
             self.check_droppable(role)?;
             let id = role.id;
             self.catalog.users.remove(id);
-            self.catalog.acls.remove(AclObject::Role(id));
-            self.catalog.comments.remove(PG_AUTHID, id.0);
+            self.catalog.acls_mut(AclObject::Role(id)).remove(AclObject::Role(id));
+            self.catalog.comments_mut(PG_AUTHID).remove(PG_AUTHID, id.0);
         }
         Ok(())
     }

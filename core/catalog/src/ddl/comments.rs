@@ -14,7 +14,6 @@ use basalt_types::object_kind::ObjectKind;
 use basalt_types::privilege::RoleAttribute;
 use basalt_types::schema::TableDef;
 
-use super::namespaces::DATABASE;
 use super::resolve::undefined_table_column;
 use super::{ObjectName, Relation, Resolver, SchemaOp};
 use crate::access::denied;
@@ -57,7 +56,7 @@ pub enum CommentTarget {
         table: ObjectName,
         constraint: String,
     },
-    /// A function, role, extension or database, identified by system catalog and OID.
+    /// A function, role or extension, identified by system catalog and OID.
     Oid {
         class: u32,
         oid: u32,
@@ -79,6 +78,11 @@ pub struct Comment {
 pub struct Comments(BTreeMap<(u32, u32), String>);
 
 impl Comments {
+    /// Returns whether all databases share the objects of the system catalog `class`.
+    pub fn is_shared(class: u32) -> bool {
+        matches!(class, PG_AUTHID | PG_DATABASE)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -170,7 +174,7 @@ impl Resolver<'_> {
             PG_AUTHID if catalog.is_superuser(UserId(oid)) => "must be superuser".to_owned(),
             PG_AUTHID if catalog.users.has(user, RoleAttribute::CreateRole) => return Ok(()),
             PG_AUTHID => "must have CREATEROLE privilege".to_owned(),
-            _ => format!("must be owner of database {DATABASE}"),
+            _ => "must be superuser".to_owned(),
         };
         Err(denied(message))
     }
@@ -245,7 +249,10 @@ impl Wire for Comments {
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let one = |r: &mut Reader| Ok(((Wire::read(r)?, Wire::read(r)?), Wire::read(r)?));
+        let one = |r: &mut Reader| {
+            let (class, oid) = Wire::read(r)?;
+            Ok(((class, r.relocate(oid)), r.string()?))
+        };
         Ok(Comments(r.list(one)?.into_iter().collect()))
     }
 }

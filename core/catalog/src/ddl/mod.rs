@@ -8,6 +8,7 @@
 mod alter;
 mod comments;
 mod constraints;
+mod databases;
 mod distribution;
 mod domains;
 mod drop;
@@ -24,6 +25,7 @@ mod resolve;
 pub mod sequences;
 mod table_builder;
 mod tables;
+mod template;
 mod triggers;
 mod user_types;
 mod views;
@@ -33,13 +35,14 @@ use std::sync::Arc;
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::limits::NAME_BYTES_MAX;
 use basalt_base::{
-    NamespaceId, SqlError, SqlResult, SqlState, TableId, Wire, wire_enum, wire_struct,
+    DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, Wire, wire_enum, wire_struct,
 };
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::user_type::TypeDef;
 use bytes::Bytes;
 
+use crate::databases::DatabaseDef;
 use crate::plugins::PluginChange;
 pub use comments::{
     Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT,
@@ -48,6 +51,7 @@ pub use comments::{
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr, remap_columns,
 };
+pub use databases::{DatabaseAction, DatabaseProperties, DatabaseRequest, NewDatabase};
 pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
 pub use foreign_keys::check_truncated;
@@ -66,7 +70,7 @@ pub use resolve::{Resolver, missing_distribution_column};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 
-/// The name of the default schema, which exists in every new cluster.
+/// The name of the default schema, which exists in every new database.
 pub const PUBLIC_SCHEMA: &str = "public";
 pub const INDEX_COLUMNS_MAX: usize = 32;
 pub const INDEXES_MAX: usize = 128;
@@ -106,6 +110,12 @@ pub enum SchemaOp {
     PutComment(Comment),
     /// Stores or removes the definition of a plugin.
     ChangePlugin(PluginChange),
+    /// Creates a database with copies of the objects of its template.
+    CreateDatabase(Box<NewDatabase>),
+    /// Replaces the definition of a database.
+    AlterDatabase(DatabaseDef),
+    /// Drops a database with its objects. It follows a `DropTable` for each of its stored tables.
+    DropDatabase(DatabaseId),
 }
 
 /// The members of a [`SchemaOp::Batch`].
@@ -166,6 +176,14 @@ impl SchemaOp {
         match self {
             SchemaOp::DropTable(id) => Some(*id),
             op => op.new_definition().map(|table| table.id),
+        }
+    }
+
+    /// Returns the database that this change creates, if any.
+    pub fn new_database(&self) -> Option<&NewDatabase> {
+        match self {
+            SchemaOp::CreateDatabase(new) => Some(new),
+            _ => None,
         }
     }
 
@@ -244,5 +262,8 @@ wire_enum!(SchemaOp {
     17 = PutFunction(def),
     18 = DropFunction(oid),
     50 = ChangePlugin(change),
+    90 = CreateDatabase(new),
+    91 = AlterDatabase(def),
+    92 = DropDatabase(id),
 });
 wire_struct!(BackfillSpec { table, copy, columns, sequences, converted });

@@ -2,7 +2,7 @@
 //! "schema" for table definitions.
 //!
 //! `pg_catalog` and `information_schema` contain only virtual tables. They are not stored, and no
-//! objects can be created in them. `public` exists in every new cluster and is otherwise an
+//! objects can be created in them. `public` exists in every new database and is otherwise an
 //! ordinary namespace.
 
 use basalt_types::function_def::FunctionDef;
@@ -20,8 +20,6 @@ use crate::roles::{ADMIN, DATABASE_OWNER};
 
 pub const PG_CATALOG: &str = "pg_catalog";
 pub const INFORMATION_SCHEMA: &str = "information_schema";
-/// The name of the only database.
-pub const DATABASE: &str = "basalt";
 
 /// The OID of the `public` schema, as in PostgreSQL.
 pub const PUBLIC_NAMESPACE: NamespaceId = NamespaceId(2_200);

@@ -12,6 +12,7 @@ use basalt_types::user_type::TypeDef;
 use super::namespaces::TEMPORARY_PREFIX;
 use super::{Namespace, Resolver, SchemaOp};
 use crate::access::{Access, denied};
+use crate::databases::DatabaseDef;
 
 impl Resolver<'_> {
     /// Checks that the user may create an object in the existing schema `schema`.
@@ -93,7 +94,8 @@ impl Resolver<'_> {
         Ok(())
     }
 
-    /// Returns the schema change that gives all objects of the roles `from` to the role `owner`.
+    /// Returns the schema change that gives the role `owner` all objects that the roles `from` have
+    /// in this database, and all their databases.
     pub(super) fn reassign_owned(
         &self,
         from: &[UserId],
@@ -127,6 +129,10 @@ impl Resolver<'_> {
         for table in catalog.tables.iter().filter(|table| from.contains(&table.owner)) {
             let table = TableDef { owner, version, ..TableDef::clone(table) };
             ops.push(SchemaOp::AlterTable(Arc::new(table)));
+        }
+        for def in catalog.databases.iter().filter(|def| from.contains(&def.owner)) {
+            self.check_may_give_database(owner)?;
+            ops.push(SchemaOp::AlterDatabase(DatabaseDef { owner, ..def.clone() }));
         }
         Ok(SchemaOp::batch(ops))
     }

@@ -127,6 +127,7 @@ pub enum DdlRequest {
     },
     /// The catalog change of `CREATE`, `ALTER` or `DROP PLUGIN`.
     Plugin(PluginChange),
+    Database(super::DatabaseRequest),
 }
 
 /// A schema-qualified object name.
@@ -713,6 +714,10 @@ impl Wire for DdlRequest {
                 w.u8(50);
                 change.write(w);
             }
+            DdlRequest::Database(request) => {
+                w.u8(90);
+                request.write(w);
+            }
             DdlRequest::Comment(request) => {
                 w.u8(15);
                 request.write(w);
@@ -753,6 +758,7 @@ impl Wire for DdlRequest {
                 is_populated: tag == 14,
             },
             50 => DdlRequest::Plugin(Wire::read(r)?),
+            90 => DdlRequest::Database(Wire::read(r)?),
             15 => DdlRequest::Comment(Wire::read(r)?),
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },

@@ -83,6 +83,7 @@ impl Resolver<'_> {
                 self.create_materialized_view(table, view, *is_populated)
             }
             DdlRequest::Comment(request) => self.comment(request),
+            DdlRequest::Database(request) => self.change_database(request),
             DdlRequest::Plugin(change) => {
                 self.catalog.check(self.requester, Access::Administer)?;
                 let change = change.resolve(&self.catalog.plugins, self.version.0)?;
@@ -125,12 +126,7 @@ impl Resolver<'_> {
         if catalog.tables.relation(&request.schema, &request.name).is_some() {
             return self.handle_duplicate_relation(&request.name, request.if_not_exists);
         }
-        if catalog.tables.len() >= TABLES_MAX {
-            return Err(SqlError::new(
-                SqlState::ConfigurationLimitExceeded,
-                format!("a cluster can have at most {TABLES_MAX} tables"),
-            ));
-        }
+        self.check_table_count(1)?;
         self.check_owner(request.owner)?;
         check_columns(&request.columns)?;
         let mut names = NameAllocator::new(&catalog.tables, &request.schema);
@@ -198,6 +194,15 @@ impl Resolver<'_> {
         ops.push(SchemaOp::CreateTable(Arc::new(table)));
         ops.splice(0..0, temp_schema.map(SchemaOp::PutNamespace));
         Ok(SchemaOp::batch(ops))
+    }
+
+    /// Fails with 53400 if the cluster has no room for `added` more tables.
+    pub(super) fn check_table_count(&self, added: usize) -> SqlResult<()> {
+        if self.catalog.databases.relation_count() + added <= TABLES_MAX {
+            return Ok(());
+        }
+        let message = format!("a cluster can have at most {TABLES_MAX} tables");
+        Err(SqlError::new(SqlState::ConfigurationLimitExceeded, message))
     }
 
     /// Returns a new table's primary key and distribution. Appends the hidden key column to

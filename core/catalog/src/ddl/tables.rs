@@ -48,6 +48,16 @@ impl Tables {
         &self.index_tables
     }
 
+    /// Returns the table or index table `id`.
+    pub fn with_index_tables(&self, id: TableId) -> Option<&TableRef> {
+        self.get(id).or_else(|| self.index_tables.get(&id))
+    }
+
+    /// Iterates over the relations that replica sets store, including index tables.
+    pub fn stored(&self) -> impl Iterator<Item = &TableRef> {
+        self.iter().chain(self.index_tables.values()).filter(|table| table.has_storage())
+    }
+
     /// Looks up a table or index by name.
     pub fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
         self.by_name.get(schema)?.get(name).copied()

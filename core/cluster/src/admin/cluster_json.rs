@@ -31,7 +31,7 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
         "schema": {
             "catalog_version": ring.catalog.version.0,
             "schema_version": ring.catalog.schema_version.0,
-            "tables": ring.catalog.tables.len(),
+            "tables": ring.catalog.databases.relation_count(),
             "open_transactions": ring.drafts.open.len(),
         },
         "attention": alerts::cluster_alerts(view).iter().map(Alert::json).collect::<Vec<_>>(),

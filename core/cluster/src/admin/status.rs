@@ -76,7 +76,7 @@ fn ring(view: &ClusterView<'_>) -> String {
 }
 
 fn schema(view: &ClusterView<'_>) -> String {
-    let tables = view.ring.catalog.tables.len();
+    let tables = view.ring.catalog.databases.relation_count();
     let text = format!("{tables} tables, catalog version {}", view.ring.catalog.version);
     match view.ring.drafts.open.len() {
         0 => text,

@@ -149,6 +149,7 @@ fn incomplete_replica_set_alert_lists_used_failure_domains() {
 fn blocking_session_is_reported_without_query_text() {
     let transaction = |number| TransactionId { instance: InstanceId(1), number };
     let backend = Backend {
+        database: basalt_base::DatabaseId::DEFAULT,
         pid: 10,
         user: UserId(1),
         application_name: "secret".into(),

@@ -320,6 +320,7 @@ fn commit_entry((name, transaction, after, base): (&str, TransactionId, u64, u64
         transaction,
         opened_at: LogIndex(state.applied.0 + after),
         base: CatalogVersion(base),
+        database: basalt_base::DatabaseId::DEFAULT,
         participants: Vec::new(),
         changes: resolution.effect.into_iter().collect(),
     })))

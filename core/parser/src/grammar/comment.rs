@@ -68,8 +68,7 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
         return Ok(CommentOn::Extension(cursor.name()?));
     }
     if cursor.consume_keyword("DATABASE") {
-        cursor.name()?;
-        return Ok(CommentOn::Database);
+        return Ok(CommentOn::Database(cursor.name()?));
     }
     match &cursor.peek().token {
         Token::Word(word) if word.quote_style.is_none() => {

@@ -1,34 +1,164 @@
-//! The statements with which `pg_dump --create` recreates the one database.
+//! Parsing of `CREATE DATABASE`, `DROP DATABASE` and `ALTER DATABASE`, except for the latter's `SET`
+//! and `RESET` of a parameter.
 //!
-//! A dump has the database's privileges and settings only with that option, so its other statements
-//! must succeed too. They are accepted only in the form that matches the existing database.
+//! All databases have the same encoding, locale and tablespace. An option that asks for those is
+//! accepted, and one that asks for others is refused.
 
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
 use sqlparser::tokenizer::Token;
 
-use crate::ast::SessionStmt;
+use super::{role, schema};
+use crate::ast::Definition;
+use crate::database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
 use crate::token_cursor::Cursor;
 
-/// The command tags and tokens of the statements, the latter separated by spaces.
-const STATEMENTS: [(&str, &str); 2] = [
-    (
-        "CREATE DATABASE",
-        "CREATE DATABASE basalt WITH TEMPLATE = template0 ENCODING = 'UTF8' \
-         LOCALE_PROVIDER = libc LOCALE = 'C'",
-    ),
-    ("ALTER DATABASE", "ALTER DATABASE basalt OWNER TO admin"),
+/// Parses one of these statements, or returns `None` for any other.
+pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
+    let is_setting = cursor.peek_keywords_at(3, &["RESET"])
+        || cursor.peek_keywords_at(3, &["SET"]) && !cursor.peek_keywords_at(4, &["TABLESPACE"]);
+    let (name, change) = if cursor.consume_keywords(&["CREATE", "DATABASE"]) {
+        (cursor.name()?, DatabaseChange::Create(options(cursor, true)?))
+    } else if !is_setting && cursor.consume_keywords(&["ALTER", "DATABASE"]) {
+        (cursor.name()?, alteration(cursor)?)
+    } else if cursor.consume_keywords(&["DROP", "DATABASE"]) {
+        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
+        (cursor.name()?, DatabaseChange::Drop { if_exists, force: force(cursor)? })
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(Definition::Database(DatabaseStmt { name, change })))
+}
+
+/// Parses the rest of `ALTER DATABASE name`.
+fn alteration(cursor: &mut Cursor<'_>) -> SqlResult<DatabaseChange> {
+    Ok(if cursor.consume_keywords(&["RENAME", "TO"]) {
+        DatabaseChange::RenameTo(cursor.name()?)
+    } else if cursor.consume_keywords(&["OWNER", "TO"]) {
+        DatabaseChange::OwnerTo(schema::role(cursor)?)
+    } else if cursor.consume_keywords(&["REFRESH", "COLLATION", "VERSION"]) {
+        DatabaseChange::RefreshCollationVersion
+    } else if cursor.consume_keywords(&["SET", "TABLESPACE"]) {
+        check_tablespace(&cursor.name()?)?;
+        DatabaseChange::Set(DatabaseOptions::default())
+    } else {
+        DatabaseChange::Set(options(cursor, false)?)
+    })
+}
+
+/// Parses `[WITH] (FORCE)` if it comes next, and returns whether it did.
+fn force(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
+    if !cursor.consume_keyword("WITH") && cursor.peek().token != Token::LParen {
+        return Ok(false);
+    }
+    cursor.expect_token(&Token::LParen)?;
+    cursor.list(|cursor| cursor.expect_keyword("FORCE"))?;
+    cursor.expect_token(&Token::RParen).map(|()| true)
+}
+
+/// Parses `[WITH] name [=] value …`. `is_new` tells whether the statement creates the database.
+fn options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<DatabaseOptions> {
+    cursor.consume_keyword("WITH");
+    let (mut options, mut seen) = (DatabaseOptions::default(), BTreeSet::new());
+    let syntax_error = |message: String| Err(SqlError::new(SqlState::SyntaxError, message));
+    while matches!(cursor.peek().token, Token::Word(_)) {
+        let name = match cursor.consume_keywords(&["CONNECTION", "LIMIT"]) {
+            true => "connection_limit".to_owned(),
+            false => cursor.name()?,
+        };
+        cursor.consume_token(&Token::Eq);
+        let value = value(cursor)?;
+        if !seen.insert(name.clone()) {
+            return syntax_error("conflicting or redundant options".to_owned());
+        }
+        let value = value.as_deref();
+        match &*name {
+            "is_template" => options.is_template = boolean(&name, value)?,
+            "allow_connections" => options.allows_connections = boolean(&name, value)?,
+            "connection_limit" => options.connection_limit = integer(&name, value)?,
+            "tablespace" => value.map_or(Ok(()), check_tablespace)?,
+            "owner" if is_new => options.owner = value.map(str::to_owned),
+            "template" if is_new => options.template = value.map(str::to_owned),
+            _ if is_new && FIXED_OPTIONS.contains(&&*name) => {
+                value.map_or(Ok(()), |value| check_fixed(&name, value))?;
+            }
+            _ => return syntax_error(format!("option \"{name}\" not recognized")),
+        }
+    }
+    Ok(options)
+}
+
+/// Parses the value of an option, which is `None` for `DEFAULT`.
+fn value(cursor: &mut Cursor<'_>) -> SqlResult<Option<String>> {
+    if cursor.consume_keyword("DEFAULT") {
+        return Ok(None);
+    }
+    if cursor.peek_is_number() {
+        return role::integer(cursor).map(|number| Some(number.to_string()));
+    }
+    cursor.optional_string().map_or_else(|| cursor.name(), Ok).map(Some)
+}
+
+fn boolean(name: &str, value: Option<&str>) -> SqlResult<Option<bool>> {
+    match value.map(str::to_ascii_lowercase).as_deref() {
+        None => Ok(None),
+        Some("true" | "on" | "1") => Ok(Some(true)),
+        Some("false" | "off" | "0") => Ok(Some(false)),
+        _ => Err(SqlError::new(SqlState::SyntaxError, format!("{name} requires a Boolean value"))),
+    }
+}
+
+fn integer(name: &str, value: Option<&str>) -> SqlResult<Option<i32>> {
+    let invalid =
+        |_| SqlError::new(SqlState::SyntaxError, format!("{name} requires an integer value"));
+    value.map(|text| text.parse().map_err(invalid)).transpose()
+}
+
+/// The options of `CREATE DATABASE` that [`check_fixed`] validates.
+const FIXED_OPTIONS: [&str; 9] = [
+    "encoding",
+    "locale",
+    "lc_collate",
+    "lc_ctype",
+    "locale_provider",
+    "icu_locale",
+    "collation_version",
+    "strategy",
+    "oid",
 ];
 
-/// Parses one of these statements, or returns `None` for any other.
-pub fn parse(cursor: &mut Cursor<'_>) -> Option<SessionStmt> {
-    if !cursor.peek_keywords_at(1, &["DATABASE"]) {
-        return None;
-    }
-    let comes_next = |text: &str| {
-        let mut tokens = text.split(' ').enumerate();
-        matches!(cursor.peek_token_at(text.split(' ').count()), Token::SemiColon | Token::EOF)
-            && tokens.all(|(at, token)| cursor.peek_token_at(at).to_string() == token)
+/// Fails with 0A000 unless `value` is the setting of the option `name` that all databases have.
+fn check_fixed(name: &str, value: &str) -> SqlResult<()> {
+    let plain: String = value.chars().filter(char::is_ascii_alphanumeric).collect();
+    let hint = match (name, &*plain.to_ascii_lowercase()) {
+        ("encoding", "utf8" | "unicode" | "6")
+        | ("locale" | "lc_collate" | "lc_ctype", "c" | "posix" | "cutf8")
+        | ("locale_provider", "libc")
+        | ("strategy", "wallog" | "filecopy") => return Ok(()),
+        ("strategy", _) => {
+            let message = format!("invalid create database strategy \"{value}\"");
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message)
+                .with_hint("Valid strategies are \"wal_log\", and \"file_copy\"."));
+        }
+        ("encoding", _) => {
+            "Use ENCODING 'UTF8', and client_encoding for clients that need another."
+        }
+        ("oid", _) => "Omit the option.",
+        _ => "Use LOCALE 'C', which sorts text by code point.",
     };
-    let (tag, _) = STATEMENTS.into_iter().find(|(_, text)| comes_next(text))?;
-    cursor.skip_statement();
-    Some(SessionStmt::DescribeDatabase { tag })
+    let option = name.to_ascii_uppercase();
+    Err(SqlError::unsupported(format_args!("a database with {option} \"{value}\"")).with_hint(hint))
+}
+
+fn check_tablespace(name: &str) -> SqlResult<()> {
+    let (state, message) = match name {
+        "pg_default" => return Ok(()),
+        "pg_global" => (
+            SqlState::InvalidParameterValue,
+            "pg_global cannot be used as default tablespace".to_owned(),
+        ),
+        _ => (SqlState::UndefinedObject, format!("tablespace \"{name}\" does not exist")),
+    };
+    Err(SqlError::new(state, message))
 }

@@ -1,4 +1,4 @@
-//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `ALTER DATABASE`, `REASSIGN OWNED` and
+//! Parsing of `CREATE ROLE`, `ALTER ROLE`, `DROP ROLE`, `ALTER DATABASE … SET`, `REASSIGN OWNED` and
 //! `DROP OWNED`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -31,9 +31,6 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
         alter_role(cursor)?
     } else if cursor.consume_keywords(&["ALTER", "DATABASE"]) {
         let database = Some(cursor.name()?);
-        if !begins_setting(cursor) || cursor.peek_keywords(&["SET", "TABLESPACE"]) {
-            return Err(SqlError::unsupported("ALTER DATABASE other than SET and RESET"));
-        }
         let (setting, tag) = (setting(cursor)?, "ALTER DATABASE");
         AccessStmt::SessionDefault(SessionDefaultStmt { role: None, database, setting, tag })
     } else if cursor.consume_keywords(&["DROP", noun]) {
@@ -192,7 +189,7 @@ fn membership_clause<'o>(
     }
 }
 
-fn integer(cursor: &mut Cursor<'_>) -> SqlResult<i32> {
+pub fn integer(cursor: &mut Cursor<'_>) -> SqlResult<i32> {
     let sign = if cursor.consume_token(&Token::Minus) { "-" } else { "" };
     let error = cursor.unexpected();
     cursor.optional_number().and_then(|digits| format!("{sign}{digits}").parse().ok()).ok_or(error)

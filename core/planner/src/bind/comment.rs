@@ -2,14 +2,13 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
-    CommentRequest, CommentTarget, DdlRequest, ObjectName, PG_AUTHID, PG_DATABASE, PG_EXTENSION,
-    PG_PROC,
+    CommentRequest, CommentTarget, DatabaseAction, DatabaseRequest, DdlRequest, ObjectName,
+    PG_AUTHID, PG_EXTENSION, PG_PROC,
 };
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CommentOn, CommentStmt, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
-use basalt_sysviews::pg_catalog::DATABASE_OID;
 use basalt_sysviews::virtual_table::extension_oid;
 use basalt_types::object_kind::ObjectKind;
 
@@ -66,7 +65,11 @@ impl Binder<'_> {
                 };
                 CommentTarget::Oid { class: PG_EXTENSION, oid }
             }
-            CommentOn::Database => CommentTarget::Oid { class: PG_DATABASE, oid: DATABASE_OID },
+            CommentOn::Database(name) => {
+                let action = DatabaseAction::Comment(stmt.text.clone());
+                let request = DatabaseRequest { name: name.clone(), action };
+                return Ok(Ddl::new("COMMENT", DdlRequest::Database(request)));
+            }
         };
         let request = CommentRequest { on, text: stmt.text.clone() };
         Ok(Ddl::new("COMMENT", DdlRequest::Comment(request)))

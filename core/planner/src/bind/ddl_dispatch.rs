@@ -13,6 +13,7 @@ use super::{BindContext, Binder};
 impl Binder<'_> {
     pub fn definition(&mut self, definition: &Definition) -> SqlResult<Ddl> {
         match definition {
+            Definition::Database(stmt) => self.database_statement(stmt),
             Definition::Schema(definition) => self.schema_definition(definition),
             Definition::SetSchema { name, if_exists, to } => {
                 self.single_alteration(name, *if_exists, TableAlteration::SetSchema(to.clone()))

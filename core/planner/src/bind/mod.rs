@@ -29,6 +29,7 @@ mod copy;
 mod create_like;
 mod create_table;
 mod create_table_as;
+mod database;
 mod ddl_dispatch;
 mod default_deparse;
 mod delete;
@@ -477,6 +478,7 @@ impl<'a> Binder<'a> {
     /// existing non-temporary schema on the search path. Returns `3F000` if there is none.
     fn creation_schema(&self, name: &QualifiedName) -> SqlResult<String> {
         let catalog = self.context.catalog;
+        self.check_database(name)?;
         if let Some(schema) = &name.schema {
             if schema.starts_with(TEMPORARY_PREFIX) && schema != self.temporary_schema() {
                 let message = "cannot create relations in temporary schemas of other sessions";

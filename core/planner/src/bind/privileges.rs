@@ -387,9 +387,13 @@ impl Binder<'_> {
         self.privileges.is_stored_text = true;
     }
 
-    /// Notes a denial if `name` is qualified with a schema that the user may not use. Lookups also
-    /// serve as tests for existence, so [`Binder::check_schema_usage`] reports the error later.
+    /// Notes a denial if `name` is qualified with another database, or with a schema that the user
+    /// may not use. Lookups also serve as tests for existence, so [`Binder::check_schema_usage`]
+    /// reports the error later.
     pub(super) fn require_schema_usage(&self, name: &QualifiedName) {
+        if let Err(error) = self.check_database(name) {
+            self.privileges.schema_denial.borrow_mut().get_or_insert(error);
+        }
         if let Some(schema) = &name.schema {
             self.require_usage_of(schema, name.span);
         }

@@ -78,6 +78,7 @@ impl Binder<'_> {
             return Ok(Some(OwnedBy::None));
         };
         let name = QualifiedName {
+            database: None,
             schema: schema.clone(),
             name: table.clone(),
             span: sqlparser::tokenizer::Span::empty(),

@@ -8,6 +8,7 @@
 //! | written | stored |
 //! |---|---|
 //! | a relation `t` | `public.t` |
+//! | `shop.public.t` | `public.t`, because a database can be renamed or copied |
 //! | a user-defined function or type | a reference by OID, see [`stored_name`] |
 //! | `nextval('s')`, `'s'::regclass` | `'16390'::regclass` |
 //! | `*`, `TABLE t` | the list of columns |
@@ -78,6 +79,7 @@ impl Binder<'_> {
 
     /// Records an edit that adds the schema of `relation` to its unqualified `name`.
     pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
+        self.remove_database(name);
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;
         }
@@ -89,12 +91,24 @@ impl Binder<'_> {
         self.record_edit(name.span, text);
     }
 
+    /// Records an edit that removes the database from `name`, if it has one.
+    fn remove_database(&mut self, name: &QualifiedName) {
+        if self.edits.is_none() || name.database.is_none() || name.span == Span::empty() {
+            return;
+        }
+        let database = self.source.bytes(name.span);
+        if let Some(period) = self.source.part(database.end..self.source.text().len()).find('.') {
+            self.push_edit(database.start..database.end + period + 1, String::new());
+        }
+    }
+
     /// Records an edit that turns `name` into a reference to the function or type `oid`.
     pub(super) fn record_reference(&mut self, name: &QualifiedName, oid: u32) {
         if self.edits.is_none() || name.span == Span::empty() {
             return;
         }
         // The span covers only the first part of a qualified name, which may be the database.
+        self.remove_database(name);
         let first_part = self.source.slice(name.span).trim_matches('"');
         match &name.schema {
             None => self.record_edit(name.span, stored_name::reference(oid, &name.name)),

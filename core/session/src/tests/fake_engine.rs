@@ -128,12 +128,17 @@ impl Engine for FakeEngine {
             "admin" => None,
             _ => return None,
         };
-        Some(Credentials {
-            id: UserId(1),
-            superuser: name == "admin",
-            verifier,
-            settings: Vec::new(),
-        })
+        Some(Credentials { id: UserId(1), superuser: name == "admin", verifier })
+    }
+
+    async fn open_database(
+        &self,
+        _: UserId,
+        _: Option<&str>,
+        _: &Interrupt,
+    ) -> SqlResult<crate::SessionDatabase> {
+        let id = basalt_base::DatabaseId::DEFAULT;
+        Ok(crate::SessionDatabase { id, name: "basalt".into(), settings: Vec::new() })
     }
 
     fn salt_secret(&self) -> [u8; 32] {

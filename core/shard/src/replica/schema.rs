@@ -152,8 +152,7 @@ impl ShardReplica {
         let claimed: BTreeSet<&TableId> = live().flat_map(|draft| &draft.tables).collect();
         let fenced: BTreeSet<&TableId> = live().flat_map(|draft| draft.fenced.keys()).collect();
         let mut ops = Vec::new();
-        let tables = ring.catalog.tables.iter().chain(ring.catalog.tables.index_tables().values());
-        for table in tables.filter(|table| table.has_storage()) {
+        for table in ring.catalog.databases.stored_tables() {
             if let Some(storage) = swaps.get(&table.id).copied() {
                 ops.push(StorageOp::SwapIn { table: table.clone(), storage });
             } else if !fenced.contains(&table.id) {

@@ -56,8 +56,16 @@ pub async fn run(
         if let Plan::Session(SessionStmt::SetConstraints { names, is_deferred }) =
             &statement.prepared.plan
         {
-            deferred_fk::set_constraints(instance, transaction, names, *is_deferred, interrupt)
-                .await?;
+            let database = statement.context.database;
+            deferred_fk::set_constraints(
+                instance,
+                database,
+                transaction,
+                names,
+                *is_deferred,
+                interrupt,
+            )
+            .await?;
             return Ok(CommandTag::SetConstraints);
         }
         transaction.begin_statement();

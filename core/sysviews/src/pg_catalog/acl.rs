@@ -19,7 +19,10 @@ use crate::virtual_table::{array, text};
 
 /// Returns the stored ACL of `object` as an array, or NULL if its default ACL applies.
 pub(super) fn stored_acl(catalog: &Catalog, object: AclObject) -> Datum {
-    catalog.acls.stored(object).map_or(Datum::Null, |acl| format_acl(&catalog.users, acl))
+    catalog
+        .acls_of(object)
+        .stored(object)
+        .map_or(Datum::Null, |acl| format_acl(&catalog.users, acl))
 }
 
 pub(super) fn format_acl(users: &Users, acl: &Acl) -> Datum {

@@ -4,12 +4,12 @@
 //! Database-wide counters are summed over the online instances, each counting since it started.
 
 use basalt_base::TableId;
-use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_catalog::databases::DatabaseDef;
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Float8, Int4, Int8, Name, Oid, Text, TimestampTz};
 use basalt_types::schema::TableDef;
 
-use super::{DATABASE_OID, table};
+use super::table;
 use crate::virtual_table::{
     BASALT_STAT_DISTRIBUTION, BASALT_STAT_ROUTING, PG_STAT_ALL_TABLES, PG_STAT_DATABASE,
     PG_STAT_USER_TABLES, VirtualColumn, VirtualTable, VirtualTableContext, bigint, int, no_rows,
@@ -162,11 +162,15 @@ fn distribution(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let counts = &view.activity.counts;
+    view.ring.catalog.databases.iter().map(|def| database_row(view, def)).collect()
+}
+
+fn database_row(view: &VirtualTableContext<'_>, def: &DatabaseDef) -> Vec<Datum> {
+    let counts = view.activity.counts.get(&def.id).copied().unwrap_or_default();
     let mut row = vec![
-        Datum::Oid(DATABASE_OID),
-        text(DATABASE),
-        int(view.activity.backends.len()),
+        Datum::Oid(def.id.0),
+        text(def.name.as_str()),
+        int(view.activity.backends.iter().filter(|backend| backend.database == def.id).count()),
         bigint(counts.commits),
         bigint(counts.rollbacks),
     ];
@@ -176,7 +180,7 @@ fn database(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     row.push(bigint(counts.sessions));
     row.resize(26, Datum::Null);
     row.extend([bigint(counts.sessions_terminated), Datum::Null]);
-    vec![row]
+    row
 }
 
 /// Returns the rows of `pg_statio_*_tables`. Blocks are not counted per table, so all counters are

@@ -16,9 +16,10 @@ mod sizes;
 pub(super) mod stored_text;
 mod type_sizes;
 
-use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::namespaces;
+use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::ring::RingState;
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
@@ -177,9 +178,11 @@ impl RingFunctions<'_> {
                 let hint = "Recovery control functions can only be executed during recovery.";
                 Err(SqlError::new(state, "recovery is not in progress").with_hint(hint))
             }
-
-            // There is only one database, and it is in one tablespace.
-            ("pg_database_size" | "pg_tablespace_size", [_]) => Ok(self.database_size()),
+            ("pg_database_size", [database]) => self.database_size(database),
+            // All databases are in one tablespace.
+            ("pg_tablespace_size", [_]) => {
+                Ok(self.size_of_all(self.ring.catalog.databases.relations()))
+            }
             ("inet_server_addr", []) => Ok(self.server_address().0),
             ("inet_server_port", []) => Ok(self.server_address().1),
             ("pg_get_ruledef", [Datum::Oid(oid), ..]) => {
@@ -243,7 +246,7 @@ impl RingFunctions<'_> {
         });
         let matches =
             |found: &(u32, u32, &str)| found.1 == oid && class.is_none_or(|c| c == found.0);
-        let found = self.ring.catalog.comments.iter().find(matches);
+        let found = self.ring.catalog.comments_of(class.unwrap_or(0)).iter().find(matches);
         found.map_or(Datum::Null, |(_, _, text)| Datum::text(text))
     }
 
@@ -278,8 +281,28 @@ impl RingFunctions<'_> {
         text_or_null(text.map(|text| self.display(&text)))
     }
 
-    fn database_size(&self) -> Datum {
-        let bytes = self.ring.catalog.tables.iter().map(|table| self.stored_bytes(table));
+    /// Implements `pg_database_size`, which takes a name or an OID and requires `CONNECT`.
+    fn database_size(&self, database: &Datum) -> SqlResult<Datum> {
+        let catalog = &self.ring.catalog;
+        let def = match database {
+            Datum::Text(name) => Some(catalog.databases.require(name)?),
+            Datum::Oid(oid) => catalog.databases.get(DatabaseId(*oid)),
+            _ => None,
+        };
+        let Some(def) = def else { return Ok(Datum::Null) };
+        let rights = catalog.rights(self.user);
+        if !rights.may_connect(def) && !rights.includes(READ_ALL_STATS) {
+            let message = format!("permission denied for database {}", def.name);
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        Ok(self.size_of_all(catalog.databases.objects(def.id).tables.iter()))
+    }
+
+    fn size_of_all<'t>(
+        &self,
+        tables: impl Iterator<Item = &'t basalt_types::schema::TableRef>,
+    ) -> Datum {
+        let bytes = tables.map(|table| self.stored_bytes(table));
         Datum::Int8(i64::try_from(bytes.sum::<u64>()).unwrap_or(i64::MAX))
     }
 

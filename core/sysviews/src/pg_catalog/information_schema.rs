@@ -4,7 +4,7 @@
 
 use basalt_base::{NamespaceId, TableId};
 use basalt_catalog::access::{Rights, Securable, restricted_catalog};
-use basalt_catalog::ddl::namespaces::{DATABASE, INFORMATION_SCHEMA};
+use basalt_catalog::ddl::namespaces::INFORMATION_SCHEMA;
 use basalt_catalog::index_deparse;
 use basalt_catalog::roles::READ_ALL_DATA;
 use basalt_expr::deparse::DeparseStyle;
@@ -305,7 +305,7 @@ fn sequences(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let own = own.filter(|(relation, _)| rights.can_see(&Securable::relation(relation)));
     own.map(|(relation, s)| {
         let [precision, radix, scale] = numeric_sizes(s.ty, -1);
-        let mut row = full_name(relation, &relation.name).to_vec();
+        let mut row = full_name(view, relation, &relation.name).to_vec();
         row.extend([text(s.ty.info().sql_name), precision, radix, scale]);
         row.extend([s.start, s.min, s.max, s.increment].map(|n| text(n.to_string())));
         row.push(yes_or_no(s.cycle));
@@ -322,7 +322,7 @@ fn schemata(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let catalog = &view.ring.catalog;
     let row = |schema: SchemaInfo<'_>| {
         let owner = catalog.users.get(schema.owner).map_or("", |u| u.name.as_str());
-        let mut row = vec![text(DATABASE), text(schema.name), text(owner)];
+        let mut row = vec![text(view.database()), text(schema.name), text(owner)];
         row.resize(7, Datum::Null);
         row
     };
@@ -337,7 +337,7 @@ fn schemata(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |schema: &str, name: &str, is_view: bool, writable: bool| {
         let mut row = vec![
-            text(DATABASE),
+            text(view.database()),
             text(schema),
             text(name),
             text(if is_view { "VIEW" } else { "BASE TABLE" }),
@@ -363,43 +363,49 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let visible = table.columns.iter().enumerate().filter(|(_, c)| !c.hidden);
         let visible = visible.filter(|(k, _)| can_see_column(&rights, table, *k));
         rows.extend(visible.map(|(k, c)| {
-            column(&ColumnRow {
-                schema: &table.schema,
-                table: &table.name,
-                name: &c.name,
-                number: k + 1,
-                ty: c.ty,
-                type_schema: type_schema(view, c.ty),
-                typmod: c.typmod,
-                nullable: c.nullable,
-                default: display_default(view, c),
-                identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
-                generation: index_deparse::deparse_generation_expr(
-                    table,
-                    k as ColumnIndex,
-                    DeparseStyle::Definition,
-                )
-                .map(|value| default_display(view.ring, &value)),
-                updatable: view.ring.catalog.tables.is_updatable(table),
-            })
+            column(
+                view,
+                &ColumnRow {
+                    schema: &table.schema,
+                    table: &table.name,
+                    name: &c.name,
+                    number: k + 1,
+                    ty: c.ty,
+                    type_schema: type_schema(view, c.ty),
+                    typmod: c.typmod,
+                    nullable: c.nullable,
+                    default: display_default(view, c),
+                    identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
+                    generation: index_deparse::deparse_generation_expr(
+                        table,
+                        k as ColumnIndex,
+                        DeparseStyle::Definition,
+                    )
+                    .map(|value| default_display(view.ring, &value)),
+                    updatable: view.ring.catalog.tables.is_updatable(table),
+                },
+            )
         }));
     }
     for table in system_tables(view) {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
-            column(&ColumnRow {
-                schema: table.schema,
-                table: table.name,
-                name,
-                number: k + 1,
-                ty: *ty,
-                type_schema: None,
-                typmod: -1,
-                nullable: true,
-                default: None,
-                identity: None,
-                generation: None,
-                updatable: false,
-            })
+            column(
+                view,
+                &ColumnRow {
+                    schema: table.schema,
+                    table: table.name,
+                    name,
+                    number: k + 1,
+                    ty: *ty,
+                    type_schema: None,
+                    typmod: -1,
+                    nullable: true,
+                    default: None,
+                    identity: None,
+                    generation: None,
+                    updatable: false,
+                },
+            )
         }));
     }
     rows
@@ -448,12 +454,12 @@ fn identity<'a>(
     user_sequences(view).map(|(_, s)| s).find(|s| owns(s))
 }
 
-fn column(c: &ColumnRow<'_>) -> Vec<Datum> {
+fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     let info = c.ty.info();
     let (length, octets) = character_lengths(c.ty, c.typmod);
     let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
     let mut row = vec![
-        text(DATABASE),
+        text(view.database()),
         text(c.schema),
         text(c.table),
         text(c.name),
@@ -474,7 +480,7 @@ fn column(c: &ColumnRow<'_>) -> Vec<Datum> {
     ];
     row.resize(25, Datum::Null);
     let type_schema = c.type_schema.unwrap_or(basalt_catalog::ddl::namespaces::PG_CATALOG);
-    row.extend([text(DATABASE), text(type_schema), text(info.name)]);
+    row.extend([text(view.database()), text(type_schema), text(info.name)]);
     row.resize(32, Datum::Null);
     row.extend([text(c.number.to_string()), text("NO"), yes_or_no(c.identity.is_some())]);
     if let Some((identity, s)) = &c.identity {
@@ -550,14 +556,14 @@ pub(super) fn key_constraints<'a>(
 
 /// Returns the three `information_schema` columns (catalog, schema and name) that identify the
 /// object `name` in the schema of `table`.
-fn full_name(table: &TableDef, name: &str) -> [Datum; 3] {
-    [text(DATABASE), text(table.schema.as_str()), text(name)]
+fn full_name(view: &VirtualTableContext<'_>, table: &TableDef, name: &str) -> [Datum; 3] {
+    [text(view.database()), text(table.schema.as_str()), text(name)]
 }
 
 fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |table: &TableDef, name: &str, kind: &str, nulls_distinct: Datum| {
-        let mut row = full_name(table, name).to_vec();
-        row.extend(full_name(table, &table.name));
+        let mut row = full_name(view, table, name).to_vec();
+        row.extend(full_name(view, table, &table.name));
         row.extend([text(kind), text("NO"), text("NO"), text("YES"), nulls_distinct]);
         row
     };
@@ -607,8 +613,8 @@ fn referenced<'a>(
 fn referential_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |(table, key): (&TableDef, &ForeignKeyDef)| {
         let (parent, index) = referenced(view, key)?;
-        let mut row = full_name(table, &key.name).to_vec();
-        row.extend(full_name(parent, index.name));
+        let mut row = full_name(view, table, &key.name).to_vec();
+        row.extend(full_name(view, parent, index.name));
         let matching = if key.match_full { "FULL" } else { "NONE" };
         row.extend([text(matching), text(key.on_update.as_sql()), text(key.on_delete.as_sql())]);
         Some(row)
@@ -655,7 +661,7 @@ fn check_constraint_rows<'a>(view: &VirtualTableContext<'a>) -> Vec<CheckConstra
 
 fn check_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |c: &CheckConstraintRow<'_>| {
-        let mut row = full_name(c.table, &c.name).to_vec();
+        let mut row = full_name(view, c.table, &c.name).to_vec();
         row.push(text(c.clause.as_str()));
         row
     };
@@ -670,8 +676,8 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             if !can_see_column(&rights, table, usize::from(key.column)) {
                 continue;
             }
-            let mut row = full_name(table, index.name).to_vec();
-            row.extend(full_name(table, &table.name));
+            let mut row = full_name(view, table, index.name).to_vec();
+            row.extend(full_name(view, table, &table.name));
             let column = &table.columns[usize::from(key.column)];
             row.extend([text(column.name.as_str()), int(k + 1), Datum::Null]);
             rows.push(row);
@@ -683,8 +689,8 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             if !can_see_column(&rights, table, usize::from(*column)) {
                 continue;
             }
-            let mut row = full_name(table, &key.name).to_vec();
-            row.extend(full_name(table, &table.name));
+            let mut row = full_name(view, table, &key.name).to_vec();
+            row.extend(full_name(view, table, &table.name));
             let column = &table.columns[usize::from(*column)];
             let position = index.iter().position(|indexed| indexed.column == *parent);
             let position = position.map_or(Datum::Null, |at| int(at + 1));
@@ -698,9 +704,9 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 fn constraint_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let rights = rights(view);
     let row = |table: &TableDef, column: usize, name: &str| {
-        let mut row = full_name(table, &table.name).to_vec();
+        let mut row = full_name(view, table, &table.name).to_vec();
         row.push(text(table.columns[column].name.as_str()));
-        row.extend(full_name(table, name));
+        row.extend(full_name(view, table, name));
         rights.includes(table.owner).then_some(row)
     };
     let mut rows = Vec::new();
@@ -721,7 +727,8 @@ fn constraint_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |schema: &str, name: &str, definition: Datum, is_updatable: bool| {
-        let mut row = vec![text(DATABASE), text(schema), text(name), definition, text("NONE")];
+        let mut row =
+            vec![text(view.database()), text(schema), text(name), definition, text("NONE")];
         row.resize(7, yes_or_no(is_updatable));
         row.resize(10, yes_or_no(false));
         row

@@ -56,8 +56,6 @@ use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
 /// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
 pub const INFORMATION_SCHEMA_OID: u32 = 13_000;
-/// The OID of the only database.
-pub const DATABASE_OID: u32 = 5;
 const HEAP: u32 = 2;
 /// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
 const VINYL: u32 = 9_000;

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use basalt_base::UserId;
 use basalt_catalog::access::{AclItem, Rights, Securable};
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::namespaces::DATABASE;
 use basalt_catalog::roles::{ADMIN, DATABASE_OWNER, Membership, PUBLIC};
 use basalt_types::Datum;
 use basalt_types::privilege::{AclKind, Privileges};
@@ -50,7 +49,7 @@ impl<'a> PrivilegeView<'a> {
         let mut rows = Vec::new();
         for table in self.tables_and_views() {
             for grant in self.grants(&Securable::relation(table), AclKind::Table.all()) {
-                let mut row = self.row(grant, &[DATABASE, &table.schema, &table.name]);
+                let mut row = self.row(grant, &[self.view.database(), &table.schema, &table.name]);
                 row.push(yes_or_no(grant.privilege == Privileges::SELECT));
                 rows.push(row);
             }
@@ -66,7 +65,7 @@ impl<'a> PrivilegeView<'a> {
             for (position, column) in (0..).zip(&table.columns).filter(|(_, c)| !c.hidden) {
                 let own = self.grants(&Securable::column(table, position), AclKind::Column.all());
                 let all: BTreeSet<&Grant> = inherited.iter().chain(&own).collect();
-                let names = [DATABASE, &table.schema, &table.name, &column.name];
+                let names = [self.view.database(), &table.schema, &table.name, &column.name];
                 rows.extend(all.into_iter().map(|grant| self.row(*grant, &names)));
             }
         }
@@ -77,7 +76,8 @@ impl<'a> PrivilegeView<'a> {
         let mut rows = Vec::new();
         for def in self.catalog.functions.iter() {
             let specific = format!("{}_{}", def.name, def.oid);
-            let names = [DATABASE, &def.schema, &specific, DATABASE, &def.schema, &def.name];
+            let database = self.view.database();
+            let names = [database, &def.schema, &specific, database, &def.schema, &def.name];
             let grants = self.grants(&Securable::function(def), Privileges::EXECUTE);
             rows.extend(grants.into_iter().map(|grant| self.row(grant, &names)));
         }
@@ -88,7 +88,7 @@ impl<'a> PrivilegeView<'a> {
         let mut rows = Vec::new();
         for def in self.catalog.types.iter().filter(|def| def.relation_oid().is_some()) {
             for grant in self.grants(&Securable::user_type(def), Privileges::USAGE) {
-                let mut row = self.row(grant, &[DATABASE, &def.schema, def.name()]);
+                let mut row = self.row(grant, &[self.view.database(), &def.schema, def.name()]);
                 let privilege_type = row.len() - 2;
                 row[privilege_type] = text("TYPE USAGE");
                 rows.push(row);
@@ -105,10 +105,16 @@ impl<'a> PrivilegeView<'a> {
             rows.extend(grants.into_iter().map(|grant| self.row(grant, &names)));
         };
         for def in self.catalog.types.iter().filter(|def| def.domain().is_some()) {
-            add(Securable::user_type(def), [DATABASE, &def.schema, def.name(), "DOMAIN"]);
+            add(
+                Securable::user_type(def),
+                [self.view.database(), &def.schema, def.name(), "DOMAIN"],
+            );
         }
         for (table, _) in user_sequences(self.view) {
-            add(Securable::relation(table), [DATABASE, &table.schema, &table.name, "SEQUENCE"]);
+            add(
+                Securable::relation(table),
+                [self.view.database(), &table.schema, &table.name, "SEQUENCE"],
+            );
         }
         rows
     }
@@ -165,8 +171,12 @@ fn memberships(
     is_listed: fn(&Membership) -> bool,
 ) -> Vec<Vec<Datum>> {
     let (users, rights) = (&view.ring.catalog.users, view.ring.catalog.rights(view.user));
-    let implicit =
-        Membership { role: DATABASE_OWNER, member: ADMIN, grantor: ADMIN, admin_option: false };
+    let implicit = Membership {
+        role: DATABASE_OWNER,
+        member: users.database_owner,
+        grantor: ADMIN,
+        admin_option: false,
+    };
     let all = users.memberships().copied().chain([implicit]);
     let row = |Membership { role, member, admin_option, .. }| {
         vec![text(users.name(member)), text(users.name(role)), yes_or_no(admin_option)]

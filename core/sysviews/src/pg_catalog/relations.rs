@@ -4,7 +4,7 @@
 use basalt_base::TableId;
 use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PREFIX};
-use basalt_catalog::ddl::{PG_AUTHID, PG_CLASS, PG_DATABASE, PG_NAMESPACE};
+use basalt_catalog::ddl::{PG_CLASS, PG_NAMESPACE};
 use basalt_catalog::index_deparse;
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::deparse::DeparseStyle;
@@ -759,16 +759,11 @@ fn pg_matviews(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     user_relations(view).filter(is_materialized).map(row).collect()
 }
 
-/// Returns whether a system catalog is shared across databases in PostgreSQL.
-pub(super) fn is_shared(class: u32) -> bool {
-    matches!(class, PG_AUTHID | PG_DATABASE)
-}
-
 fn descriptions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |class: u32, oid: u32, part: usize, comment: &str| {
         vec![Datum::Oid(oid), Datum::Oid(class), int(part), text(comment)]
     };
-    let objects = view.ring.catalog.comments.iter().filter(|(class, ..)| !is_shared(*class));
+    let objects = view.ring.catalog.comments.iter();
     let mut rows: Vec<_> = objects.map(|(class, oid, text)| row(class, oid, 0, text)).collect();
     if view.ring.catalog.comments.get(PG_NAMESPACE, PUBLIC_NAMESPACE.0).is_none() {
         rows.push(row(PG_NAMESPACE, PUBLIC_NAMESPACE.0, 0, "standard public schema"));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::NamespaceId;
 use basalt_catalog::access::AclObject;
-use basalt_catalog::ddl::namespaces::DATABASE;
+use basalt_catalog::databases::DatabaseDef;
 use basalt_catalog::roles::{ADMIN, DefaultScope, Membership, User};
 use basalt_types::SqlType::{
     Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
@@ -18,7 +18,7 @@ use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
 use super::types_and_functions::PLPGSQL;
-use super::{BTREE, DATABASE_OID, GIN, HEAP, PG_CATALOG_OID, SchemaInfo, schemas, table};
+use super::{BTREE, GIN, HEAP, PG_CATALOG_OID, SchemaInfo, schemas, table};
 use crate::virtual_table::{
     EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text, text_or_null,
 };
@@ -227,24 +227,27 @@ fn namespaces(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 fn databases(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    vec![vec![
-        Datum::Oid(DATABASE_OID),
-        text(DATABASE),
-        Datum::Oid(ADMIN.0),
-        Datum::Int4(UTF8),
-        letter('c'),
-        Datum::Bool(false),
-        Datum::Bool(true),
-        Datum::Int4(-1),
-        Datum::Int4(0),
-        Datum::Int4(0),
-        Datum::Oid(1663),
-        text("C"),
-        text("C"),
-        Datum::Null,
-        Datum::Null,
-        stored_acl(&view.ring.catalog, AclObject::Database),
-    ]]
+    let row = |def: &DatabaseDef| {
+        vec![
+            Datum::Oid(def.id.0),
+            text(def.name.as_str()),
+            Datum::Oid(def.owner.0),
+            Datum::Int4(UTF8),
+            letter('c'),
+            Datum::Bool(def.is_template),
+            Datum::Bool(def.allows_connections),
+            Datum::Int4(def.connection_limit),
+            Datum::Int4(0),
+            Datum::Int4(0),
+            Datum::Oid(1663),
+            text("C"),
+            text("C"),
+            Datum::Null,
+            Datum::Null,
+            stored_acl(&view.ring.catalog, AclObject::Database(def.id)),
+        ]
+    };
+    view.ring.catalog.databases.iter().map(row).collect()
 }
 
 fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -318,13 +321,13 @@ fn config_array(values: &BTreeMap<String, String>) -> Datum {
 
 /// Returns the values that `ALTER ROLE … SET` has given `role`, or NULL if there are none.
 fn config(view: &VirtualTableContext<'_>, role: &User) -> Datum {
-    let scope = DefaultScope { role: role.id, in_database: false };
+    let scope = DefaultScope { role: role.id, database: None };
     view.ring.catalog.users.defaults.by_scope.get(&scope).map_or(Datum::Null, config_array)
 }
 
 fn role_settings(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |(scope, values): (&DefaultScope, _)| {
-        let database = if scope.in_database { DATABASE_OID } else { 0 };
+        let database = scope.database.map_or(0, |id| id.0);
         vec![Datum::Oid(database), Datum::Oid(scope.role.0), config_array(values)]
     };
     view.ring.catalog.users.defaults.by_scope.iter().map(row).collect()

@@ -8,14 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{TableId, TransactionId};
-use basalt_catalog::ddl::namespaces::DATABASE;
 use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::activity::{Activity, Backend, StatementWait, xid};
 use basalt_types::Datum;
 use basalt_types::SqlType::{Bool, Int2, Int4, Int8, Name, Oid, Text, TextArray, TimestampTz};
 use basalt_types::lock_tag::AdvisoryKey;
 
-use super::{DATABASE_OID, table};
+use super::table;
 use crate::virtual_table::{
     CursorRow, PG_CURSORS, PG_LOCKS, PG_PREPARED_STATEMENTS, PG_STAT_ACTIVITY, PG_STAT_GSSAPI,
     PG_STAT_PROGRESS_COPY, PreparedRow, VirtualTable, VirtualTableContext, array, text,
@@ -177,9 +176,18 @@ fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool {
     rights.includes(backend.user) || rights.includes(READ_ALL_STATS)
 }
 
+fn database_name(view: &VirtualTableContext<'_>, backend: &Backend) -> Datum {
+    let database = view.ring.catalog.databases.get(backend.database);
+    database.map_or(Datum::Null, |def| text(def.name.as_str()))
+}
+
 fn copy_progress(view: &VirtualTableContext<'_>, backend: &Backend) -> Option<Vec<Datum>> {
     let copy = backend.copy?;
-    let mut row = vec![Datum::Int4(backend.pid), Datum::Oid(DATABASE_OID), text(DATABASE)];
+    let mut row = vec![
+        Datum::Int4(backend.pid),
+        Datum::Oid(backend.database.0),
+        database_name(view, backend),
+    ];
     if may_see(view, backend) {
         let command = if copy.is_from { "COPY FROM" } else { "COPY TO" };
         row.extend([
@@ -214,8 +222,8 @@ fn session(
     let user = users.get(backend.user).map(|user| text(user.name.as_str()));
     let transaction = backend.transaction.filter(|id| lock_activity.holders.contains(id));
     let mut row = vec![
-        Datum::Oid(DATABASE_OID),
-        text(DATABASE),
+        Datum::Oid(backend.database.0),
+        database_name(view, backend),
         Datum::Int4(backend.pid),
         Datum::Null,
         Datum::Oid(backend.user.0),
@@ -277,7 +285,7 @@ enum LockedObject {
 }
 
 fn locks(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    lock_rows(view.activity).iter().map(lock).collect()
+    lock_rows(view.activity).iter().map(|row| lock(view, row)).collect()
 }
 
 fn lock_rows(activity: &Activity) -> Vec<LockRow> {
@@ -342,21 +350,30 @@ fn lock_rows(activity: &Activity) -> Vec<LockRow> {
     locks
 }
 
-fn lock(lock: &LockRow) -> Vec<Datum> {
+fn lock(view: &VirtualTableContext<'_>, lock: &LockRow) -> Vec<Datum> {
     let (kind, database, relation, transaction) = match lock.object {
         LockedObject::Transaction(id) => ("transactionid", Datum::Null, Datum::Null, xid_datum(id)),
         LockedObject::Table(id) => {
-            ("relation", Datum::Oid(DATABASE_OID), Datum::Oid(id.0), Datum::Null)
+            // A table that is not committed yet is in the database of its session.
+            let session = || view.activity.backends.iter().find(|of| Some(of.pid) == lock.pid);
+            let database = view.ring.catalog.databases.database_of(id);
+            let database = database.or_else(|| Some(session()?.database));
+            (
+                "relation",
+                database.map_or(Datum::Null, |id| Datum::Oid(id.0)),
+                Datum::Oid(id.0),
+                Datum::Null,
+            )
         }
-        LockedObject::Advisory(_) => {
-            ("advisory", Datum::Oid(DATABASE_OID), Datum::Null, Datum::Null)
+        LockedObject::Advisory(key) => {
+            ("advisory", Datum::Oid(key.database.0), Datum::Null, Datum::Null)
         }
     };
     let mut row = vec![text(kind), database, relation];
     row.resize(6, Datum::Null);
     row.push(transaction);
     match lock.object {
-        LockedObject::Advisory(AdvisoryKey { class, object, key_space }) => {
+        LockedObject::Advisory(AdvisoryKey { class, object, key_space, .. }) => {
             row.extend([Datum::Oid(class), Datum::Oid(object), Datum::Int2(key_space.into())]);
         }
         _ => row.resize(10, Datum::Null),

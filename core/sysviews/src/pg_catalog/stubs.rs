@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use basalt_base::UserId;
 use basalt_catalog::access::{Acl, AclObject, DefaultAcl, Securable};
 use basalt_catalog::ddl::PG_AUTHID;
-use basalt_catalog::ddl::namespaces::{DATABASE, PG_CATALOG};
+use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_types::function_def::{FunctionDef, ParameterMode};
 use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
@@ -24,7 +24,7 @@ use super::information_schema::{
     numeric_sizes, rights, type_schema, yes_or_no,
 };
 use super::privilege_views::{self, PrivilegeView};
-use super::relations::{all_indexes, is_shared};
+use super::relations::all_indexes;
 use super::server_objects;
 use crate::virtual_table::{
     EXTENSIONS, VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text,
@@ -118,7 +118,7 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "information_schema.domain_constraints": domain_constraints,
     "information_schema.domains": domains,
     "information_schema.element_types": element_types,
-    "information_schema.information_schema_catalog_name": |_| vec![vec![("catalog_name", text(DATABASE))]],
+    "information_schema.information_schema_catalog_name": catalog_name,
     "information_schema.parameters": parameters,
     "information_schema.routines": routines,
     "information_schema.user_defined_types": composite_types,
@@ -227,10 +227,10 @@ fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 
 fn shared_descriptions(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let users = &view.ring.catalog.users;
-    // The comment on a dropped role stays in the catalog, so it must be filtered out.
+    // A comment can commit after its role was dropped.
     let exists = |class, oid| class != PG_AUTHID || users.get(UserId(oid)).is_some();
-    let shared = view.ring.catalog.comments.iter();
-    let shared = shared.filter(|(class, oid, _)| is_shared(*class) && exists(*class, *oid));
+    let shared = view.ring.catalog.shared_comments.iter();
+    let shared = shared.filter(|(class, oid, _)| exists(*class, *oid));
     let row = |(class, oid, description)| {
         let (object, class) = (("objoid", Datum::Oid(oid)), ("classoid", Datum::Oid(class)));
         vec![object, class, ("description", name(description))]
@@ -273,21 +273,25 @@ fn user_table_names(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     user_tables(view).map(relation_names).collect()
 }
 
-fn character_sets(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+fn catalog_name(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+    vec![vec![("catalog_name", text(view.database()))]]
+}
+
+fn character_sets(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     vec![vec![
         ("character_set_name", text("UTF8")),
         ("character_repertoire", text("UCS")),
         ("form_of_use", text("UTF8")),
-        ("default_collate_catalog", text(DATABASE)),
+        ("default_collate_catalog", text(view.database())),
         ("default_collate_schema", text(PG_CATALOG)),
         ("default_collate_name", text("C")),
     ]]
 }
 
-fn collations(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
+fn collations(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |collation| {
         vec![
-            ("collation_catalog", text(DATABASE)),
+            ("collation_catalog", text(view.database())),
             ("collation_schema", text(PG_CATALOG)),
             ("collation_name", text(collation)),
             ("pad_attribute", text("NO PAD")),
@@ -305,7 +309,7 @@ fn type_names(view: &VirtualTableContext<'_>, ty: SqlType) -> SparseRow {
     };
     vec![
         ("data_type", text(shown)),
-        ("udt_catalog", text(DATABASE)),
+        ("udt_catalog", text(view.database())),
         ("udt_schema", text(type_schema(view, ty).unwrap_or(PG_CATALOG))),
         ("udt_name", text(ty.info().name)),
     ]
@@ -323,7 +327,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             row[0].1 = text(domain.ty.info().sql_name);
         }
         row.extend([
-            ("domain_catalog", text(DATABASE)),
+            ("domain_catalog", text(view.database())),
             ("domain_schema", name(&def.schema)),
             ("domain_name", name(&domain.name)),
             ("character_maximum_length", length),
@@ -345,10 +349,10 @@ fn domain_constraints(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     for def in visible_types(view) {
         for check in def.domain().iter().flat_map(|domain| &domain.checks) {
             rows.push(vec![
-                ("constraint_catalog", text(DATABASE)),
+                ("constraint_catalog", text(view.database())),
                 ("constraint_schema", name(&def.schema)),
                 ("constraint_name", name(&check.name)),
-                ("domain_catalog", text(DATABASE)),
+                ("domain_catalog", text(view.database())),
                 ("domain_schema", name(&def.schema)),
                 ("domain_name", name(def.name())),
                 ("is_deferrable", text("NO")),
@@ -367,10 +371,10 @@ fn column_domain_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             let def = view.ring.catalog.types.by_oid(domain.oid);
             let Some(def) = def.filter(|def| rights.includes(def.owner)) else { continue };
             rows.push(vec![
-                ("domain_catalog", text(DATABASE)),
+                ("domain_catalog", text(view.database())),
                 ("domain_schema", name(&def.schema)),
                 ("domain_name", name(def.name())),
-                ("table_catalog", text(DATABASE)),
+                ("table_catalog", text(view.database())),
                 ("table_schema", name(&table.schema)),
                 ("table_name", name(&table.name)),
                 ("column_name", name(&column.name)),
@@ -384,7 +388,7 @@ fn composite_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let composites = visible_types(view).into_iter().filter(|def| def.relation_oid().is_some());
     let row = |def: &Arc<TypeDef>| {
         vec![
-            ("user_defined_type_catalog", text(DATABASE)),
+            ("user_defined_type_catalog", text(view.database())),
             ("user_defined_type_schema", name(&def.schema)),
             ("user_defined_type_name", name(def.name())),
             ("user_defined_type_category", text("STRUCTURED")),
@@ -419,10 +423,10 @@ fn routines(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             }
         };
         let mut row = vec![
-            ("specific_catalog", text(DATABASE)),
+            ("specific_catalog", text(view.database())),
             ("specific_schema", name(&function.schema)),
             ("specific_name", specific_name(function)),
-            ("routine_catalog", text(DATABASE)),
+            ("routine_catalog", text(view.database())),
             ("routine_schema", name(&function.schema)),
             ("routine_name", name(&function.name)),
             ("routine_type", text(function.noun().to_uppercase())),
@@ -471,7 +475,7 @@ fn parameters(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             let default = default.map(|default| default_display(view.ring, default));
             let mut row = type_names(view, ty);
             row.extend([
-                ("specific_catalog", text(DATABASE)),
+                ("specific_catalog", text(view.database())),
                 ("specific_schema", name(&function.schema)),
                 ("specific_name", specific_name(function)),
                 ("ordinal_position", int(index + 1)),
@@ -496,7 +500,7 @@ fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let Some(element) = ty.element().filter(|_| !ty.is_vector()) else { return };
         let mut row = type_names(view, element);
         row.extend([
-            ("object_catalog", text(DATABASE)),
+            ("object_catalog", text(view.database())),
             ("object_schema", text(schema)),
             ("object_name", object),
             ("object_type", text(kind)),
@@ -530,10 +534,10 @@ fn element_types(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 fn constraint_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
     let row = |table: &TableDef, schema: &str, constraint: &str| {
         vec![
-            ("table_catalog", text(DATABASE)),
+            ("table_catalog", text(view.database())),
             ("table_schema", name(&table.schema)),
             ("table_name", name(&table.name)),
-            ("constraint_catalog", text(DATABASE)),
+            ("constraint_catalog", text(view.database())),
             ("constraint_schema", text(schema)),
             ("constraint_name", text(constraint)),
         ]
@@ -554,10 +558,10 @@ fn view_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         let sources = definition.sources.iter().filter_map(|id| view.ring.catalog.by_id(*id));
         for table in sources.filter(|table| rights.includes(table.owner)) {
             rows.push(vec![
-                ("view_catalog", text(DATABASE)),
+                ("view_catalog", text(view.database())),
                 ("view_schema", name(&relation.schema)),
                 ("view_name", name(&relation.name)),
-                ("table_catalog", text(DATABASE)),
+                ("table_catalog", text(view.database())),
                 ("table_schema", name(&table.schema)),
                 ("table_name", name(&table.name)),
             ]);

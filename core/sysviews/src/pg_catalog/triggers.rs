@@ -1,7 +1,6 @@
 //! `pg_trigger` and `information_schema.triggers`. Foreign keys have no triggers.
 
 use basalt_catalog::catalog::Catalog;
-use basalt_catalog::ddl::namespaces::DATABASE;
 use basalt_types::SqlType::{Bool, Bytea, Char, Int2, Int2Vector, Name, Oid, Text};
 use basalt_types::schema::{Deferral, TableDef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
@@ -116,7 +115,7 @@ pub(super) fn information_schema_rows(view: &VirtualTableContext<'_>) -> Vec<Vec
                 .condition
                 .as_ref()
                 .map(|when| format!("({})", default_display(view.ring, &when.text())));
-            let (database, schema) = (text(DATABASE), text(table.schema.as_str()));
+            let (database, schema) = (text(view.database()), text(table.schema.as_str()));
             let mut row = vec![
                 database.clone(),
                 schema.clone(),

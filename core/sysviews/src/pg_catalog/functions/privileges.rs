@@ -4,9 +4,9 @@
 //! Each takes an optional role, an object, and a comma-separated list of privileges, and returns
 //! true if the role holds any of them. An unknown name is an error, and an unknown OID gives NULL.
 
-use basalt_base::{NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_base::{DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::access::{Rights, Securable, restricted_catalog};
-use basalt_catalog::ddl::namespaces::{self, DATABASE};
+use basalt_catalog::ddl::namespaces;
 use basalt_catalog::roles::READ_ALL_DATA;
 use basalt_types::privilege::{AclKind, Privileges};
 use basalt_types::{Datum, SqlType};
@@ -14,7 +14,7 @@ use basalt_types::{Datum, SqlType};
 use super::RingFunctions;
 use crate::pg_catalog::acl::{parse_keyword, unrecognized};
 use crate::pg_catalog::types_and_functions::PLPGSQL;
-use crate::pg_catalog::{DATABASE_OID, schema_oid, schemas};
+use crate::pg_catalog::{schema_oid, schemas};
 use crate::virtual_table;
 
 /// The OID and name of an object, and whether all roles may use it.
@@ -153,11 +153,7 @@ impl RingFunctions<'_> {
                 0 => Err(namespaces::undefined(name)),
                 oid => Ok(oid),
             },
-            AclKind::Database if name == DATABASE => Ok(DATABASE_OID),
-            AclKind::Database => {
-                let message = format!("database \"{name}\" does not exist");
-                Err(SqlError::new(SqlState::InvalidCatalogName, message))
-            }
+            AclKind::Database => Ok(self.ring.catalog.databases.require(name)?.id.0),
         }
     }
 
@@ -183,7 +179,9 @@ impl RingFunctions<'_> {
                 catalog.namespaces.by_id(NamespaceId(oid)).map(Securable::schema),
                 schemas(catalog).any(|schema| schema.oid == oid),
             ),
-            AclKind::Database => ((oid == DATABASE_OID).then_some(Securable::DATABASE), false),
+            AclKind::Database => {
+                (catalog.databases.get(DatabaseId(oid)).map(Securable::database), false)
+            }
             _ => return self.held_on_relation(rights, kind, oid, column),
         };
         let public = Privileges::USAGE | Privileges::EXECUTE;

@@ -1,0 +1,161 @@
+//! Copies the objects of a template for `CREATE DATABASE`.
+//!
+//! As in PostgreSQL, an object has the same OID in the copy. Tables and indexes are the exception,
+//! because replica sets store them by ID. To update the references to them, the objects are encoded
+//! and then decoded with a [`Relocation`], which sees every `TableId`, `IndexId` and SQL text,
+//! whichever kind of object has it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::codec::{CodecError, CodecResult, Reader, Relocation, Writer};
+use basalt_base::limits::WRITE_BYTES_MAX;
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, Wire};
+use basalt_expr::Expr;
+use basalt_types::object_kind::ObjectKind;
+use basalt_types::schema::{CheckDef, TableDef};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
+use basalt_types::{Datum, stored_name};
+use bytes::Bytes;
+
+use super::namespaces::TEMPORARY_PREFIX;
+use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, Resolver};
+use crate::catalog::Catalog;
+use crate::databases::{DatabaseDef, DatabaseObjects};
+use crate::roles::ADMIN;
+
+/// The maximum encoded size of a template's objects, which must fit in one log entry.
+const TEMPLATE_BYTES_MAX: usize = WRITE_BYTES_MAX / 2;
+
+/// The OID in the copy of each table and index of the template.
+#[derive(Debug)]
+struct NewOids(BTreeMap<u32, u32>);
+
+impl Relocation for NewOids {
+    fn oid(&self, oid: u32) -> u32 {
+        self.0.get(&oid).copied().unwrap_or(oid)
+    }
+
+    fn text(&self, text: String) -> String {
+        stored_name::with_oids(&text, |oid| self.oid(oid))
+    }
+}
+
+impl Resolver<'_> {
+    /// Returns the database `def` with copies of the objects of `template`, except temporary ones.
+    ///
+    /// # Errors
+    /// `53400` if the cluster would have too many tables, or `54000` if the template is too large.
+    pub(super) fn copy_template(
+        &mut self,
+        template: DatabaseId,
+        def: DatabaseDef,
+    ) -> SqlResult<NewDatabase> {
+        let source = self.without_temporary_schemas(template)?;
+        self.check_table_count(source.tables.len())?;
+        let mut encoded = Writer::new();
+        DatabaseObjects::write(&source, &mut encoded);
+        if encoded.len() > TEMPLATE_BYTES_MAX {
+            let message = format!("database \"{}\" has too many objects", source.database_name());
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message).with_detail(
+                format!(
+                    "The definitions in a template can take at most {} MB.",
+                    TEMPLATE_BYTES_MAX >> 20
+                ),
+            ));
+        }
+        let mut old: Vec<u32> = source.tables.iter().flat_map(|table| oids_of(table)).collect();
+        // Keep the order of creation, which determines the order of checks and of catalog rows.
+        old.sort_unstable();
+        let oids =
+            Arc::new(NewOids(old.into_iter().map(|old| (old, self.allocate_oid())).collect()));
+        let sources = source.tables.stored().map(|table| (TableId(oids.oid(table.id.0)), table.id));
+        let sources = sources.collect();
+        let objects = Copier(oids).objects(encoded.into_bytes());
+        let objects = objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
+        Ok(NewDatabase { def, objects: Arc::new(objects), sources })
+    }
+
+    /// Returns the view of `database` after its temporary schemas have been dropped.
+    fn without_temporary_schemas(&self, database: DatabaseId) -> SqlResult<Catalog> {
+        let mut view = self.catalog.in_database(database);
+        let names = view.namespaces.iter().map(|schema| &schema.name);
+        let names = names.filter(|name| name.starts_with(TEMPORARY_PREFIX));
+        let names = names.map(|name| ObjectName { schema: String::new(), name: name.clone() });
+        let (kind, names) = (ObjectKind::Schema, names.collect());
+        let request =
+            DdlRequest::Drop(DropRequest { kind, names, if_exists: false, cascade: true });
+        let mut resolver =
+            Resolver { catalog: &view, requester: ADMIN, notices: Vec::new(), ..*self };
+        if let Some(op) = resolver.resolve(&request)? {
+            view.apply(&op);
+        }
+        Ok(view)
+    }
+}
+
+/// Returns the OIDs of a relation, its indexes and its index tables.
+fn oids_of(table: &TableDef) -> impl Iterator<Item = u32> {
+    let indexes = table.indexes.iter().map(|index| index.id.0);
+    let index_tables = table.index_tables().map(|hidden| hidden.id.0);
+    [table.id.0, table.primary_key_id.0].into_iter().chain(indexes).chain(index_tables)
+}
+
+/// Decodes definitions with new OIDs.
+struct Copier(Arc<NewOids>);
+
+impl Copier {
+    fn reader(&self, encoded: Bytes) -> Reader {
+        Reader::new(encoded, "template").with_relocation(self.0.clone())
+    }
+
+    fn objects(&self, encoded: Bytes) -> CodecResult<DatabaseObjects> {
+        let mut copy = DatabaseObjects::read(&mut self.reader(encoded))?;
+        // The pattern is exhaustive, so that each new kind of object is considered. A kind needs
+        // work here only if it must not be copied, or if it has encoded expressions.
+        let DatabaseObjects { tables, types, namespaces: _, functions: _, comments: _, acls: _ } =
+            &mut copy;
+        for mut table in Vec::from_iter(tables.iter().map(|table| TableDef::clone(table))) {
+            self.table(&mut table)?;
+            tables.put(Arc::new(table));
+        }
+        let domains = types.iter().filter(|def| def.domain().is_some());
+        for mut def in Vec::from_iter(domains.map(|def| TypeDef::clone(def))) {
+            if let TypeKind::Domain(domain) = &mut def.kind {
+                self.domain(domain)?;
+            }
+            types.put(Arc::new(def));
+        }
+        Ok(copy)
+    }
+
+    fn table(&self, table: &mut TableDef) -> CodecResult<()> {
+        for column in &mut table.columns {
+            column.generated.iter_mut().try_for_each(|value| self.expression(value))?;
+            column.domain.iter_mut().try_for_each(|domain| self.domain(domain))?;
+        }
+        self.checks(&mut table.constraints.checks)
+    }
+
+    fn domain(&self, domain: &mut Arc<DomainDef>) -> CodecResult<()> {
+        self.checks(&mut Arc::make_mut(domain).checks)
+    }
+
+    fn checks(&self, checks: &mut [CheckDef]) -> CodecResult<()> {
+        checks.iter_mut().try_for_each(|check| self.expression(&mut check.condition))
+    }
+
+    /// Updates the row types and the `regclass` constants of an encoded expression.
+    fn expression(&self, encoded: &mut Bytes) -> CodecResult<()> {
+        let mut expr = Expr::decode(&mut self.reader(encoded.clone()))?;
+        expr.rewrite(&mut |node| {
+            if let Expr::Constant { value: Datum::Object { oid, .. } | Datum::Oid(oid), ty } = node
+                && ty.is_oid_alias()
+            {
+                *oid = self.0.oid(*oid);
+            }
+        });
+        *encoded = expr.to_bytes();
+        Ok(())
+    }
+}

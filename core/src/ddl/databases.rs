@@ -1,0 +1,201 @@
+//! The work of statements about databases beyond the catalog: making sure that a database is not in
+//! use, and copying the rows of a template.
+//!
+//! A database that is copied, renamed or dropped must have no other sessions, on any instance:
+//!
+//! ```text
+//!   the statement's instance           ring                 every online instance
+//!   exclude the database ────────────► the draft lists it ─► new sessions wait
+//!   count its sessions ◄──────────────────────────────────── after applying that entry
+//!   commit or abort ─────────────────► the draft is closed ► new sessions look up the name again
+//! ```
+//! The sessions of an offline instance cannot be counted. The statement's table locks keep them from
+//! changing what it copies or drops, and their instance terminates them when it learns of a drop.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_base::{DatabaseId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, UserId};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::{DatabaseAction, DatabaseRequest, DdlRequest, NewDatabase};
+use basalt_cluster::RingEntry;
+use basalt_cluster::activity::Backend;
+use basalt_cluster::draft_registry::DraftEntry;
+use basalt_exec::key_encoding;
+use basalt_plan::{Ddl, Plan, Prepared, layout_of};
+use basalt_runtime::Mono;
+use basalt_session::Call;
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowRef, RowWrite};
+use bytes::Bytes;
+
+use super::backfill::fill_from;
+use super::message::SequenceOperation;
+use super::owners::Owners;
+use super::propose::propose_repeatedly;
+use crate::monitor::activity::collect_from_all;
+use crate::monitor::signals;
+use crate::rpc::broadcast;
+use crate::rpc::message::Signal;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// How long a statement waits for other sessions to end, as in PostgreSQL.
+const SESSION_WAIT: Duration = Duration::from_secs(5);
+/// How long an instance may take to confirm an exclusion before it is asked again.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(500);
+
+fn request_of(prepared: &Prepared) -> Option<&DatabaseRequest> {
+    match &prepared.plan {
+        Plan::Ddl(Ddl { request: Some(DdlRequest::Database(request)), .. }, _) => Some(request),
+        _ => None,
+    }
+}
+
+/// Returns the database that must have no other sessions for `prepared` to run, if any.
+pub fn must_be_unused(owners: Owners<'_>, prepared: &Prepared) -> SqlResult<Option<DatabaseId>> {
+    let Some(name) = request_of(prepared).and_then(DatabaseRequest::unused_database) else {
+        return Ok(None);
+    };
+    owners.with_draft(|_, ring| ring.catalog.databases.by_name(name).map(|def| def.id))
+}
+
+/// Keeps new sessions out of `database` until the transaction ends, and waits until the session of
+/// `call` is the only one that may be left. For `DROP DATABASE … WITH (FORCE)`, terminates the others.
+///
+/// # Errors
+/// `55006` if sessions remain, `42501` if the user may not terminate them, or `57P03` if an online
+/// instance has not responded by `deadline`.
+pub async fn vacate(
+    owners: Owners<'_>,
+    call: &Call<'_>,
+    database: DatabaseId,
+    deadline: Mono,
+) -> SqlResult<()> {
+    let Owners { instance, transaction, interrupt } = owners;
+    let Some(request) = request_of(call.prepared) else { return Ok(()) };
+    let entry = RingEntry::Draft(DraftEntry::Exclude { transaction: transaction.id(), database });
+    let index = propose_repeatedly(instance, interrupt, &entry, deadline).await?;
+    let wait_end = instance.borrow().now.mono + SESSION_WAIT;
+    loop {
+        let (mut sessions, silent) = sessions_after(instance, index).await;
+        interrupt.check()?;
+        sessions.retain(|of| of.database == database && of.pid != call.context.values.backend_pid);
+        let now = instance.borrow().now.mono;
+        if sessions.is_empty() && silent.is_empty() || basalt_runtime::canary!(DropUsedDatabase) {
+            return Ok(());
+        } else if !sessions.is_empty() && now >= wait_end {
+            basalt_runtime::sometimes!("schema: a database is in use");
+            return Err(in_use(request, sessions.len()));
+        } else if now >= deadline.max(wait_end) {
+            let names = broadcast::instance_names(instance, &silent).join(", ");
+            let message = format!("timed out waiting for instances: {names}");
+            return Err(SqlError::new(SqlState::CannotConnectNow, message)
+                .with_detail("They may have sessions that use the database."));
+        }
+        if matches!(request.action, DatabaseAction::Drop { force: true, .. }) {
+            terminate(owners, call.context.user, &sessions).await?;
+        }
+        wait::pause(instance).await;
+    }
+}
+
+/// Returns the sessions of all online instances, and the instances that may have others because
+/// they have not reported them after applying the ring up to `index`.
+async fn sessions_after(
+    instance: &InstanceHandle,
+    index: LogIndex,
+) -> (Vec<Backend>, BTreeSet<InstanceId>) {
+    let (peers, deadline) =
+        (broadcast::online_peers(instance), instance.borrow().now.mono + CONFIRMATION_TIMEOUT);
+    let lagging = broadcast::lagging_instances(instance, index, &peers, deadline).await;
+    // An instance that comes online later has applied a later entry, which says so.
+    let (activity, unresponsive) = collect_from_all(instance).await;
+    (activity.backends, &lagging | &unresponsive)
+}
+
+/// Terminates all of `sessions`, or none if the user `by` may not terminate one of them.
+async fn terminate(owners: Owners<'_>, by: UserId, sessions: &[Backend]) -> SqlResult<()> {
+    let words = ["terminate", "process", "terminated"];
+    for session in sessions {
+        owners.instance.borrow().check_may_signal(by, Some(session.user), words)?;
+    }
+    let send = |session: &Backend| {
+        let signal = Signal::Terminate { by, wait_ms: 0 };
+        signals::send(owners.instance, session.pid, signal, owners.interrupt)
+    };
+    wait::join(sessions.iter().map(send)).await.into_iter().try_for_each(|sent| sent.map(drop))
+}
+
+/// Returns the `55006` error for a statement whose database has `count` other sessions.
+fn in_use(request: &DatabaseRequest, count: usize) -> SqlError {
+    let subject = match &request.action {
+        DatabaseAction::Create { template, .. } => format!("source database \"{template}\""),
+        _ => format!("database \"{}\"", request.name),
+    };
+    let detail = match count {
+        1 => "There is 1 other session using the database.".to_owned(),
+        _ => format!("There are {count} other sessions using the database."),
+    };
+    SqlError::new(SqlState::ObjectInUse, format!("{subject} is being accessed by other users"))
+        .with_detail(detail)
+}
+
+/// Gives the tables and sequences of `new` the contents of those of its template, which must be
+/// locked. `catalog` includes the new database.
+pub async fn copy_rows(owners: Owners<'_>, catalog: &Catalog, new: &NewDatabase) -> SqlResult<()> {
+    owners.install(new.sources.keys().copied()).await?;
+    for (copy, source) in &new.sources {
+        let table = |id| catalog.databases.table(id).ok_or_else(SqlError::table_changed);
+        let (copy, source) = (table(*copy)?, table(*source)?);
+        if source.sequence().is_some() {
+            copy_sequence(owners, source, copy).await?;
+        } else if source.indexed_table().is_none()
+            || !basalt_runtime::canary!(TemplateSkipsIndexTables)
+        {
+            copy_table(owners, source, copy).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn copy_table(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> SqlResult<()> {
+    let layout = layout_of(source);
+    // The definitions differ only in their IDs, so a row keeps its encoding, key and bucket.
+    let write = |row: &Bytes| {
+        let values = RowRef::new(&layout, row)?.datums()?;
+        let bucket = key_encoding::bucket(copy, |column| &values[usize::from(column)])?;
+        let key = key_encoding::primary_key(copy, &values)?.into();
+        Ok(RowWrite { table: copy.id, bucket, key, row: Some(row.clone()) })
+    };
+    let convert = |rows: &[Bytes]| {
+        owners.instance.borrow().charge_rows(rows.len());
+        rows.iter().map(write).collect()
+    };
+    fill_from(owners, source, convert).await
+}
+
+/// Copies the value of a sequence. Its row cannot be copied, because it contains the sequence's ID.
+async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> SqlResult<()> {
+    let (layout, mut values) = (layout_of(source), Vec::new());
+    let read = |rows: &[Bytes]| {
+        if let Some(row) = rows.first() {
+            values = RowRef::new(&layout, row)?.datums()?;
+        }
+        Ok(Vec::new())
+    };
+    fill_from(owners, source, read).await?;
+    // A sequence that has never been used has no row.
+    if let [Datum::Int8(last), _, Datum::Bool(is_called), ..] = values[..] {
+        owners.change_sequence(copy.id, SequenceOperation::Set { last, is_called }).await?;
+    }
+    Ok(())
+}
+
+impl State {
+    /// Terminates the sessions whose database was dropped while this instance was offline.
+    pub fn close_dropped_databases(&self) {
+        let (Some(ring), Some(sessions)) = (&self.ring, &self.clients.sessions) else { return };
+        sessions.close_dropped_databases(|id| ring.state.catalog.databases.get(id).is_some());
+    }
+}
