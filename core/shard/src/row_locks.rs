@@ -230,7 +230,8 @@ impl RowLocks {
         requests: impl IntoIterator<Item = LockRequest>,
         transaction: Option<TransactionId>,
     ) -> Option<LockRequest> {
-        if self.rows.is_empty() {
+        let is_only_holder = self.held.keys().all(|holder| Some(*holder) == transaction);
+        if self.rows.is_empty() || is_only_holder && self.releasing.is_empty() {
             return None;
         }
         requests.into_iter().find(|LockRequest { key, mode }| {

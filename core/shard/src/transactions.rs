@@ -975,7 +975,8 @@ impl Transactions {
         }
         open.write_bytes = open.write_bytes_with(writes);
         open.has_partial_statement = true;
-        let tables = writes.iter().filter_map(|write| shard.store.table(write.table));
+        let tables = writes.iter().map(|write| write.table).dedup();
+        let tables = tables.filter_map(|table| shard.store.table(table));
         for table in tables {
             if open.writes.table(table.id).is_none() {
                 open.writes.create_table(table.clone());

@@ -7,9 +7,11 @@
 //!   in use   0101…                       a bitmap, so that full scans skip empty buckets
 //! ```
 //! A sharded table has 3,000 buckets, most of which are empty while the table is small. A global
-//! table uses only bucket 0.
+//! table uses only bucket 0. The slots are created with the second tree, because the write buffer of
+//! a short transaction often has only one row per table.
 
 use basalt_base::BucketId;
+use itertools::Either;
 
 /// The slot value of an unused bucket, which also limits the number of buckets in use.
 const NO_SLOT: u16 = u16::MAX;
@@ -24,7 +26,9 @@ pub(super) struct SparseBuckets<T> {
 
 impl<T: Default> SparseBuckets<T> {
     fn slot(&self, bucket: BucketId) -> Option<usize> {
-        let slot = *self.slots.get(usize::from(bucket.0))?;
+        let Some(&slot) = self.slots.get(usize::from(bucket.0)) else {
+            return self.trees.first().filter(|(only, _)| *only == bucket).map(|_| 0);
+        };
         (slot != NO_SLOT).then_some(usize::from(slot))
     }
 
@@ -49,24 +53,36 @@ impl<T: Default> SparseBuckets<T> {
     }
 
     fn insert(&mut self, bucket: BucketId) -> usize {
-        let (at, slot) = (usize::from(bucket.0), self.trees.len());
+        let slot = self.trees.len();
         assert!(slot < usize::from(NO_SLOT), "{slot} buckets are in use");
+        if let ([(only, _)], true) = (&self.trees[..], self.slots.is_empty()) {
+            self.set_slot(*only, 0);
+        }
+        if !self.slots.is_empty() {
+            self.set_slot(bucket, slot);
+        }
+        self.trees.push((bucket, Box::default()));
+        slot
+    }
+
+    fn set_slot(&mut self, bucket: BucketId, slot: usize) {
+        let at = usize::from(bucket.0);
         if at >= self.slots.len() {
             self.slots.resize(at + 1, NO_SLOT);
             self.in_use.resize(at / 64 + 1, 0);
         }
         self.slots[at] = slot as u16;
         self.in_use[at / 64] |= 1 << (at % 64);
-        self.trees.push((bucket, Box::default()));
-        slot
     }
 
     /// Removes and returns a bucket's tree in constant time.
     pub fn take(&mut self, bucket: BucketId) -> Option<Box<T>> {
         let slot = self.slot(bucket)?;
         let at = usize::from(bucket.0);
-        self.slots[at] = NO_SLOT;
-        self.in_use[at / 64] &= !(1 << (at % 64));
+        if !self.slots.is_empty() {
+            self.slots[at] = NO_SLOT;
+            self.in_use[at / 64] &= !(1 << (at % 64));
+        }
         let (slot_bucket, tree) = self.trees.swap_remove(slot);
         assert_eq!(slot_bucket, bucket, "slot {slot} holds another bucket");
         if let Some((moved, _)) = self.trees.get(slot) {
@@ -84,6 +100,10 @@ impl<T: Default> SparseBuckets<T> {
 
     /// Returns the buckets in use from `first` on, in ascending order.
     pub fn iter_from(&self, first: BucketId) -> impl Iterator<Item = (BucketId, &T)> {
+        if self.slots.is_empty() {
+            let only = self.trees.first().filter(|(bucket, _)| *bucket >= first);
+            return Either::Left(only.map(|(bucket, tree)| (*bucket, &**tree)).into_iter());
+        }
         let (start, skipped) = (usize::from(first.0) / 64, first.0 % 64);
         let words = self.in_use.iter().enumerate().skip(start);
         let buckets = words.flat_map(move |(at, word)| {
@@ -94,7 +114,7 @@ impl<T: Default> SparseBuckets<T> {
                 Some(BucketId((at * 64) as u16 + bit as u16))
             })
         });
-        buckets.filter_map(|bucket| Some((bucket, self.get(bucket)?)))
+        Either::Right(buckets.filter_map(|bucket| Some((bucket, self.get(bucket)?))))
     }
 }
 

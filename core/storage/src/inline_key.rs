@@ -9,12 +9,30 @@ use basalt_runtime::memory::allocation_bytes;
 /// The maximum length in bytes of a key that is stored inline.
 const INLINE_BYTES: usize = 22;
 
+/// Compares two keys bytewise. A loop is faster than a call of `memcmp` for short keys.
+#[inline]
+pub fn compare(a: &[u8], b: &[u8]) -> Ordering {
+    if a.len().min(b.len()) > 8 {
+        return a.cmp(b);
+    }
+    let difference = a.iter().zip(b).find(|(a, b)| a != b);
+    difference.map_or(a.len().cmp(&b.len()), |(a, b)| a.cmp(b))
+}
+
+/// Returns the zero-padded bytes of an inline key as two numbers that preserve their order.
+#[inline]
+fn as_numbers(bytes: &[u8; INLINE_BYTES]) -> (Option<u128>, Option<u64>) {
+    let first = bytes.first_chunk().copied().map(u128::from_be_bytes);
+    (first, bytes.last_chunk().copied().map(u64::from_be_bytes))
+}
+
 /// An owned key, ordered bytewise. The struct is 24 bytes in size.
 #[derive(Clone)]
 pub struct Key(Repr);
 
 #[derive(Clone)]
 enum Repr {
+    /// The bytes after the first `len` are zero.
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },
     Heap(Box<[u8]>),
 }
@@ -77,14 +95,21 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 impl PartialOrd for Key {
+    #[inline]
     fn partial_cmp(&self, other: &Key) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        self.as_slice().cmp(other.as_slice())
+        match (&self.0, &other.0) {
+            (Repr::Inline { len, bytes }, Repr::Inline { len: other_len, bytes: other }) => {
+                as_numbers(bytes).cmp(&as_numbers(other)).then(len.cmp(other_len))
+            }
+            _ => self.as_slice().cmp(other.as_slice()),
+        }
     }
 }
 
@@ -171,11 +196,15 @@ impl<'a> From<&'a [u8]> for KeyRef<'a> {
 
 impl Ord for KeyRef<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Fast path: keys of the same leaf have prefixes of equal length.
-        if self.shared.len() == other.shared.len() {
-            return (self.shared, self.rest).cmp(&(other.shared, other.rest));
+        let (ours, theirs) = (self.shared.len(), other.shared.len());
+        if ours > theirs {
+            return other.cmp(self).reverse();
         }
-        self.bytes().cmp(other.bytes())
+        // Divide this key where the other one is divided.
+        let (middle, rest) = self.rest.split_at(self.rest.len().min(theirs - ours));
+        compare(self.shared, &other.shared[..ours])
+            .then_with(|| compare(middle, &other.shared[ours..]))
+            .then_with(|| compare(rest, other.rest))
     }
 }
 
@@ -196,5 +225,31 @@ impl Eq for KeyRef<'_> {}
 impl std::fmt::Debug for KeyRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?}", self.to_key())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Generates keys around the inline size that differ late or only in trailing zeros.
+    fn key() -> impl Strategy<Value = Vec<u8>> {
+        let tail = prop::collection::vec(prop_oneof![Just(0_u8), Just(1), Just(255)], 0..4);
+        (0..26_usize, tail).prop_map(|(zeros, tail)| [vec![0; zeros], tail].concat())
+    }
+
+    fn divided(key: &[u8], at: usize) -> KeyRef<'_> {
+        let (shared, rest) = key.split_at(at.min(key.len()));
+        KeyRef::new(shared, rest)
+    }
+
+    proptest! {
+        #[test]
+        fn keys_compare_like_slices(a in key(), b in key(), i in 0..30_usize, j in 0..30_usize) {
+            assert_eq!(Key::new(&a).cmp(&Key::new(&b)), a.cmp(&b));
+            assert_eq!(divided(&a, i).cmp(&divided(&b, j)), a.cmp(&b));
+        }
     }
 }

@@ -22,8 +22,8 @@ use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
-use super::store::{Store, WrittenKey, pop_above};
-use super::version::{AsOf, VersionRef};
+use super::store::{Store, WrittenKey, pop_above, sorted_runs};
+use super::version::AsOf;
 use crate::deque::SegmentedQueue;
 
 /// The commit or abort decision for all intents, logged at index `at`.
@@ -71,7 +71,7 @@ impl Store {
         if !self.advance_applied(log_index) {
             return false;
         }
-        self.add_intents(writes.iter().map(|write| (log_index, write)));
+        self.add_intent_runs(sorted_runs(writes).map(|run| (log_index, run)));
         true
     }
 
@@ -80,22 +80,27 @@ impl Store {
         &mut self,
         writes: impl Iterator<Item = (LogIndex, &'a RowWrite)>,
     ) {
+        self.add_intent_runs(writes.map(|(index, write)| (index, std::slice::from_ref(write))));
+    }
+
+    fn add_intent_runs<'a>(&mut self, runs: impl Iterator<Item = (LogIndex, &'a [RowWrite])>) {
         let mut intents = self.intents.take().unwrap_or_default();
         assert!(intents.decision.is_none(), "intent written after the decision");
-        for (log_index, write) in writes {
+        for (log_index, run) in runs {
             assert!(
                 intents.keys.back().is_none_or(|last| last.log_index <= log_index),
                 "entry {log_index} writes intents out of log order"
             );
-            let RowWrite { table, bucket, .. } = *write;
-            let version = VersionRef::intent(log_index, write.row.as_deref());
-            let put = self.change(table, |rows| rows.put(bucket, &write.key, version));
-            self.work().add(WorkKind::Apply, 1);
-            if put.is_some() {
+            let (table, written) = (run[0].table, AsOf { ts: Timestamp::MAX, log_index });
+            self.work().add(WorkKind::Apply, run.len());
+            if self.change(table, |rows| rows.put_writes(written, run)).is_none() {
+                continue;
+            }
+            intents.tables.insert(table);
+            for write in run {
                 let touched = WrittenKey::new(log_index, Timestamp::MAX, write);
                 self.queued_bytes += touched.bytes();
                 intents.keys.push_back(touched);
-                intents.tables.insert(table);
             }
         }
         self.intents = Some(intents);
@@ -191,7 +196,7 @@ impl Store {
         }
         let commit = intents.commit();
         intents.tables.iter().for_each(|table| self.resolve_staged_intents(*table, commit));
-        let mut resolved = 0;
+        let (mut resolved, mut run) = (0, Vec::new());
         while resolved < budget
             && let Some(touched) = intents.keys.pop_front()
         {
@@ -210,12 +215,10 @@ impl Store {
                 let row_bytes = || newest().map_or(0, <[u8]>::len);
                 self.changes.record(*table, *bucket, key.as_slice(), row_bytes);
             }
-            let resolve =
-                self.change(*table, |rows| rows.resolve_intent(*bucket, key.as_slice(), commit));
-            // As in `put`, remember the key only if garbage collection or read validation needs it.
-            if resolve.is_some_and(|collect| collect || self.tracks_write_history()) {
-                self.queued_bytes += touched.bytes();
-                intents.resolved.push_back(touched);
+            let is_continued = intents.keys.front().is_some_and(|next| touched.precedes(next));
+            run.push(touched);
+            if !is_continued || resolved == budget {
+                self.commit_intents(&mut run, commit, &mut intents.resolved);
             }
         }
         self.work().add(WorkKind::Apply, resolved);
@@ -226,6 +229,26 @@ impl Store {
             self.large_writes.push_back(LargeWrite { commit, tables, keys });
         }
         resolved
+    }
+
+    /// Converts the intents at the keys of the nonempty sorted `run` to versions committed at
+    /// `commit`. Empties `run`, and moves the keys that are still needed to `resolved`.
+    fn commit_intents(
+        &mut self,
+        run: &mut Vec<WrittenKey>,
+        commit: AsOf,
+        resolved: &mut SegmentedQueue<WrittenKey>,
+    ) {
+        let WrittenKey { table, bucket, .. } = run[0];
+        let keys: Vec<&[u8]> = run.iter().map(|touched| touched.key.as_slice()).collect();
+        let needs_gc = self.change(table, |rows| rows.resolve_run(bucket, &keys, commit));
+        for (touched, needs_gc) in run.drain(..).zip(needs_gc.unwrap_or_default()) {
+            // As in `put`, remember the key only if garbage collection or read validation needs it.
+            if needs_gc || self.tracks_write_history() {
+                self.queued_bytes += touched.bytes();
+                resolved.push_back(touched);
+            }
+        }
     }
 
     /// Rolls back the decision about the intents if it was logged after `index`. Does not remove

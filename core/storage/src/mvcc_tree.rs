@@ -16,7 +16,7 @@ use std::collections::btree_map::Entry;
 use basalt_runtime::memory::allocation_bytes;
 
 use super::version::{AsOf, Version, VersionRef};
-use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
+use crate::btree::{self, AllVisibleRows, KeyChange, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, OrderedMap};
 
@@ -136,6 +136,62 @@ impl MvccTree {
         replaced
     }
 
+    /// Inserts each version of `rows`, whose keys must be strictly ascending, if it is the newest of
+    /// its key. Returns for each whether its key will need garbage collection, or `None` if it was
+    /// not inserted.
+    pub fn put_run(&mut self, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<Option<bool>> {
+        let keys: Vec<&[u8]> = rows.iter().map(|(key, _)| *key).collect();
+        let mut needs_gc = vec![None; rows.len()];
+        self.newest.change_run(&keys, &mut |at, found| {
+            let (key, version) = rows[at];
+            if let Some(Record { version: found, .. }) = found {
+                if found.rank() >= version.rank() {
+                    return KeyChange::Keep;
+                }
+                self.older.add(key, found);
+            }
+            needs_gc[at] = Some(found.is_some() || version.row.is_none());
+            KeyChange::Put(Record { version, has_older: found.is_some() })
+        });
+        needs_gc
+    }
+
+    /// Converts the intents at the strictly ascending `keys` to versions committed at `commit`.
+    /// Returns for each key whether it will need garbage collection.
+    pub fn resolve_run(&mut self, keys: &[&[u8]], commit: AsOf) -> Vec<bool> {
+        let mut needs_gc = vec![false; keys.len()];
+        self.newest.change_run(keys, &mut |at, found| {
+            needs_gc[at] = found.is_some_and(|found| found.has_older || found.version.row.is_none());
+            KeyChange::Resolve(commit)
+        });
+        needs_gc
+    }
+
+    /// [Prunes](MvccTree::prune) the strictly ascending `keys`, and calls `removed` with each removed
+    /// version that may have a row.
+    pub fn prune_run(
+        &mut self,
+        keys: &[&[u8]],
+        horizon: AsOf,
+        mut removed: impl FnMut(&[u8], VersionRef<'_>),
+    ) {
+        let mut rewritten = Vec::new();
+        self.newest.change_run(keys, &mut |at, found| {
+            let Some(Record { version, has_older }) = found else { return KeyChange::Keep };
+            if !is_visible(version, horizon) {
+                rewritten.push(keys[at]);
+                return KeyChange::Keep;
+            }
+            if has_older {
+                self.older.remove(keys[at]).iter().for_each(|old| removed(keys[at], old.get()));
+            }
+            if version.row.is_some() { KeyChange::ForgetOlder } else { KeyChange::Remove }
+        });
+        for key in rewritten {
+            self.prune(key, horizon).iter().for_each(|old| removed(key, old.get()));
+        }
+    }
+
     /// Bulk-loads sorted keys with one version each. They must sort after all existing keys.
     pub fn append<'a>(&mut self, rows: &[(&'a [u8], VersionRef<'a>)]) {
         let entry = |&(key, version): &(&'a [u8], VersionRef<'a>)| {
@@ -177,10 +233,15 @@ impl MvccTree {
     /// versions older than the one visible at `horizon`, and that one too if it is the newest and a
     /// tombstone.
     pub fn prune(&mut self, key: &[u8], horizon: AsOf) -> Vec<Version> {
-        let Some(VersionChain { newest, older }) = self.get(key) else { return Vec::new() };
-        let is_visible = |version: VersionRef<'_>| {
-            version.commit_position(None).is_some_and(|written| horizon.includes(written))
+        let Some(Record { version: newest, has_older }) = self.newest.get(key) else {
+            return Vec::new();
         };
+        let is_visible = |version: VersionRef<'_>| is_visible(version, horizon);
+        if has_older && is_visible(newest) && newest.row.is_some() {
+            self.newest.set_has_older(key, false);
+            return self.older.remove(key);
+        }
+        let older = if has_older { self.older.get(key) } else { &[] };
         let is_dead = is_visible(newest) && newest.row.is_none();
         if is_dead && basalt_runtime::canary!(CollectDeleteAlone) {
             return self.take_newest(key).into_iter().collect();
@@ -208,6 +269,20 @@ impl MvccTree {
             }
             visit(key, record.version);
         })
+    }
+
+    /// Frees up to `budget` keys with all their versions, and returns how many.
+    pub fn sweep(&mut self, budget: usize) -> usize {
+        let mut swept = 0;
+        while swept < budget {
+            let has_older = !self.older.versions.is_empty();
+            let leaf = if has_older { None } else { self.newest.pop_last_leaf(budget - swept) };
+            match leaf.or_else(|| self.pop_last(|_, _| ()).map(|()| 1)) {
+                Some(keys) => swept += keys,
+                None => break,
+            }
+        }
+        swept
     }
 
     fn take_older(
@@ -241,6 +316,11 @@ impl MvccTree {
         }
         Some(taken)
     }
+}
+
+/// Returns whether `version` is committed and visible at `horizon`.
+fn is_visible(version: VersionRef<'_>, horizon: AsOf) -> bool {
+    version.commit_position(None).is_some_and(|written| horizon.includes(written))
 }
 
 /// An iterator over keys and their version chains, in key order.
@@ -327,6 +407,15 @@ impl OlderVersions {
         };
         self.bytes = self.bytes + list_bytes(versions) - before;
         replaced
+    }
+
+    /// Removes and returns all versions of `key`, which must have some.
+    fn remove(&mut self, key: &[u8]) -> Vec<Version> {
+        let (key, versions) =
+            self.versions.remove_entry(&Key::new(key)).expect("a flagged key has older versions");
+        let rows: u64 = versions.iter().map(Version::heap_bytes).sum();
+        self.bytes -= entry_bytes(&key) + list_bytes(&versions) + rows;
+        versions
     }
 
     /// Calls `take` to remove versions from the key's list, updates the byte count, and returns the

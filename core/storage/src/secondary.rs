@@ -11,6 +11,7 @@
 //!   reader at 20: 1·7 → version 10 has a=1: a hit;   2·7 → version 10 has a=1: skipped
 //! ```
 
+use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use basalt_base::BucketId;
@@ -20,7 +21,7 @@ use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
 use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
 use crate::inline_key::Key;
-use crate::ordered_map::OrderedMap;
+use crate::ordered_map::{ALL_KEYS, OrderedMap};
 
 /// The value of an index entry: the location of its row and a reference count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,9 +57,10 @@ pub struct SecondaryIndex {
     columns: Vec<IndexedColumn>,
     entries: OrderedMap<IndexEntry>,
     bytes: u64,
-    /// Entries from a snapshot that is being loaded. They are not yet inserted or counted in
-    /// `bytes`.
+    /// The entries from a snapshot or a backfill that are not inserted yet. `bytes` counts them.
     loaded: SortedRuns<IndexEntry>,
+    /// For keys in `loaded`, the number of their entries whose row versions have been removed since.
+    canceled: BTreeMap<Key, u32>,
 }
 
 impl SecondaryIndex {
@@ -75,6 +77,7 @@ impl SecondaryIndex {
             entries: OrderedMap::default(),
             bytes: 0,
             loaded: SortedRuns::default(),
+            canceled: BTreeMap::new(),
         }
     }
 
@@ -152,15 +155,26 @@ impl SecondaryIndex {
     pub fn load(&mut self, layout: &RowLayout, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let mut key = Vec::new();
         for (primary_key, version) in rows {
-            let (Some(row), Ok(bytes)) = (version.row, u16::try_from(primary_key.len())) else {
-                continue;
-            };
+            let Some(row) = version.row else { continue };
             key.clear();
             if self.write_key(layout, row, primary_key, &mut key).is_some() {
-                let entry = IndexEntry { bucket, primary_key_bytes: bytes, versions: 1 };
-                self.loaded.add(Key::new(&key), entry);
+                self.queue(&key, bucket, primary_key);
             }
         }
+    }
+
+    /// Adds a reference to the entry `key` as [`SecondaryIndex::add`] does, but defers that to
+    /// [`SecondaryIndex::fill_loaded`], which must not have started on the queued entries.
+    pub fn queue(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
+        let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
+        let key = Key::new(key);
+        self.bytes += entry_bytes(&key);
+        self.loaded.add(key, IndexEntry { bucket, primary_key_bytes, versions: 1 });
+    }
+
+    /// Returns whether any queued entries are not inserted yet.
+    pub fn has_queued(&self) -> bool {
+        self.loaded.iter().next().is_some()
     }
 
     /// Inserts up to `budget` queued entries in key order and returns how many.
@@ -169,10 +183,28 @@ impl SecondaryIndex {
         while filled < budget
             && let Some((key, entry)) = self.loaded.pop()
         {
-            self.insert(key, entry);
+            self.bytes -= entry_bytes(&key);
+            match self.canceled.get_mut(&key) {
+                None => self.insert(key, entry),
+                Some(1) => drop(self.canceled.remove(&key)),
+                Some(count) => *count -= 1,
+            }
             filled += 1;
         }
         filled
+    }
+
+    /// Returns the entries as they will be once the queued ones are inserted, for verification.
+    pub fn all_entries(&self) -> BTreeMap<&Key, IndexEntry> {
+        let mut all: BTreeMap<&Key, IndexEntry> = BTreeMap::new();
+        for (key, entry) in self.entries.range(ALL_KEYS).chain(self.loaded.iter()) {
+            all.entry(key).and_modify(|known| known.versions += entry.versions).or_insert(*entry);
+        }
+        for (key, count) in &self.canceled {
+            all.get_mut(key).expect("a canceled entry is queued").versions -= count;
+        }
+        all.retain(|_, entry| entry.versions > 0);
+        all
     }
 
     /// Returns the key that identifies a row's unique value: the index id followed by the indexed
@@ -217,11 +249,16 @@ impl SecondaryIndex {
     /// Drops a removed row version's reference to the entry `key`, and the entry with its last
     /// reference.
     pub fn remove(&mut self, key: &[u8]) {
-        let Some(entry) = self.entries.get_mut(key) else { return };
-        entry.versions -= 1;
-        if entry.versions == 0 {
-            self.entries.remove(key);
-            self.bytes -= entry_bytes(&Key::new(key));
+        let is_queued = self.has_queued();
+        match self.entries.entry(Key::new(key)) {
+            Entry::Occupied(last) if last.get().versions == 1 => {
+                self.bytes -= entry_bytes(&last.remove_entry().0);
+            }
+            Entry::Occupied(mut entry) => entry.get_mut().versions -= 1,
+            Entry::Vacant(absent) if is_queued && !basalt_runtime::canary!(KeepQueuedEntry) => {
+                *self.canceled.entry(absent.into_key()).or_default() += 1;
+            }
+            Entry::Vacant(_) => {}
         }
     }
 
@@ -234,7 +271,11 @@ impl SecondaryIndex {
             self.bytes -= entry_bytes(&key);
             swept += 1;
         }
-        while swept < budget && self.loaded.pop().is_some() {
+        while swept < budget
+            && let Some((key, _)) = self.loaded.pop()
+        {
+            self.canceled.remove(&key);
+            self.bytes -= entry_bytes(&key);
             swept += 1;
         }
         swept
@@ -242,7 +283,8 @@ impl SecondaryIndex {
 
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
-        self.entries.range(crate::ordered_map::ALL_KEYS).map(|(key, _)| entry_bytes(key)).sum()
+        let all = self.entries.range(ALL_KEYS).chain(self.loaded.iter());
+        all.map(|(key, _)| entry_bytes(key)).sum()
     }
 }
 

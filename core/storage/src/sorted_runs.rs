@@ -75,6 +75,13 @@ impl<V> SortedRuns<V> {
         }
     }
 
+    /// Returns the remaining entries in no particular order.
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &V)> {
+        let listed = self.current.iter().chain(self.runs.iter().flatten());
+        let heads = self.heads.iter().map(|head| (&head.key, &head.value));
+        heads.chain(listed.map(|(key, value)| (key, value)))
+    }
+
     fn end_run(&mut self) {
         let mut run = std::mem::take(&mut self.current);
         run.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));

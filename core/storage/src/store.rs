@@ -26,6 +26,7 @@
 //! The store's contents are identical on all replicas, except for uncollected garbage.
 
 mod garbage;
+mod runs;
 mod statistics;
 
 use std::cell::RefCell;
@@ -36,10 +37,12 @@ use basalt_base::{BucketId, IndexId, LogIndex, SqlError, SqlResult, SqlState, Ta
 use basalt_runtime::memory::allocation_bytes;
 use basalt_runtime::{WorkKind, WorkMeter};
 use basalt_types::RowWrite;
+use basalt_types::byte_arena::ByteArena;
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
+pub(super) use self::runs::sorted_runs;
 use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::scan::BucketScan;
@@ -71,6 +74,11 @@ impl WrittenKey {
     pub fn new(log_index: LogIndex, ts: Timestamp, write: &RowWrite) -> WrittenKey {
         let &RowWrite { table, bucket, ref key, .. } = write;
         WrittenKey { log_index, ts, table, bucket, key: Key::new(key) }
+    }
+
+    /// Returns whether `next` is a later key of the same tree, so that it continues a sorted run.
+    pub fn precedes(&self, next: &WrittenKey) -> bool {
+        (self.table, self.bucket) == (next.table, next.bucket) && self.key < next.key
     }
 
     pub fn bytes(&self) -> u64 {
@@ -685,11 +693,12 @@ impl Store {
 
     fn writes_from(&self, table: TableId, from: KeyPosition<'_>) -> impl Iterator<Item = RowWrite> {
         let rows = self.rows_from(table, from).inspect(|_| self.work.add(WorkKind::Scan, 1));
-        rows.map(|(table, bucket, key, chain)| RowWrite {
+        let mut arena = ByteArena::default();
+        rows.map(move |(table, bucket, key, chain)| RowWrite {
             table,
             bucket,
-            key: key.to_vec().into(),
-            row: chain.newest.row.map(Bytes::copy_from_slice),
+            key: arena.copy(key.to_key().as_slice()),
+            row: chain.newest.row.map(|row| arena.copy(row)),
         })
     }
 
@@ -795,26 +804,27 @@ impl Store {
     /// Applies a log entry's writes at timestamp `ts`. Returns `false` and does nothing if the
     /// entry was already applied. Writes to a dropped table are skipped.
     pub fn apply(&mut self, log_index: LogIndex, ts: Timestamp, writes: &[RowWrite]) -> bool {
-        self.apply_each(log_index, writes.iter().map(|write| (ts, write)))
+        if !self.advance_applied(log_index) {
+            return false;
+        }
+        for run in sorted_runs(writes) {
+            match run {
+                [write] => self.put(log_index, ts, write),
+                _ => self.put_run(AsOf { ts, log_index }, run),
+            }
+        }
+        true
     }
 
     /// Applies the log entry at `log_index`, which contains rows migrated from another replica set.
     /// Each row is written with its own original commit timestamp. Returns `false` and does nothing
     /// if the entry was already applied.
     pub fn apply_moved(&mut self, log_index: LogIndex, rows: &[(Timestamp, RowWrite)]) -> bool {
-        self.apply_each(log_index, rows.iter().map(|(ts, write)| (*ts, write)))
-    }
-
-    fn apply_each<'a>(
-        &mut self,
-        log_index: LogIndex,
-        writes: impl Iterator<Item = (Timestamp, &'a RowWrite)>,
-    ) -> bool {
         if !self.advance_applied(log_index) {
             return false;
         }
-        for (ts, write) in writes {
-            self.put(log_index, ts, write);
+        for (ts, write) in rows {
+            self.put(log_index, *ts, write);
         }
         true
     }
@@ -832,15 +842,22 @@ impl Store {
         let put = |table: &mut Table| {
             let version = VersionRef { ts, log_index, row: write.row.as_deref() };
             table.buffer_replaced_row(bucket, &write.key);
-            (table.put(bucket, &write.key, version), table.indexes().len(), table.cold.is_some())
+            (table.put(bucket, &write.key, version), table.indexes().len())
         };
-        let Some((collect, indexes, is_cold)) = self.change(id, put) else { return };
+        let Some((collect, indexes)) = self.change(id, put) else { return };
         self.work.add(WorkKind::Apply, 1 + indexes);
+        self.queue_written(AsOf { ts, log_index }, write, collect);
+    }
+
+    /// Queues the key of `write`, which was stored at `written`, wherever it is still needed.
+    fn queue_written(&mut self, written: AsOf, write: &RowWrite, needs_gc: bool) {
+        let (AsOf { ts, log_index }, id, bucket) = (written, write.table, write.bucket);
         self.changes.record(id, bucket, &write.key, || write.row.as_ref().map_or(0, Bytes::len));
         let written_key = WrittenKey::new(log_index, ts, write);
         // An insert creates no garbage, but an open transaction may need it for read validation.
-        if collect || self.tracks_write_history() {
+        if needs_gc || self.tracks_write_history() {
             self.queued_bytes += written_key.bytes();
+            let is_cold = self.is_cold(id);
             let queue = if is_cold { &mut self.superseded_cold } else { &mut self.superseded };
             queue.push_back(written_key.clone());
         }

@@ -51,8 +51,14 @@ enum BackfillProgress {
     Complete,
 }
 
+/// The number of sorted entries that can be inserted into an index for the cost of scanning a row.
+const INSERTS_PER_ROW: usize = 4;
+
 /// An index that is being backfilled. It is invisible to readers, and writes maintain it for the
 /// rows that the backfill has passed.
+///
+/// The scan of a table in memory only queues the entries. They are inserted in key order afterward,
+/// which is several times faster than in the order of their rows.
 #[derive(Debug)]
 pub struct IndexBackfill {
     index: SecondaryIndex,
@@ -62,6 +68,11 @@ pub struct IndexBackfill {
 impl IndexBackfill {
     pub fn index(&self) -> &SecondaryIndex {
         &self.index
+    }
+
+    /// Returns whether the index has searchable entries for all rows.
+    fn is_complete(&self) -> bool {
+        matches!(self.progress, BackfillProgress::Complete) && !self.index.has_queued()
     }
 
     /// Returns whether the backfill has passed this row, so that its versions are indexed.
@@ -218,7 +229,7 @@ impl Table {
     /// synchronously unless their backfill is already complete.
     pub fn alter(&mut self, def: TableRef) -> Vec<SecondaryIndex> {
         self.layout = RowLayout::new(&def.columns, 0);
-        let built = self.backfill.take_if(|b| matches!(b.progress, BackfillProgress::Complete));
+        let built = self.backfill.take_if(|backfill| backfill.is_complete());
         self.indexes.extend(built.map(|backfill| backfill.index));
         let is_retained = |index: &SecondaryIndex| def.indexes.iter().any(|d| index.implements(d));
         let (retained, mut removed): (Vec<_>, Vec<_>) =
@@ -297,7 +308,10 @@ impl Table {
             for row in chain.versions().filter_map(|version| version.row) {
                 let index = &mut backfill.index;
                 if let Some(index_key) = index.key_of(&self.layout, row, key.as_slice()) {
-                    index.add(&index_key, bucket, key.as_slice());
+                    match self.cold {
+                        None => index.queue(&index_key, bucket, key.as_slice()),
+                        Some(_) => index.add(&index_key, bucket, key.as_slice()),
+                    }
                 }
             }
             filled += 1;
@@ -307,6 +321,10 @@ impl Table {
             Some((bucket, key)) if filled == budget => BackfillProgress::UpTo(bucket, key),
             _ => BackfillProgress::Complete,
         };
+        if filled < budget {
+            let inserts = (budget - filled).saturating_mul(INSERTS_PER_ROW);
+            filled += backfill.index.fill_loaded(inserts) / INSERTS_PER_ROW;
+        }
         self.backfill = Some(backfill);
         filled
     }
@@ -390,7 +408,60 @@ impl Table {
         if let Some(replaced) = &replaced {
             self.unindex_version(bucket, key.into(), replaced.get());
         }
-        version.row.is_none() || !is_new && self.chain(bucket, key).is_some_and(|c| !c.is_single())
+        let has_older = || self.chain(bucket, key).is_some_and(|chain| !chain.is_single());
+        version.row.is_none() || !is_new && (replaced.is_none() || has_older())
+    }
+
+    /// Inserts and indexes the versions in `rows`, whose keys must be strictly ascending. Returns for
+    /// each what [`Table::put`] would.
+    pub fn put_run(&mut self, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) -> Vec<bool> {
+        self.digests.get_mut().mark_changed(bucket);
+        let tree = self.buckets.get_or_insert(bucket);
+        let before = tree.bytes();
+        let inserted = tree.put_run(rows);
+        self.row_bytes = self.row_bytes + tree.bytes() - before;
+        let finish = |(&(key, version), needs_gc): (&(&[u8], VersionRef<'_>), Option<bool>)| {
+            let Some(needs_gc) = needs_gc else { return self.put(bucket, key, version) };
+            if !version.is_intent() {
+                self.newest_write = self.newest_write.max(version.ts);
+            }
+            self.index_version(bucket, key, version);
+            needs_gc
+        };
+        rows.iter().zip(inserted).map(finish).collect()
+    }
+
+    /// Converts the intents at the strictly ascending `keys` to versions committed at `commit`.
+    /// Returns for each key whether it will need garbage collection.
+    pub fn resolve_run(&mut self, bucket: BucketId, keys: &[&[u8]], commit: AsOf) -> Vec<bool> {
+        if self.cold.is_some() || keys.len() == 1 {
+            return keys.iter().map(|key| self.resolve_intent(bucket, key, commit)).collect();
+        }
+        self.digests.get_mut().mark_changed(bucket);
+        let tree = self.buckets.get_mut(bucket).expect("a key with an intent has a version");
+        let before = tree.bytes();
+        let needs_gc = tree.resolve_run(keys, commit);
+        self.row_bytes = self.row_bytes + tree.bytes() - before;
+        needs_gc
+    }
+
+    /// Frees the versions of the strictly ascending `keys` that no reader at or after `horizon` can
+    /// see.
+    pub fn prune_run(&mut self, bucket: BucketId, keys: &[&[u8]], horizon: AsOf) {
+        if self.cold.is_some() {
+            return keys.iter().for_each(|key| self.prune(bucket, key, horizon));
+        }
+        self.digests.get_mut().mark_changed(bucket);
+        let Some(tree) = self.buckets.get_mut(bucket) else { return };
+        let before = tree.bytes();
+        tree.prune_run(keys, horizon, |key, version| {
+            let Some(row) = version.row else { return };
+            let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
+            for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
+                unindex_row(index, &self.layout, row, key);
+            }
+        });
+        self.row_bytes = self.row_bytes + tree.bytes() - before;
     }
 
     /// Bulk-loads snapshot rows with one version each, which must sort after the bucket's existing
@@ -502,7 +573,7 @@ impl Table {
             && let Some((bucket, mut rows)) = self.buckets.pop()
         {
             let before = rows.bytes();
-            swept += (swept..budget).take_while(|_| rows.pop_last(|_, _| ()).is_some()).count();
+            swept += rows.sweep(budget - swept);
             self.row_bytes = self.row_bytes + rows.bytes() - before;
             if !rows.is_empty() {
                 *self.buckets.get_or_insert(bucket) = *rows;

@@ -132,7 +132,7 @@ impl Store {
                 }
             }
         }
-        for (key, entry) in index.entries().range(ALL_KEYS) {
+        for (key, entry) in index.all_entries() {
             let found = expected.remove(key.as_slice());
             if found != Some((entry.bucket, entry.versions)) {
                 return Err(format!("entry {key:?} is {entry:?}, but the rows imply {found:?}"));

@@ -37,6 +37,7 @@ pub mod array_text;
 pub mod binary_format;
 pub mod bucket;
 pub mod byte_codec;
+pub mod byte_arena;
 pub mod compare;
 pub mod composite;
 pub mod datetime;

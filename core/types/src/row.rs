@@ -23,6 +23,9 @@
 //! columns. A row written with fewer columns can therefore be read in place, and the absent columns
 //! read as [`ColumnDef::missing`] or NULL. A [`RowLayout`] precomputes the locations for every n.
 
+mod assembler;
+
+pub use assembler::RowAssembler;
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bytes::Bytes;
 
@@ -34,6 +37,9 @@ const HEADER_BYTES: usize = 4;
 /// The size in bytes of the offset at which a variable-width column ends, while a row is being
 /// encoded. The finished row uses the smallest sufficient size.
 const END_BYTES: usize = 4;
+/// The size in bytes of the widest common fixed-width value, which is encoded after the end of the
+/// row and then moved into place.
+const FIXED_BYTES_MAX: usize = 16;
 /// The header flag that indicates a null bitmap.
 const HAS_NULLS: usize = 4;
 /// The mask of the row header bits that give the size of the row's variable-width column offsets,
@@ -82,14 +88,11 @@ impl RowLayout {
 
     /// Creates a layout from column types alone. Absent columns read as NULL.
     pub fn from_types(types: impl IntoIterator<Item = SqlType>, version: u16) -> RowLayout {
-        let mut layout = RowLayout {
-            version,
-            types: types.into_iter().collect(),
-            slots: Vec::new(),
-            sizes: vec![(0, 0)],
-            missing: Vec::new(),
-        };
-        let count = layout.types.len();
+        let types: Vec<SqlType> = types.into_iter().collect();
+        let count = types.len();
+        let (slots, sizes) = (Vec::with_capacity(count), Vec::with_capacity(count + 1));
+        let mut layout = RowLayout { version, types, slots, sizes, missing: Vec::new() };
+        layout.sizes.push((0, 0));
         assert!(count <= limits::TABLE_COLUMNS_MAX, "a table of {count} columns");
         let (mut offset, mut index) = (0, 0);
         for ty in &layout.types {
@@ -149,6 +152,8 @@ impl RowLayout {
         let fixed = bitmap + if has_nulls { count.div_ceil(8) } else { 0 };
         let ends = fixed + fixed_bytes;
         let variable = ends + variable_count * END_BYTES;
+        let texts = values.iter().map(|value| if let Datum::Text(text) = value { text.len() } else { 0 });
+        out.reserve(variable - start + texts.sum::<usize>() + FIXED_BYTES_MAX);
         out.resize(variable, 0);
         for (k, value) in values.iter().enumerate() {
             check_readable(value)?;
@@ -173,11 +178,15 @@ impl RowLayout {
         }
         row_end(out.len() - start)?;
         let width = narrow_ends(out, ends, variable);
-        let flags = width | if has_nulls { HAS_NULLS } else { 0 };
-        let header = (count << FLAG_BITS | flags) as u16;
-        out[start..start + 2].copy_from_slice(&self.version.to_le_bytes());
-        out[start + 2..bitmap].copy_from_slice(&header.to_le_bytes());
+        out[start..bitmap].copy_from_slice(&self.header(width, has_nulls));
         Ok(())
+    }
+
+    /// Returns the header of a row with all columns, whose end offsets have `1 << width` bytes.
+    fn header(&self, width: usize, has_nulls: bool) -> [u8; HEADER_BYTES] {
+        let flags = width | if has_nulls { HAS_NULLS } else { 0 };
+        let columns = (self.types.len() << FLAG_BITS | flags) as u32;
+        (columns << 16 | u32::from(self.version)).to_le_bytes()
     }
 
     /// Encodes `value` as the type of `column` into the `width` bytes reserved at `out[slot..]`.
@@ -206,11 +215,7 @@ impl RowLayout {
 fn narrow_ends(out: &mut Vec<u8>, ends: usize, variable: usize) -> usize {
     let count = ((variable - ends) / END_BYTES).saturating_sub(1);
     let end = |out: &[u8], index: usize| read_end(&out[ends + index * END_BYTES..], END_WIDTH_MAX);
-    let width = match count.checked_sub(1).map_or(0, |last| end(out, last)) {
-        0..=0xFF => 0,
-        0x100..=0xFFFF => 1,
-        _ => 2,
-    };
+    let width = end_width(count.checked_sub(1).map_or(0, |last| end(out, last)));
     let bytes = 1 << width;
     for index in 0..count {
         let narrow = end(out, index).to_le_bytes();
@@ -219,6 +224,15 @@ fn narrow_ends(out: &mut Vec<u8>, ends: usize, variable: usize) -> usize {
     }
     out.drain(ends + count * bytes..variable);
     width
+}
+
+/// Returns log2 of the size in bytes of the end offsets of a row, the last of which is `last`.
+fn end_width(last: usize) -> usize {
+    match last {
+        0..=0xFF => 0,
+        0x100..=0xFFFF => 1,
+        _ => 2,
+    }
 }
 
 /// Reads a little-endian end offset that is `1 << width` bytes long.

@@ -163,8 +163,11 @@ impl ReadSet {
             self.ranges = other.ranges;
             return;
         }
-        for (source, ranges) in other.ranges {
+        for (source, mut ranges) in other.ranges {
             let known = self.ranges.entry(source).or_default();
+            if ranges.ends.len() > known.ends.len() {
+                std::mem::swap(known, &mut ranges);
+            }
             ranges.ends.into_iter().for_each(|(start, end)| known.add(start, end));
         }
     }

@@ -101,6 +101,9 @@ impl EntryHeader {
     /// Appends the header to `out`. `rest` is the key suffix.
     #[inline]
     pub fn append_to(&self, rest: KeyRef<'_>, out: &mut Vec<u8>) {
+        if self.bare_stamp_number != 0 {
+            return;
+        }
         out.extend_from_slice(self.head.as_slice());
         rest.truncated(self.key_bytes).append_to(out);
         out.extend_from_slice(self.written.as_slice());

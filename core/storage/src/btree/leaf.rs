@@ -39,7 +39,7 @@ use super::entry::{
     EntryHeader, HAS_KEY, HAS_OLDER, HAS_ROW, IS_INTENT, STAMPS, decode_deltas, varint,
 };
 use super::record::Record;
-use crate::inline_key::KeyRef;
+use crate::inline_key::{KeyRef, compare};
 use crate::version::{AsOf, VersionRef};
 
 /// The size in bytes at which an insert splits a leaf.
@@ -99,19 +99,19 @@ impl Leaf {
         leaf
     }
 
-    /// Builds a leaf from as many leading `entries` as fit, but at least one. Returns the leaf and
-    /// the number of entries it holds.
-    pub fn from_entries(entries: &[(KeyRef<'_>, Record<'_>)]) -> (Leaf, usize) {
+    /// Builds a leaf from as many leading `entries` as fit in `size_max` bytes, but at least one.
+    /// Returns the leaf and the number of entries it holds.
+    pub fn from_entries(entries: &[(KeyRef<'_>, Record<'_>)], size_max: usize) -> (Leaf, usize) {
         let mut min_bytes = HEADER + STAMP;
         let may_fit = entries.iter().take_while(|(_, Record { version, .. })| {
             min_bytes += version.row.map_or(0, <[u8]>::len) + SLOT;
-            min_bytes <= LEAF_BYTES
+            min_bytes <= size_max
         });
         let entries = &entries[..may_fit.count().max(1)];
         let written = entries.iter().map(|(_, record)| stamp_of(record)).collect();
         let leaf =
             Leaf::layout_for_bounds([entries[0], entries[entries.len() - 1]], written, PREFIX_MAX);
-        let leaf = leaf.filled_with(entries.iter().copied(), LEAF_BYTES, entries.len());
+        let leaf = leaf.filled_with(entries.iter().copied(), size_max, entries.len());
         let taken = leaf.len();
         (leaf, taken)
     }
@@ -120,7 +120,8 @@ impl Leaf {
     /// `key_position` is the byte range in which rows contain their key suffix, and `stamps` are
     /// the commit timestamp and log index pairs to store once for the entries to share.
     fn empty(prefix: KeyRef<'_>, key_position: Range<usize>, stamps: &[AsOf]) -> Leaf {
-        let mut bytes = vec![0; HEADER];
+        let mut bytes = Vec::with_capacity(HEADER + STAMP * stamps.len() + prefix.len());
+        bytes.resize(HEADER, 0);
         bytes[STAMP_COUNT] = stamps.len() as u8;
         bytes[KEY_POSITION..HEADER]
             .copy_from_slice(&[key_position.start as u8, key_position.len() as u8]);
@@ -186,15 +187,18 @@ impl Leaf {
     /// point.
     pub fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let prefix = self.prefix();
-        let Some(rest) = key.strip_prefix(prefix) else {
-            return Err(if key < prefix { 0 } else { self.len() });
-        };
+        let (start, rest) = key.split_at(prefix.len().min(key.len()));
+        match compare(start, prefix) {
+            Ordering::Less => return Err(0),
+            Ordering::Greater => return Err(self.len()),
+            Ordering::Equal => {}
+        }
         let head = abbreviated_key(rest.into());
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
             let order = (self.slot(middle) >> HEAD_BITS).cmp(&head);
-            match order.then_with(|| self.entry(middle).rest.cmp(rest)) {
+            match order.then_with(|| compare(self.entry(middle).rest, rest)) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Greater => high = middle,
                 Ordering::Equal => return Ok(middle),
@@ -448,7 +452,7 @@ impl Leaf {
         count: usize,
     ) -> Leaf {
         let prefix = self.prefix_len();
-        let mut bytes = Vec::with_capacity(LEAF_BYTES);
+        let mut bytes = Vec::with_capacity(LEAF_BYTES_MAX);
         let mut slots: Vec<[u8; SLOT]> = Vec::with_capacity(count);
         bytes.extend_from_slice(&self.bytes[..self.used()]);
         let (mut newest, mut not_all_visible) =
@@ -748,7 +752,8 @@ fn find_key_position(ends: [(KeyRef<'_>, Record<'_>); 2], prefix: usize) -> Rang
     let has_key = |(key, row): (KeyRef<'_>, &[u8]), at: usize| {
         row.get(at..at + len).is_some_and(|found| key == found.into())
     };
-    let key_position = (0..KEY_SEARCH_BYTES).find(|at| has_key(last, *at) && has_key(first, *at));
+    let mut starts = 0..KEY_SEARCH_BYTES.min(last.1.len() + 1);
+    let key_position = starts.find(|at| has_key(last, *at) && has_key(first, *at));
     // The end must fit in a byte, because the start moves toward it when the prefix grows.
     key_position.filter(|at| at + len <= PREFIX_MAX).map_or(0..0, |at| at..at + len)
 }

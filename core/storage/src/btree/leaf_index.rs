@@ -9,7 +9,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use basalt_runtime::memory::allocation_bytes;
 
 use super::leaf::Leaf;
-use crate::inline_key::Key;
+use crate::inline_key::{Key, compare};
 
 /// The maximum number of leaves in the vector representation, where insertion is O(n). Tests use a
 /// small limit to exercise both representations.
@@ -134,7 +134,7 @@ impl LeafIndex {
 
 /// Returns the number of leaves whose separator key is at most `key`.
 fn upper_bound(list: &[(Key, Leaf)], key: &[u8]) -> usize {
-    list.partition_point(|(first, _)| first.as_slice() <= key)
+    list.partition_point(|(first, _)| compare(first.as_slice(), key).is_le())
 }
 
 /// A double-ended iterator over separator keys and their leaves.

@@ -7,12 +7,14 @@
 //! ```
 //! Each leaf is allocated at the size that its entries need, so a split leaves no half-empty pages.
 //! Ascending inserts start a new leaf and leave the previous one full, whereas other inserts split
-//! a full leaf in two. An operation touches one leaf, or two if it splits or merges.
+//! a full leaf in two. An operation on one key touches one leaf, or two if it splits or merges. A
+//! [sorted run](run) of changes rebuilds each leaf once.
 
 mod entry;
 mod leaf;
 mod leaf_index;
 mod record;
+mod run;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +23,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
 use leaf_index::{LeafIndex, Leaves};
 pub use record::{PutAction, Record};
+pub use run::KeyChange;
 
 use super::version::{AsOf, VersionRef};
 use crate::inline_key::{Key, KeyRef};
@@ -169,9 +172,16 @@ impl PackedTree {
             first = key.clone();
             all.extend((0..leaf.len()).map(|at| leaf.get(at)).chain(entries.iter().copied()));
         }
-        let mut left = if last.is_some() { &all[..] } else { entries };
+        self.add_leaves(first, if last.is_some() { &all } else { entries }, LEAF_BYTES);
+        self.len += entries.len();
+    }
+
+    /// Packs sorted `entries` into new leaves of up to `size_max` bytes. `first` is the separator
+    /// key of the first leaf.
+    fn add_leaves(&mut self, mut first: Key, entries: &[(KeyRef<'_>, Record<'_>)], size_max: usize) {
+        let mut left = entries;
         while !left.is_empty() {
-            let (leaf, taken) = Leaf::from_entries(left);
+            let (leaf, taken) = Leaf::from_entries(left, size_max);
             self.add_leaf(first, leaf);
             let (before, remaining) = left.split_at(taken);
             first = match remaining.first() {
@@ -180,7 +190,6 @@ impl PackedTree {
             };
             left = remaining;
         }
-        self.len += entries.len();
     }
 
     /// Converts the intent (provisional row) at `key` to a committed version with the timestamp and
@@ -238,6 +247,15 @@ impl PackedTree {
         }
         self.len -= 1;
         Some(taken)
+    }
+
+    /// Removes the last leaf if it has at most `max_entries` entries, and returns their number.
+    pub fn pop_last_leaf(&mut self, max_entries: usize) -> Option<usize> {
+        let (first, _) = self.leaves.last_mut().filter(|(_, leaf)| leaf.len() <= max_entries)?;
+        let first = first.clone();
+        let removed = self.take_leaf(&first)?.len();
+        self.len -= removed;
+        Some(removed)
     }
 
     /// Returns the entries in `range` in order. An inverted range is empty.

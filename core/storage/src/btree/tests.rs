@@ -29,6 +29,8 @@ enum Step {
     Load(u16, u32, usize),
     /// Bulk-loads entries after all existing keys: (count, approximate row size in bytes).
     Append(usize, usize),
+    /// Changes these keys and a range of adjacent ones as one run: (keys, first key, count, change).
+    Run(Vec<Vec<u8>>, u16, u16, (u8, OwnedRecord)),
     Remove(Vec<u8>),
     RemoveRange(Vec<u8>, usize),
     PopLast(usize),
@@ -89,6 +91,10 @@ fn bound() -> impl Strategy<Value = Bound<Vec<u8>>> {
 fn step() -> impl Strategy<Value = Step> {
     let version = (ts(), log_index(), row(), any::<bool>());
     prop_oneof![
+        6 => (prop::collection::vec(key(), 0..6), 0..1_500_u16, 0..400_u16, 0..6_u8, ts(), row())
+            .prop_map(|(keys, first, count, kind, ts, row)| {
+                Step::Run(keys, first, count, (kind, (ts, LogIndex(first.into()), row, true)))
+            }),
         8 => (key(), version).prop_map(|(key, version)| Step::Put(key, version)),
         3 => (0..1_500_u16, any::<bool>(), 1..300_usize)
             .prop_map(|(first, up, count)| Step::Fill(first, up, count)),
@@ -137,8 +143,38 @@ impl TreeAndModel {
         }
     }
 
+    /// Applies the change number `kind` to all `keys`, or different changes if there is no such number.
+    fn change_run(&mut self, keys: &[&[u8]], kind: u8, put: &OwnedRecord) {
+        let TreeAndModel { tree, model } = self;
+        tree.change_run(keys, &mut |at, found| {
+            assert_eq!(found.map(owned).as_ref(), model.get(keys[at]));
+            let is_intent = found.is_some_and(|found| found.version.is_intent());
+            // Only a few rows are as large as the generated one, to bound the test's memory.
+            let row = put.2.as_deref().map(|row| if at < 4 { row } else { &row[..row.len() % 300] });
+            let version = VersionRef { row, ..borrowed(put) };
+            let change = match if kind < 5 { kind } else { at as u8 % 5 } {
+                0 | 1 => KeyChange::Put(Record { version, has_older: found.is_some() }),
+                2 if is_intent => KeyChange::Resolve(AsOf { ts: Timestamp(9), log_index: put.1 }),
+                2 => KeyChange::Keep,
+                3 => KeyChange::ForgetOlder,
+                _ => KeyChange::Remove,
+            };
+            match change.applied_to(found) {
+                Some(record) => model.insert(keys[at].to_vec(), owned(record)),
+                None => model.remove(keys[at]),
+            };
+            change
+        });
+    }
+
     fn step(&mut self, step: Step) {
         match step {
+            Step::Run(mut keys, first, count, (kind, put)) => {
+                keys.extend((first..first + count).map(|id| u32::from(id).to_be_bytes().to_vec()));
+                keys.sort();
+                keys.dedup();
+                self.change_run(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>(), kind, &put);
+            }
             Step::Put(key, version) => self.put(key, version),
             Step::Fill(first, up, count) => {
                 for k in 0..count as u32 {

@@ -84,10 +84,18 @@ impl Store {
         self.scans.retain(|(_, scan)| scan.strong_count() > 0);
         let held = self.pins.iter().filter_map(Weak::upgrade);
         let horizon = held.fold(limit, |at, pin| at.min(*pin));
-        let mut left = budget;
-        while left > 0 && self.collect_one(horizon) {
+        let (mut left, mut run) = (budget, Vec::<WrittenKey>::new());
+        while left > 0
+            && let Some(written_key) = self.next_collectable(horizon)
+        {
+            if run.last().is_some_and(|last| !last.precedes(&written_key)) {
+                self.collect(&run, horizon);
+                run.clear();
+            }
+            run.push(written_key);
             left -= 1;
         }
+        self.collect(&run, horizon);
         if self.superseded() == 0 {
             self.replaced.clear();
         }
@@ -101,14 +109,12 @@ impl Store {
         left == 0
     }
 
-    /// Takes one key from the garbage collection queues and frees the versions that no reader at or
-    /// after `horizon` can see. Returns `false` if no queued key was written at or before
-    /// `horizon`.
-    fn collect_one(&mut self, horizon: AsOf) -> bool {
+    /// Takes a key that was written at or before `horizon` from the garbage collection queues.
+    fn next_collectable(&mut self, horizon: AsOf) -> Option<WrittenKey> {
         let is_collectable =
             |t: &WrittenKey| t.ts <= horizon.ts && t.log_index <= horizon.log_index;
         let is_released = |t: &WrittenKey| is_collectable(t) || self.is_flushed(t);
-        let written_key = if self.superseded.front().is_some_and(is_collectable) {
+        if self.superseded.front().is_some_and(is_collectable) {
             self.superseded.pop_front()
         } else if self.reingested.front().is_some_and(is_collectable) {
             self.reingested.pop_front()
@@ -116,15 +122,20 @@ impl Store {
             self.superseded_cold.pop_front()
         } else {
             self.next_of_large_write(horizon)
-        };
-        let Some(written_key) = written_key else { return false };
-        self.queued_bytes -= written_key.bytes();
+        }
+    }
+
+    /// Frees the versions of the keys in a sorted `run` that no reader at or after `horizon` can see.
+    fn collect(&mut self, run: &[WrittenKey], horizon: AsOf) {
+        let Some(&WrittenKey { table, bucket, .. }) = run.first() else { return };
+        self.queued_bytes -= run.iter().map(WrittenKey::bytes).sum::<u64>();
         self.readable_from = self.readable_from.max(horizon.ts);
-        let table = self.replaced.get(&written_key.table).copied().unwrap_or(written_key.table);
-        self.change(table, |table| {
-            table.prune(written_key.bucket, written_key.key.as_slice(), horizon)
+        let table = self.replaced.get(&table).copied().unwrap_or(table);
+        let keys = run.iter().map(|written| written.key.as_slice());
+        self.change(table, |table| match run {
+            [only] => table.prune(bucket, only.key.as_slice(), horizon),
+            _ => table.prune_run(bucket, &keys.collect::<Vec<_>>(), horizon),
         });
-        true
     }
 
     /// Returns whether the write of a cold row has left the write buffer, or is about to.
