@@ -5,16 +5,21 @@ use std::task::{Poll, ready};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
-use basalt_plan::{Arbiter, ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Update};
+use basalt_plan::{
+    Arbiter, ConflictUpdate, Delete, Insert, Merge, OnConflict, Plan, Prepared, Update,
+};
 use basalt_types::schema::ColumnIndex;
 
 use super::operator::{ExecNode, Row, eval_exprs, open};
 use super::sink::RowSink;
-use super::{CommandTag, ExecContext, next_batch};
+use super::{CommandTag, ExecContext, next_batch, next_encoded_batch, packed_rows};
+use crate::bulk_dml::{self, BulkDml, BulkKind};
 use crate::merge_statement::MergeStep;
 use crate::own_writes::OwnWrites;
 use crate::prefetch::{self, Lookahead, announce_nextval};
 use crate::row_query::{ReturningExec, RowQueryExec};
+use crate::vectorized::RowCopies;
+use crate::vectorized_plan::BatchOutput;
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing INSERT, UPDATE, DELETE or MERGE. It buffers its changes in a write set and does not
@@ -33,6 +38,10 @@ pub struct DmlExec<'p> {
     conflict: Option<Box<PendingConflict<'p>>>,
     /// The `RETURNING` clause, if it has subqueries.
     returning: Option<Box<ReturningExec<'p>>>,
+    /// The whole statement, if this is its main part, which may switch to the batch path.
+    statement: Option<&'p Prepared>,
+    /// The state of the batch path, once the statement has switched to it.
+    bulk: Option<Box<BulkDml<'p>>>,
 }
 
 /// An `ON CONFLICT DO UPDATE` action that is waiting for its new values.
@@ -66,7 +75,7 @@ enum DmlKind<'p> {
 impl DmlExec<'_> {
     /// Frees up to `count` buffered rows. Returns false once none are left.
     pub fn free(&mut self, count: usize) -> bool {
-        self.changes.free(count)
+        self.bulk.as_mut().is_some_and(|bulk| bulk.free(count)) || self.changes.free(count)
     }
 }
 
@@ -103,7 +112,27 @@ impl<'p> DmlExec<'p> {
         let pending = Vec::new().into_iter();
         let returning = plan.returning_query().map(|query| Box::new(ReturningExec::new(query)));
         let (source, lookahead, conflict) = (open(source), None, None);
-        Some(DmlExec { kind, source, pending, lookahead, changes, count: 0, conflict, returning })
+        Some(DmlExec {
+            kind,
+            source,
+            pending,
+            lookahead,
+            changes,
+            count: 0,
+            conflict,
+            returning,
+            statement: None,
+            bulk: None,
+        })
+    }
+
+    /// Marks this as the main part of `statement`.
+    pub fn main_of(mut self, statement: &'p Prepared) -> DmlExec<'p> {
+        if let (DmlKind::Insert(plan), true) = (&self.kind, statement.access.has_packed_rows) {
+            let layout = packed_rows::layout(statement.declared_params.iter().copied());
+            self.bulk = Some(Box::new(BulkDml::for_packed_rows(plan, layout, &mut self.changes)));
+        }
+        DmlExec { statement: Some(statement), ..self }
     }
 
     pub fn into_write_set(self) -> WriteSet<'p> {
@@ -117,7 +146,10 @@ impl<'p> DmlExec<'p> {
         context: &ExecContext<'_>,
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<CommandTag>> {
-        ready!(self.consume_source(context, sink))?;
+        if self.bulk.is_none() {
+            ready!(self.consume_source(context, sink))?;
+        }
+        ready!(self.advance_bulk(context))?;
         let DmlExec { kind, changes, count, .. } = self;
         Poll::Ready(Ok(match kind {
             DmlKind::Insert(_) => CommandTag::Insert(*count),
@@ -132,7 +164,8 @@ impl<'p> DmlExec<'p> {
     }
 
     /// Reads the statement's input rows and records the insert, update or delete for each in the
-    /// write set. RETURNING rows go to `sink`. Ready once the input is exhausted.
+    /// write set. RETURNING rows go to `sink`. Ready once the input is exhausted, or the statement has
+    /// switched to the batch path.
     fn consume_source(
         &mut self,
         context: &ExecContext<'_>,
@@ -144,6 +177,9 @@ impl<'p> DmlExec<'p> {
                 match ready!(self.next_source_batch(context))? {
                     Some(batch) => self.pending = batch.into_iter(),
                     None => return Poll::Ready(Ok(())),
+                }
+                if self.switch_to_bulk(context) {
+                    return Poll::Ready(Ok(()));
                 }
             } else if context.slice.is_exhausted() {
                 return Poll::Pending;
@@ -183,6 +219,56 @@ impl<'p> DmlExec<'p> {
         }
     }
 
+    /// Hands the statement to the batch path if that is possible and worthwhile.
+    fn switch_to_bulk(&mut self, context: &ExecContext<'_>) -> bool {
+        let kind = match self.kind {
+            DmlKind::Insert(_) => BulkKind::Insert,
+            DmlKind::Update { plan, keeps_keys: true, .. } => BulkKind::Update(plan),
+            DmlKind::Delete(_) => BulkKind::Delete,
+            DmlKind::Update { .. } | DmlKind::Merge(..) => return false,
+        };
+        if self.count + (self.pending.len() as u64) < bulk_dml::threshold(context.slice)
+            || !self.statement.take().is_some_and(Prepared::allows_bulk_writes)
+        {
+            return false;
+        }
+        basalt_runtime::sometimes!("statement: writes in bulk");
+        let (scan, batch) = (self.source.as_scan(), self.pending.by_ref().collect());
+        self.bulk = Some(Box::new(BulkDml::new(kind, scan, batch, &mut self.changes)));
+        true
+    }
+
+    /// Runs the rest of the statement if it is on the batch path.
+    fn advance_bulk(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<()>> {
+        while let Some(bulk) = &mut self.bulk {
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+            if bulk.needs_batch() {
+                let batch = match bulk.next_packed_batch(context) {
+                    Some(packed) => Ok(packed.map(BatchOutput::Batch)),
+                    None => ready!(self.next_bulk_batch(context)),
+                };
+                self.bulk.as_mut().expect("the statement is on the batch path").add_batch(batch);
+            }
+            let bulk = self.bulk.as_mut().expect("the statement is on the batch path");
+            if let Poll::Ready(count) = bulk.step(&mut self.changes, context)? {
+                (self.count, self.bulk) = (count, None);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn next_bulk_batch(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<RowCopies>>>> {
+        match self.lookahead {
+            Some(_) => self.next_source_batch(context).map_ok(|rows| rows.map(BatchOutput::Rows)),
+            None => next_encoded_batch(&mut self.source, context),
+        }
+    }
+
     /// Runs the subqueries of the current row's `ON CONFLICT` and `RETURNING` clauses, if it has any,
     /// and completes those clauses.
     fn finish_row(
@@ -216,11 +302,12 @@ impl<'p> DmlExec<'p> {
         &mut self,
         context: &ExecContext<'_>,
     ) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        let DmlExec { kind, source, lookahead, changes, .. } = self;
+        let DmlExec { kind, source, lookahead, changes, bulk, .. } = self;
         if !Lookahead::applies(context) {
             return next_batch(source, &seeing(changes, context));
         }
         let next = lookahead.get_or_insert_default().next(source, context, |batch| match kind {
+            DmlKind::Insert(_) if bulk.is_some() => {}
             DmlKind::Insert(plan) => {
                 batch.iter().for_each(|row| changes.announce_insert(row, arbiter(plan), context));
             }
@@ -383,7 +470,7 @@ fn update_conflicting(
 
 /// Returns the new version of a table row after an UPDATE's SET `assignments`. `row` is the input
 /// that they are evaluated over, whose first `width` columns are the old table row.
-fn apply_assignments(
+pub(crate) fn apply_assignments(
     row: &Row,
     width: usize,
     assignments: &[(ColumnIndex, Expr)],

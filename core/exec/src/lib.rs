@@ -30,6 +30,7 @@
 //! | `exchange`, [`motion`], `prefetch` | running fragments, moving their rows, and batching remote reads |
 //! | [`spool`] | buffers for results of any size |
 //! | `dml`, `merge_statement`, `write_set`, `dml_finalize` | data modification |
+//! | `bulk_dml`, `row_builder`, [`write_sorter`], [`packed_rows`] | the batch path for statements that change many rows |
 //! | [`hosted`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global unique indexes, and their maintenance |
 //! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
@@ -53,6 +54,7 @@
 
 mod aggregate;
 mod apply;
+mod bulk_dml;
 pub mod constraint_errors;
 pub mod constraint_locks;
 pub mod constraint_queries;
@@ -77,10 +79,12 @@ mod merge_statement;
 pub mod motion;
 pub mod operator;
 mod own_writes;
+pub mod packed_rows;
 pub mod point_query;
 mod prefetch;
 mod project_set;
 mod recursive_cte;
+mod row_builder;
 mod row_query;
 mod scan;
 mod set_op;
@@ -98,6 +102,7 @@ mod vectorized;
 mod vectorized_plan;
 mod window;
 mod write_set;
+pub mod write_sorter;
 
 pub use constraint_locks::ConstraintLocks;
 pub use foreign_key::{ConstraintMode, ConstraintModes, ConstraintName, DeferredFkCheck};
@@ -108,7 +113,7 @@ pub use prefetch::announce_inserted_nextval;
 pub use sink::{NullSink, RowSink};
 pub use spool::{Spool, SpoolSpace};
 pub use storage_reader::{
-    FirstRows, IndexUse, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,
+    FirstRows, IndexUse, KeyProbe, KeyRange, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink,
     ScanSource,
 };
 pub use time_slice::Slice;
@@ -127,7 +132,7 @@ use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::{self, Carrier, Instrumentation, NodeStats, Traffic};
 use basalt_plan::fragment::{self, Fragment, FragmentRef};
 use basalt_plan::{Plan, Prepared, Subquery, SubqueryKind};
-use basalt_types::{Datum, RowWrite};
+use basalt_types::{Datum, RowRef, RowWrite};
 
 use dml::DmlExec;
 use dml_finalize::DmlFinisher;
@@ -135,6 +140,8 @@ use exchange::GatherExec;
 use lazy_cte::{CteSource, LazyCtes};
 use operator::{ExecNode, Operator, Row, open};
 use subquery::{SubqueryExec, SubqueryResult};
+use vectorized::RowCopies;
+use vectorized_plan::BatchOutput;
 use write_set::WriteSet;
 
 /// The environment of an executing operator: its snapshot, parameters, memory account and time
@@ -561,7 +568,7 @@ impl<'p> Execution<'p> {
                     work.insert(MainExec::RemoteDml(Box::new(gather)))
                 }
                 plan => match DmlExec::new(plan, changes) {
-                    Some(change) => work.insert(MainExec::Dml(Box::new(change))),
+                    Some(change) => work.insert(MainExec::Dml(Box::new(change.main_of(prepared)))),
                     None => {
                         let message = "unexpected utility statement in the executor";
                         return Poll::Ready(Err(SqlError::internal(message)));
@@ -733,13 +740,32 @@ fn send_rows(
     context: &ExecContext<'_>,
     sink: &mut dyn RowSink,
 ) -> Poll<SqlResult<()>> {
-    while let Some(batch) = ready!(next_batch(operator, context))? {
-        *count += batch.len() as u64;
-        for row in &batch {
-            sink.row(row)?;
+    while let Some(batch) = ready!(next_encoded_batch(operator, context))? {
+        *count += batch.row_count() as u64;
+        match (batch, operator.as_scan()) {
+            (BatchOutput::Rows(rows), _) => rows.iter().try_for_each(|row| sink.row(row))?,
+            (BatchOutput::Batch(rows), Some(scan)) => {
+                for at in 0..rows.len() {
+                    sink.stored(RowRef::new(&scan.layout, rows.row(at))?, &scan.columns)?;
+                }
+            }
+            (BatchOutput::Batch(_), None) => unreachable!("only a scan returns encoded rows"),
         }
     }
     Poll::Ready(Ok(()))
+}
+
+/// Returns the next batch as [`next_batch`] does, but leaves the rows of a table scan encoded.
+fn next_encoded_batch(
+    operator: &mut ExecNode<'_>,
+    context: &ExecContext<'_>,
+) -> Poll<SqlResult<Option<BatchOutput<RowCopies>>>> {
+    if context.slice.is_exhausted() {
+        return Poll::Pending;
+    }
+    let batch = ready!(operator.next_encoded(context))?;
+    context.slice.charge_rows(batch.as_ref().map_or(0, BatchOutput::row_count));
+    Poll::Ready(Ok(batch))
 }
 
 /// Returns the next batch of rows from the root operator of a plan, or `None` at the end. The rows

@@ -11,6 +11,7 @@ use basalt_expr::Expr;
 use basalt_expr::context::{ColumnSource, NoRow};
 use basalt_plan::Physical;
 use basalt_plan::fragment::FragmentRef;
+use basalt_plan::physical::TableScan;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::{Datum, KeyOrder, RowRef};
 
@@ -30,6 +31,8 @@ use crate::prefetch::{Lookahead, announce_nextval};
 use crate::project_set::ProjectSetExec;
 use crate::recursive_cte::RecursiveUnionExec;
 use crate::set_op::{DistinctExec, SetOpExec};
+use crate::vectorized::RowCopies;
+use crate::vectorized_plan::BatchOutput;
 
 /// The maximum number of rows per batch.
 pub const BATCH_ROWS: usize = 1_024;
@@ -45,6 +48,15 @@ pub trait Operator {
     /// Returns the next batch of 1 to [`BATCH_ROWS`] rows, `None` at the end, or `Pending` if the
     /// statement must yield.
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>>;
+
+    /// Returns the next batch like [`Operator::next`]. A table scan may instead return its rows as
+    /// they are stored, before their projection, and such a batch may be empty.
+    fn next_encoded(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<RowCopies>>>> {
+        self.next(context).map_ok(|rows| rows.map(BatchOutput::Rows))
+    }
 
     /// Tells the operator, before the first call of [`Operator::next`], that its consumer will read
     /// at least `count` rows if there are that many.
@@ -107,7 +119,23 @@ pub struct ExecNode<'p> {
     started: bool,
 }
 
-impl ExecNode<'_> {
+impl<'p> ExecNode<'p> {
+    /// Returns the node's plan if it is a table scan.
+    pub fn as_scan(&self) -> Option<&'p TableScan> {
+        if let Physical::Scan(scan) = self.plan { Some(scan) } else { None }
+    }
+
+    /// See [`Operator::next_encoded`].
+    pub fn next_encoded(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<RowCopies>>>> {
+        match context.instrumentation {
+            None => self.operator.next_encoded(context),
+            Some(_) => self.next(context).map_ok(|rows| rows.map(BatchOutput::Rows)),
+        }
+    }
+
     /// Tells the operator that its consumer will read at least `count` rows if there are that many.
     pub fn expect_rows(&mut self, count: usize) {
         self.operator.expect_rows(count);

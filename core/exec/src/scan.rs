@@ -395,6 +395,13 @@ impl Operator for TableScanExec<'_> {
         }
     }
 
+    fn next_encoded(
+        &mut self,
+        context: &ExecContext<'_>,
+    ) -> Poll<SqlResult<Option<BatchOutput<RowCopies>>>> {
+        self.next_with(context, |batch, _| batch.to_copies())
+    }
+
     fn push_top_n(&mut self, columns: &[(usize, KeyOrder)], wanted: usize) -> usize {
         let plan = self.plan;
         if plan.filter.as_ref().is_some_and(Expr::is_volatile) {
@@ -464,6 +471,14 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         Access::Full => {
             let (source, prefix) = (ScanSource::AllBuckets, Vec::new());
             vec![PrefixedRange { source, prefix, range: KeyRange::default() }]
+        }
+        Access::KeyRange { buckets: Buckets::Listed(buckets), .. } => {
+            let whole = |bucket: &BucketId| PrefixedRange {
+                source: ScanSource::Bucket(*bucket),
+                prefix: Vec::new(),
+                range: KeyRange::default(),
+            };
+            buckets.iter().map(whole).collect()
         }
         Access::KeyRange { range, buckets } => {
             let ascending = |&column| IndexColumn { column, descending: false, nulls_first: false };
@@ -665,7 +680,9 @@ impl ScannedKey<'_> {
                 None => return Ok(Vec::new()),
                 bucket => bucket,
             },
-            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex => None,
+            Buckets::All | Buckets::PerValue | Buckets::FromGlobalIndex | Buckets::Listed(_) => {
+                None
+            }
         };
         let mut ranges = Vec::new();
         for values in self.fixed_values(range, context)? {

@@ -89,6 +89,11 @@ pub trait Reader {
         self.get(table, bucket, key)
     }
 
+    /// Looks up many primary keys, and returns the positions in `probe` of those that have a row.
+    fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
+        probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()))
+    }
+
     /// Examines up to `limit` more keys, adds their rows to `rows`, and advances `position`. Within
     /// each bucket or index, keys are in ascending order, or descending with
     /// [`ScanPosition::backwards`]. Sets [`ScanPosition::done`] at the end. Returns the number of
@@ -172,6 +177,30 @@ pub trait Reader {
     /// The error that the motion's senders have raised, if any.
     fn take_input(&self, _input: usize) -> SqlResult<Box<dyn BlockSource>> {
         Err(SqlError::internal("this reader does not belong to a fragment"))
+    }
+}
+
+/// The primary keys that [`Reader::existing_keys`] looks up.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyProbe<'a> {
+    /// The buckets and encoded keys, in ascending order.
+    pub keys: &'a [(BucketId, &'a [u8])],
+    /// Whether the statement looks up so many keys that its read set should have the whole table
+    /// instead.
+    pub reads_table: bool,
+}
+
+impl KeyProbe<'_> {
+    /// Returns the positions of the keys for which `exists` returns `true`.
+    pub fn filter(
+        self,
+        mut exists: impl FnMut(BucketId, &[u8]) -> SqlResult<bool>,
+    ) -> SqlResult<Vec<usize>> {
+        let mut found = Vec::new();
+        for (at, (bucket, key)) in self.keys.iter().enumerate() {
+            found.extend(exists(*bucket, key)?.then_some(at));
+        }
+        Ok(found)
     }
 }
 

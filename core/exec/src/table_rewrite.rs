@@ -8,6 +8,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult};
 use basalt_expr::Expr;
 use basalt_plan::{RowCheckStep, layout_of};
+use basalt_types::byte_arena::ByteArena;
 use basalt_types::row::RowLayout;
 use basalt_types::schema::TableRef;
 use basalt_types::sequence::SequenceValue;
@@ -16,6 +17,7 @@ use basalt_types::{Datum, RowRef, RowWrite, SqlType};
 use super::ExecContext;
 use super::operator::eval_exprs;
 use crate::constraint_errors;
+use crate::row_builder::RowBuilder;
 use crate::write_set::WriteSet;
 
 /// A conversion of a table's rows from its old definition to a new one.
@@ -24,8 +26,11 @@ pub struct TableRewrite {
     into: TableRef,
     layout: Arc<RowLayout>,
     columns: Vec<Expr>,
+    /// The builder that applies `columns`, if no column is filled from a sequence.
+    builder: RowBuilder,
     pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
+    arena: ByteArena,
 }
 
 /// A column that is filled from a sequence during a table rewrite.
@@ -49,13 +54,16 @@ impl TableRewrite {
         let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(validated);
         let checks = checks.chain(RowCheckStep::for_domains(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
+        let builder = RowBuilder::new(columns.iter().cloned().enumerate(), &from_layout, &layout);
         Ok(TableRewrite {
+            builder,
             from_layout,
             into,
             layout,
             columns,
             sequence_columns: Vec::new(),
             checks,
+            arena: ByteArena::default(),
         })
     }
 
@@ -76,7 +84,14 @@ impl TableRewrite {
             rules.complete_row(&mut row, context).map_err(constraint_errors::for_existing_row)?;
             return Ok(None);
         }
-        let old = RowRef::new(&self.from_layout, row)?.datums()?;
+        let old = RowRef::new(&self.from_layout, row)?;
+        if self.sequence_columns.is_empty() {
+            let built = self.builder.build(old, &rules, context);
+            let ((bucket, key), row) = built.map_err(constraint_errors::for_existing_row)?;
+            let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(row)));
+            return Ok(Some(RowWrite { table: self.into.id, bucket, key, row }));
+        }
+        let old = old.datums()?;
         let mut row = eval_exprs(self.columns.iter(), &old, context)?;
         for serial in &mut self.sequence_columns {
             row[serial.column] = serial.next(&self.into)?;

@@ -24,6 +24,15 @@ pub enum BatchOutput<T> {
     Rows(Vec<Row>),
 }
 
+impl BatchOutput<crate::vectorized::RowCopies> {
+    pub fn row_count(&self) -> usize {
+        match self {
+            BatchOutput::Batch(rows) => rows.len(),
+            BatchOutput::Rows(rows) => rows.len(),
+        }
+    }
+}
+
 /// An executing plan subtree that produces column batches.
 pub struct BatchInput<'p> {
     source: BatchSource<'p>,

@@ -49,7 +49,7 @@ pub struct WriteSet<'a> {
     moved: BTreeMap<RowLocation, RowLocation>,
     /// The inverse of `moved`, from new location to old.
     origins: BTreeMap<RowLocation, RowLocation>,
-    /// The writes that [`WriteSet::finish`] has drained from `rows` so far.
+    /// The writes that [`WriteSet::finish`] has drained from `rows` so far, or those of the batch path.
     writes: Vec<RowWrite>,
     /// The locks in this table that the constraint checks so far rely on.
     locks: RefCell<ConstraintLocks>,
@@ -138,6 +138,27 @@ impl<'a> WriteSet<'a> {
 
     pub fn table(&self) -> &'a TableDef {
         self.table
+    }
+
+    pub fn layout(&self) -> &'a RowLayout {
+        self.layout
+    }
+
+    /// Returns whether [`WriteSet::complete_row`] does more than check NOT NULL constraints.
+    pub fn has_checks(&self) -> bool {
+        !self.checks.is_empty()
+    }
+
+    /// Removes and returns the changed rows, for the batch path to continue with them.
+    pub fn take_rows(&mut self) -> BTreeMap<RowLocation, Option<Bytes>> {
+        std::mem::take(&mut self.rows)
+    }
+
+    /// Sets all changes of the statement to the table, in bucket and key order. Only
+    /// [`WriteSet::finish`] sees them.
+    pub fn set_sorted_writes(&mut self, writes: Vec<RowWrite>) {
+        assert!(self.rows.is_empty() && self.writes.is_empty(), "rows are written on both paths");
+        self.writes = writes;
     }
 
     /// Returns the location of the next row that the statement has changed, in bucket and key

@@ -1,6 +1,6 @@
 //! Plans for `COPY`, which the session executes by issuing ordinary SQL statements.
 
-use basalt_base::TableId;
+use basalt_base::{TableId, TierBuckets};
 use basalt_types::SqlType;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,20 +42,12 @@ pub struct CopyOut {
     pub table: Option<TableId>,
     /// The SQL text of the statement whose rows are sent.
     pub query: String,
-    /// The paginated form of the query, for a table that is too large for one result.
-    pub pages: Option<CopyPages>,
+    /// The buckets of the source table, by which a large table is divided into pages. It is empty
+    /// unless the table is sharded.
+    pub buckets: TierBuckets,
     /// The columns whose non-NULL values are always quoted.
     pub force_quote: ForceQuote,
     pub format: CopyFormat,
-}
-
-/// The SQL fragments for reading a table in pages, in primary key order.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CopyPages {
-    /// `SELECT … FROM …`, with the key columns after the copied columns.
-    pub select: String,
-    /// The primary key columns as SQL text.
-    pub key: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,38 +87,4 @@ pub enum CopyHeader {
     Names,
     /// The header must match the names of the copied columns.
     Match,
-}
-
-impl CopyPages {
-    /// Returns the `SELECT` that reads one page of at most `rows` rows in primary key order.
-    /// Without `is_continuation`, it reads the first page and ignores `end`. Otherwise it resumes
-    /// after the key passed in its parameters, and `end` is an optional inclusive upper bound on
-    /// the first key column.
-    pub fn statement(&self, is_continuation: bool, end: Option<i64>, rows: u64) -> String {
-        let CopyPages { select, key } = self;
-        let order = key.join(", ");
-        let condition = match (is_continuation, key.first()) {
-            (true, Some(first)) => {
-                format!(" WHERE {first} >= $1 AND {}", self.after_key_condition(0))
-            }
-            _ => String::new(),
-        };
-        let end = match (is_continuation, key.first(), end) {
-            (true, Some(first), Some(end)) => format!(" AND {first} <= {end}"),
-            _ => String::new(),
-        };
-        format!("{select}{condition}{end} ORDER BY {order} LIMIT {rows}")
-    }
-
-    /// Returns the SQL text of a condition that selects the rows after the key passed as
-    /// parameters, equivalent to `(a, b) > ($1, $2)`. Only the key columns from position `at` on
-    /// are compared.
-    fn after_key_condition(&self, at: usize) -> String {
-        let (column, number) = (&self.key[at], at + 1);
-        if number == self.key.len() {
-            return format!("{column} > ${number}");
-        }
-        let rest = self.after_key_condition(at + 1);
-        format!("({column} > ${number} OR {column} = ${number} AND {rest})")
-    }
 }

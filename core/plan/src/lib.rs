@@ -17,6 +17,7 @@
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
+//! | `bulk` | which writes can take the batch path, and the plans of `COPY` batches and pages |
 //! | [`catalog`] | the planner's view of the schema |
 //! | [`explain`] | `EXPLAIN` output |
 //!
@@ -33,6 +34,7 @@
 
 pub mod access_path;
 pub mod batched;
+mod bulk;
 mod call;
 pub mod catalog;
 mod columns_read;
@@ -273,6 +275,12 @@ pub struct TableAccess {
     /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
     /// forwarded.
     pub is_internal: bool,
+    /// Whether the statement's parameters are the [packed rows](Prepared::with_packed_rows) that it
+    /// inserts.
+    pub has_packed_rows: bool,
+    /// Whether the statement reads [one page](Prepared::with_buckets) of a table, and its
+    /// transaction will go on to read the others.
+    pub is_page: bool,
     /// Whether the replica sets that own the target rows execute the statement's DML plan. Only
     /// [`Prepared::distributed`] sets this.
     pub writes_at_owners: bool,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use basalt_base::BucketId;
 use basalt_expr::Expr;
 use basalt_types::SqlType;
 use basalt_types::row::RowLayout;
@@ -151,6 +152,8 @@ pub enum Buckets {
     /// The buckets that a global unique index points to. The range fixes all of its columns. A scan
     /// of the local index in all buckets finds the same rows.
     FromGlobalIndex,
+    /// All rows of these buckets, in this order. Only `COPY` creates such scans, after planning.
+    Listed(Vec<BucketId>),
 }
 
 /// The expressions that define key ranges: an equality prefix, then bounds or a list of values for

@@ -135,6 +135,10 @@ canaries! {
     KeepIndexEntry => "sql invariants",
     /// A row is written even though its key already exists in a unique index.
     SkipUniqueCheck => "sql",
+    /// A bulk insert does not look for stored rows with its primary keys.
+    BulkInsertBlindly => "sql",
+    /// An index build inserts a queued entry whose row version has been removed since.
+    KeepQueuedEntry => "replicas",
     /// A transaction commits without validating its read set against later writes.
     CommitUnvalidated => "serializability",
     /// A transaction's snapshot is advanced even though data in its read set has changed.

@@ -1,6 +1,6 @@
 //! Encodes result rows in the formats that the client requested.
 //!
-//! Values arrive as [`Datum`]s from the executor, or as stored bytes from the point lookup path.
+//! Values arrive as [`Datum`]s from the executor, or as stored bytes from a lookup or a table scan.
 //! Storage uses PostgreSQL's binary format, so a stored value is copied directly to a binary
 //! column, and a stored string also to a text column, without an intermediate `Datum`.
 
@@ -248,10 +248,7 @@ impl<'a> RowWriter<'a> {
         };
         let ty = self.columns[k].ty;
         let converts = self.presentation.encoding.converts() && may_have_text(ty);
-        if self.presentation.formats.get(k) == Format::Binary
-            && !converts
-            && !ty.is_enum()
-            && !ty.is_row()
+        if self.presentation.formats.get(k) == Format::Binary && !converts && is_sent_as_stored(ty)
         {
             return data.bytes(self.out, bytes);
         }
@@ -277,6 +274,13 @@ impl<'a> RowWriter<'a> {
             }
         }
     }
+}
+
+/// Returns whether the stored bytes of the type are known to equal its binary format for clients.
+fn is_sent_as_stored(ty: SqlType) -> bool {
+    use SqlType as T;
+    matches!(ty, T::Bool | T::Int2 | T::Int4 | T::Int8 | T::Float4 | T::Float8 | T::Numeric)
+        || matches!(ty, T::Date | T::Timestamp | T::TimestampTz | T::Uuid | T::Bytea | T::Jsonb)
 }
 
 /// Returns whether values of the type can contain non-ASCII characters.

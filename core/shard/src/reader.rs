@@ -21,7 +21,8 @@ use basalt_cluster::RingState;
 use basalt_cluster::activity::Activity;
 use basalt_exec::motion::BlockSource;
 use basalt_exec::{
-    KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource, point_query,
+    KeyProbe, KeyRange, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, ScanSource,
+    point_query,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::{ColumnSet, ColumnsRead, PointPlan, RowLock, TableAccess};
@@ -292,6 +293,19 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_presence(table.id, bucket, key);
         }
         Ok(self.get_unvalidated(table, bucket, key)?.is_some())
+    }
+
+    fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
+        let Some(own) = self.overlay.filter(|_| probe.reads_table) else {
+            return probe.filter(|bucket, key| Ok(self.get(table, bucket, key)?.is_some()));
+        };
+        let reads = &mut *own.reads.borrow_mut();
+        let columns = self.columns_of(table.id);
+        reads.add_range(ReadSource { table: table.id, index: None, columns }, &[], None);
+        for same_bucket in probe.keys.chunk_by(|a, b| a.0 == b.0) {
+            reads.add_buckets(Some(same_bucket[0].0));
+        }
+        probe.filter(|bucket, key| Ok(self.get_unvalidated(table, bucket, key)?.is_some()))
     }
 
     fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {

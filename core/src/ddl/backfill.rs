@@ -3,7 +3,8 @@
 //!
 //! The coordinator reads the rows inside the changing transaction, so it sees that transaction's own
 //! writes and evaluates expressions with its session's settings. Rewritten rows go straight into
-//! private storage on the replica sets that own their new keys, one page at a time.
+//! private storage on the replica sets that own their new keys. They are sorted in large batches
+//! first, so that the replica sets can merge them into their trees one leaf at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,11 +16,13 @@ use basalt_catalog::roles::ADMIN;
 use basalt_exec::constraint_queries::{Constraint, ConstraintKind};
 use basalt_exec::global_index::IndexTable;
 use basalt_exec::table_rewrite::{SequenceColumn, TableRewrite};
+use basalt_exec::write_sorter::WriteSorter;
 use basalt_exec::{CteRows, ExecContext, KeyRange, ScanSource, Slice, VirtualRows};
 use basalt_expr::Expr;
 use basalt_plan::layout_of;
 use basalt_session::{Call, SessionContext};
 use basalt_shard::reader::StoreReader;
+use basalt_shard::transactions::size_of_write;
 use basalt_types::bucket::BucketUsage;
 use basalt_types::schema::{ColumnIndex, ForeignKeyDef, IndexDef, TableDef, TableRef};
 use basalt_types::{Datum, RowRef, RowWrite};
@@ -35,7 +38,13 @@ use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
 use crate::state::State;
+use crate::txn::large_commit::entry_batch_len;
 use crate::wait;
+
+/// The maximum size in bytes of the rewritten rows that are sorted together.
+const SORTED_BYTES_MAX: usize = 128 << 20;
+/// The memory in bytes that a row needs in a sorter, apart from its key and values.
+const SORTED_ROW_BYTES: usize = 32;
 
 /// The result of checking or rewriting the rows of a table.
 pub struct Backfilled {
@@ -90,14 +99,42 @@ pub async fn fill_from(
     if table.is_global() {
         groups.truncate(1);
     }
+    let (memory, bytes_max) = {
+        let state = owners.instance.borrow();
+        (state.statement_memory(), SORTED_BYTES_MAX.min(state.config.limits.statement_memory / 4))
+    };
+    let (mut sorter, mut target) = (WriteSorter::default(), table.id);
     for group in groups {
         let mut page = LookupResult::default();
         while !page.done {
             owners.transaction.next_attempt();
             page = read_page(owners, group, table, page.after).await?;
             wait::next_turn(owners.instance).await;
-            fill(owners, convert(&page.rows)?).await?;
+            let mut bytes = 0;
+            for write in convert(&page.rows)? {
+                sorter.push(write.bucket, &write.key, write.row.as_deref());
+                (target, bytes) = (write.table, bytes + size_of_write(&write) + SORTED_ROW_BYTES);
+            }
+            if memory.reserve(bytes).is_err() || memory.used() >= bytes_max {
+                fill_sorted(owners, std::mem::take(&mut sorter), target).await?;
+                memory.shrink_to(0);
+            }
         }
+    }
+    fill_sorted(owners, sorter, target).await
+}
+
+/// Stores the rows of `sorter` in the private storage `table`, one log entry at a time.
+async fn fill_sorted(owners: Owners<'_>, mut sorter: WriteSorter, table: TableId) -> SqlResult<()> {
+    let (mut writes, page_rows) = (Vec::new(), owners.instance.borrow().config.limits.page_rows);
+    while !sorter.is_drained() || !writes.is_empty() {
+        wait::next_turn(owners.instance).await;
+        if writes.len() < page_rows {
+            sorter.drain(table, 2 * page_rows, &mut |_, write| writes.push(write));
+        }
+        let count = entry_batch_len(&writes, page_rows).min(writes.len());
+        owners.transaction.next_attempt();
+        fill(owners, writes.drain(..count).collect()).await?;
     }
     Ok(())
 }
@@ -217,9 +254,9 @@ async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
         let state = owners.instance.borrow();
         (state.bucket_map.clone(), state.leader_wait_deadline())
     };
-    for write in writes {
-        for group in map.owners(write.bucket) {
-            by_group.entry(*group).or_default().push(write.clone());
+    for same_bucket in writes.chunk_by(|a, b| a.bucket == b.bucket) {
+        for group in map.owners(same_bucket[0].bucket) {
+            by_group.entry(*group).or_default().extend_from_slice(same_bucket);
         }
     }
     let send = async |(group, writes): (&GroupId, &Vec<RowWrite>)| {

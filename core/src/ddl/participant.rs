@@ -244,7 +244,7 @@ impl State {
         proposed.map(|_| false).map_err(|_| transaction_lost())
     }
 
-    /// Logs and applies rewritten rows. They need no locks or write buffer, because their storage is
+    /// Logs and applies rewritten rows, which must be in bucket and key order. They need no locks or write buffer, because their storage is
     /// private. Returns `false` if they must wait for replication to catch up.
     ///
     /// # Errors
@@ -267,13 +267,13 @@ impl State {
             return Err(transaction_lost());
         }
         let store = &self.led_shard()?.store;
-        let mut keys = BTreeSet::new();
+        let mut previous = None;
         for (at, RowWrite { table, bucket, key, row }) in writes.iter().enumerate() {
             let is_stored = match store.is_cold(*table) {
                 true => duplicate == Some(at),
                 false => store.get(*table, *bucket, key, Timestamp::MAX).is_some(),
             };
-            if is_stored || !keys.insert((bucket, key)) {
+            if is_stored || previous.replace((bucket, key)) == Some((bucket, key)) {
                 let table = store.table(*table).ok_or_else(transaction_lost)?;
                 let layout = layout_of(table);
                 let row = RowRef::new(&layout, row.as_deref().unwrap_or_default())?.datums()?;

@@ -63,7 +63,7 @@ pub struct StatementAttempt<'a> {
     pub conflicting_row: Option<LockKey>,
     /// The owner of the row locks that do not block this statement.
     pub lock_owner: Option<TransactionId>,
-    /// Whether the statement is likely to wait, so that its writes are validated by the rows that it
+    /// Whether the statement is likely to wait or is a batch of `COPY`, so that its writes are validated by the rows that it
     /// has read instead of by their tables.
     validates_reads: bool,
 }
@@ -185,7 +185,7 @@ impl<'a> StatementAttempt<'a> {
         let uses_cold_table =
             store.is_some_and(|store| access.tables().any(|id| store.is_cold(id)));
         Ok(StatementAttempt {
-            validates_reads: access.may_wait || uses_cold_table,
+            validates_reads: access.may_wait || uses_cold_table || access.has_packed_rows,
             statement,
             execution: Some(execution.constraint_modes(constraint_modes)),
             time: state.now.wall.since_2000(),

@@ -9,7 +9,7 @@ use std::task::Poll;
 use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
 use basalt_exec::motion::{BlockSource, Coordinator};
 use basalt_exec::{
-    ExecOutcome, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
+    ExecOutcome, KeyProbe, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
 use basalt_session::Interrupt;
@@ -163,6 +163,10 @@ impl Reader for LocalReader<'_, '_> {
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         self.read(|reader| reader.get_unvalidated(table, bucket, key))
+    }
+
+    fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
+        self.read(|reader| reader.existing_keys(table, probe))
     }
 
     fn scan<'s>(

@@ -153,6 +153,12 @@ pub enum LookupKind {
         /// The rows after which the scan is done, or `None` to scan the whole range.
         first_rows: Option<FirstRows>,
     },
+    /// The primary keys of a [`KeyProbe`](basalt_exec::KeyProbe). The result has those that exist in
+    /// place of rows.
+    Existing {
+        keys: Vec<(BucketId, Bytes)>,
+        reads_table: bool,
+    },
 }
 
 /// The result of a [`Lookup`]: rows in storage format and, unless `done`, the position after which
@@ -231,12 +237,18 @@ impl Wire for LookupKind {
                 write_position(after.as_ref(), w);
                 first_rows.write(w);
             }
+            LookupKind::Existing { keys, reads_table } => {
+                w.u8(180);
+                keys.write(w);
+                reads_table.write(w);
+            }
         }
     }
 
     fn read(r: &mut Reader) -> CodecResult<LookupKind> {
         Ok(match r.u8()? {
             1 => LookupKind::Key { bucket: Wire::read(r)?, key: r.bytes()?.to_vec() },
+            180 => LookupKind::Existing { keys: Wire::read(r)?, reads_table: Wire::read(r)? },
             2 => {
                 let source = match r.u8()? {
                     1 => u32::read(r).map(|_| ScanSource::AllBuckets)?,

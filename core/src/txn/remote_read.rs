@@ -5,7 +5,7 @@ use basalt_base::{
     LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId, TransactionProgress, UserId,
 };
 use basalt_exec::time_slice::SLICE_ROWS;
-use basalt_exec::{Reader, ScanPosition, ScanRequest, key_encoding};
+use basalt_exec::{KeyProbe, Reader, ScanPosition, ScanRequest, key_encoding};
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
 use basalt_expr::step_budget::STEPS_MAX;
@@ -248,6 +248,14 @@ impl LookupExecutor<'_, '_> {
                 };
                 let rows = row.into_iter().collect();
                 Ok((LookupResult { rows, done: true, ..LookupResult::default() }, 1))
+            }
+            LookupKind::Existing { keys, reads_table } => {
+                let borrowed: Vec<_> =
+                    keys.iter().map(|(bucket, key)| (*bucket, &key[..])).collect();
+                let probe = KeyProbe { keys: &borrowed, reads_table: *reads_table };
+                let found = reader.existing_keys(table, probe)?;
+                let rows = found.into_iter().map(|at| keys[at].1.clone()).collect();
+                Ok((LookupResult { rows, done: true, ..LookupResult::default() }, keys.len()))
             }
             LookupKind::Range { source, range, filter, after, first_rows } => {
                 let (source, range, filter) = (*source, range.clone(), filter.clone());

@@ -33,7 +33,10 @@ pub struct Key(Repr);
 #[derive(Clone)]
 enum Repr {
     /// The bytes after the first `len` are zero.
-    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    Inline {
+        len: u8,
+        bytes: [u8; INLINE_BYTES],
+    },
     Heap(Box<[u8]>),
 }
 

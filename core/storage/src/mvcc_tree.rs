@@ -161,7 +161,8 @@ impl MvccTree {
     pub fn resolve_run(&mut self, keys: &[&[u8]], commit: AsOf) -> Vec<bool> {
         let mut needs_gc = vec![false; keys.len()];
         self.newest.change_run(keys, &mut |at, found| {
-            needs_gc[at] = found.is_some_and(|found| found.has_older || found.version.row.is_none());
+            needs_gc[at] =
+                found.is_some_and(|found| found.has_older || found.version.row.is_none());
             KeyChange::Resolve(commit)
         });
         needs_gc

@@ -13,6 +13,7 @@
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
 //! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
 //! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
+//! | [`byte_arena`] | shared allocations for the keys and rows of many writes |
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
 //! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
@@ -36,8 +37,8 @@ pub mod array;
 pub mod array_text;
 pub mod binary_format;
 pub mod bucket;
-pub mod byte_codec;
 pub mod byte_arena;
+pub mod byte_codec;
 pub mod compare;
 pub mod composite;
 pub mod datetime;

@@ -152,7 +152,8 @@ impl RowLayout {
         let fixed = bitmap + if has_nulls { count.div_ceil(8) } else { 0 };
         let ends = fixed + fixed_bytes;
         let variable = ends + variable_count * END_BYTES;
-        let texts = values.iter().map(|value| if let Datum::Text(text) = value { text.len() } else { 0 });
+        let texts =
+            values.iter().map(|value| if let Datum::Text(text) = value { text.len() } else { 0 });
         out.reserve(variable - start + texts.sum::<usize>() + FIXED_BYTES_MAX);
         out.resize(variable, 0);
         for (k, value) in values.iter().enumerate() {

@@ -27,6 +27,15 @@ pub struct RowCopies {
 }
 
 impl RowCopies {
+    /// Copies `rows`.
+    pub fn of<'r>(rows: impl Iterator<Item = &'r [u8]> + Clone) -> RowCopies {
+        let (count, bytes) = rows.clone().fold((0, 0), |sum, row| (sum.0 + 1, sum.1 + row.len()));
+        let mut copies =
+            RowCopies { bytes: Vec::with_capacity(bytes), ends: Vec::with_capacity(count) };
+        rows.for_each(|row| copies.push(row));
+        copies
+    }
+
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -152,6 +161,14 @@ impl<'a> Batch<'a> {
 
     pub fn rows(&self) -> impl Iterator<Item = BatchRow<'_>> {
         (0..self.len()).map(|row| BatchRow { batch: self, row })
+    }
+
+    /// Copies the encoded rows of a table, with all their columns. Fails for the output of a join.
+    pub fn to_copies(&self) -> SqlResult<RowCopies> {
+        match &self.rows {
+            BatchRows::Stored(_, rows) => Ok(RowCopies::of(rows.iter().copied())),
+            BatchRows::Joined(_) => Err(SqlError::internal("joined rows are not encoded")),
+        }
     }
 
     /// Materializes the first `width` columns of each row.

@@ -672,7 +672,7 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
         Access::KeyRange { buckets, .. } | Access::Index { buckets, .. } => match buckets {
             Buckets::All => "all".to_owned(),
             Buckets::One(_) => by_distribution(table, "one"),
-            Buckets::PerValue => by_distribution(table, "some"),
+            Buckets::PerValue | Buckets::Listed(_) => by_distribution(table, "some"),
             Buckets::FromGlobalIndex => "by global index".to_owned(),
         },
         Access::Full => "all".to_owned(),

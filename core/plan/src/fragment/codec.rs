@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, TableId, Wire};
+use basalt_base::{BucketId, CatalogVersion, TableId, Wire};
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{Aggregate, Expr, aggregate};
 use basalt_parser::Exclusion;
@@ -139,7 +139,7 @@ macro_rules! code_enum {
     };
 }
 
-code_wire!(bool, u16, String, SqlType);
+code_wire!(bool, u16, BucketId, String, SqlType);
 
 impl Code for usize {
     fn put(&self, e: &mut Encoder<'_>) {
@@ -326,7 +326,7 @@ code_enum!(Access {
     3 = Index { index, range, buckets },
     4 = Full,
 });
-code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, });
+code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
 code_struct!(RangeExprs { equal, in_list, lower, upper, is_not_null });
 code_struct!(BoundExpr { value, inclusive });
 code_struct!(Series { start, stop, step, ty });

@@ -1,12 +1,12 @@
 //! Binding of `COPY`: validates the options and column list, and builds the query for `COPY TO`.
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CopyEndpoint, CopyOption, CopyStmt, CopySubject, CopyValue};
 use basalt_pgwire::Encoding;
 use basalt_plan::catalog::Relation;
 use basalt_plan::copy::{
-    Copy, CopyColumn, CopyFormat, CopyHeader, CopyIn, CopyKind, CopyOut, CopyPages, ForceQuote,
+    Copy, CopyColumn, CopyFormat, CopyHeader, CopyIn, CopyKind, CopyOut, ForceQuote,
 };
 use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
@@ -27,7 +27,7 @@ impl Binder<'_> {
         match &stmt.subject {
             CopySubject::Query(text) => Ok(Copy::Out(CopyOut {
                 table: None,
-                pages: None,
+                buckets: TierBuckets::default(),
                 query: self.source.part(text.clone()).to_owned(),
                 force_quote: options.force_quote.clone(),
                 format: options.format(),
@@ -47,19 +47,23 @@ impl Binder<'_> {
         listed: &[String],
         options: CopyOptionSet,
     ) -> SqlResult<CopyOut> {
-        let (table, schema, name, available, key) = match self.copied_relation(name)? {
+        let (table, schema, name, available, buckets) = match self.copied_relation(name)? {
             Relation::Table(table) => {
                 check_copyable(&table, "from")?;
                 // With `row_security` off, the statement must fail before it sends anything.
                 self.secured(&table, None);
                 let available = copyable_columns(&table, listed)?;
-                let key = table.primary_key.iter().map(|at| &table.columns[usize::from(*at)].name);
-                let key = key.map(|column| format!("t.{}", quote_identifier(column))).collect();
-                (Some(table.id), table.schema.clone(), table.name.clone(), available, key)
+                (
+                    Some(table.id),
+                    table.schema.clone(),
+                    table.name.clone(),
+                    available,
+                    table.buckets(),
+                )
             }
             Relation::Virtual(table) => {
                 let available = table.columns.iter().map(|column| column.name.clone()).collect();
-                (None, table.schema.clone(), table.name.clone(), available, Vec::new())
+                (None, table.schema.clone(), table.name.clone(), available, TierBuckets::default())
             }
         };
         let columns = copied_columns(&name, &available, listed)?;
@@ -68,16 +72,9 @@ impl Binder<'_> {
         }
         let listed: Vec<String> = columns.iter().map(|column| quote_identifier(column)).collect();
         let (schema, name) = (quote_identifier(&schema), quote_identifier(&name));
-        let pages = |key: Vec<String>| CopyPages {
-            select: format!(
-                "SELECT {} FROM {schema}.{name} AS t",
-                [&listed[..], &key].concat().join(", ")
-            ),
-            key,
-        };
         Ok(CopyOut {
             table,
-            pages: (!key.is_empty()).then(|| pages(key)),
+            buckets,
             query: format!("SELECT {} FROM {schema}.{name}", listed.join(", ")),
             force_quote: options.force_quote.clone(),
             format: options.format(),

@@ -8,8 +8,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_pgwire::Encoding;
 use basalt_pgwire::frontend::utf8;
 use basalt_plan::copy::{CopyHeader, CopyIn, CopyKind};
-use basalt_types::{Datum, TextContext, binary_format, text_format, typmod};
+use basalt_types::{Datum, SqlType, TextContext, binary_format, text_format, typmod};
 
+use super::batch::{BatchBuilder, truncate_for_display};
 use super::fields::Fields;
 use super::lines::Lines;
 use crate::extended_query::decode_binary;
@@ -23,48 +24,6 @@ const CRITICAL_FLAGS: u32 = 0xffff_0000;
 const FLAG_OIDS: u32 = 1 << 16;
 /// The maximum size of a row in binary format. Larger rows fail with SQLSTATE 54000.
 const ROW_BYTES_MAX: usize = 32 << 20;
-/// The maximum number of characters of a line or value shown in an error.
-const DISPLAY_CHARS_MAX: usize = 100;
-
-/// A batch of parsed rows that are waiting to be inserted.
-#[derive(Debug, Default)]
-pub struct CopyBatch {
-    /// The values of all rows, in row-major order.
-    pub values: Vec<Datum>,
-    /// The input position of each row.
-    pub positions: Vec<RowPosition>,
-    /// The number of input bytes that the rows were parsed from.
-    pub text_bytes: usize,
-}
-
-/// The position of a row in the COPY input, for error context.
-#[derive(Debug)]
-pub struct RowPosition {
-    line: u64,
-    /// The start of the line's text, or `None` in binary format.
-    text: Option<Box<str>>,
-}
-
-impl RowPosition {
-    /// Returns `error` with a context line that names the target table `relation` and this row's
-    /// input line.
-    pub fn add_context(&self, relation: &str, error: SqlError) -> SqlError {
-        // PostgreSQL omits the line's text for unique violations, because it checks them after
-        // discarding the line.
-        let text = self.text.as_ref().filter(|_| error.state != SqlState::UniqueViolation);
-        let text = text.map_or_else(String::new, |text| format!(": \"{text}\""));
-        error.with_context(format!("COPY {relation}, line {}{text}", self.line))
-    }
-}
-
-/// Returns `bytes` as text, truncated for display in an error.
-fn truncate_for_display(bytes: &[u8]) -> Box<str> {
-    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * DISPLAY_CHARS_MAX + 4)]);
-    match text.char_indices().nth(DISPLAY_CHARS_MAX) {
-        Some((end, _)) => format!("{}...", &text[..end]).into(),
-        None => text.into(),
-    }
-}
 
 /// An incremental parser for `COPY FROM` data in any format.
 #[derive(Debug)]
@@ -142,7 +101,7 @@ impl CopyParser {
         &mut self,
         copy: &CopyIn,
         context: &TextContext<'_>,
-        batch: &mut CopyBatch,
+        batch: &mut BatchBuilder,
     ) -> SqlResult<bool> {
         let CopyParser { encoding, source, .. } = self;
         match source {
@@ -194,7 +153,7 @@ impl Line<'_> {
         fields: &mut Fields,
         encoding: Encoding,
         context: &TextContext<'_>,
-        batch: &mut CopyBatch,
+        batch: &mut BatchBuilder,
     ) -> SqlResult<()> {
         let decoded = encoding.decode(self.bytes).map_err(|error| self.error(copy, error))?;
         fields.split(&decoded, &copy.format).map_err(|error| self.error(copy, error))?;
@@ -206,6 +165,7 @@ impl Line<'_> {
             let message = format!("missing data for column \"{}\"", missing.name);
             return Err(self.corrupt(copy, message));
         }
+        batch.values.clear();
         for (at, column) in copy.columns.iter().enumerate() {
             let (bytes, is_null) = fields.get(at);
             let is_null = match is_null {
@@ -213,21 +173,24 @@ impl Line<'_> {
                 false => column.force_null && bytes == copy.format.null.as_bytes(),
             };
             if is_null {
-                batch.values.push(Datum::Null);
+                batch.values.push_stored(None);
                 continue;
             }
             let text = utf8(bytes).map_err(|error| self.error(copy, error))?;
+            let is_text = matches!(column.ty, SqlType::Text | SqlType::Varchar);
+            if is_text && column.typmod < 0 && !bytes.contains(&0) {
+                batch.values.push_stored(Some(bytes));
+                continue;
+            }
             let value = text_format::parse_in(column.ty, column.typmod, text, context);
-            batch.values.push(value.map_err(|error| {
+            value.and_then(|value| batch.values.push(column.ty, &value)).map_err(|error| {
                 let (relation, line) = (&copy.relation, self.number);
                 let (name, text) = (&column.name, truncate_for_display(bytes));
                 let location = format!("COPY {relation}, line {line}, column {name}: \"{text}\"");
                 error.with_context(location)
-            })?);
+            })?;
         }
-        batch
-            .positions
-            .push(RowPosition { line: self.number, text: Some(truncate_for_display(self.bytes)) });
+        batch.end_row(self.number, Some(self.bytes)).map_err(|error| self.error(copy, error))?;
         batch.text_bytes += self.bytes.len();
         Ok(())
     }
@@ -269,10 +232,10 @@ impl Line<'_> {
 impl BinaryParser {
     /// Consumes and returns the next `length` bytes of input. If fewer are buffered, records how
     /// many are missing and returns `None`.
-    fn take(&mut self, length: usize) -> Option<Vec<u8>> {
+    fn take(&mut self, length: usize) -> Option<&[u8]> {
         let end = self.at.checked_add(length)?;
         self.missing_bytes = end.saturating_sub(self.buffer.len());
-        let bytes = self.buffer.get(self.at..end)?.to_vec();
+        let bytes = self.buffer.get(self.at..end)?;
         self.at = end;
         Some(bytes)
     }
@@ -285,7 +248,7 @@ impl BinaryParser {
         &mut self,
         copy: &CopyIn,
         encoding: Encoding,
-        batch: &mut CopyBatch,
+        batch: &mut BatchBuilder,
     ) -> SqlResult<bool> {
         let begin = self.at;
         if self.missing_bytes > 0 && !self.is_complete && self.buffer.len() - begin <= ROW_BYTES_MAX
@@ -313,12 +276,11 @@ impl BinaryParser {
                 false => Ok(false),
             };
         }
-        let before = batch.values.len();
         let bytes = self.buffer.len() - begin;
         match self.row(copy, encoding, batch).map_err(location)? {
             Some(true) => {
                 self.rows += 1;
-                batch.positions.push(RowPosition { line, text: None });
+                batch.end_row(line, None).map_err(location)?;
                 batch.text_bytes += self.at - begin;
                 Ok(true)
             }
@@ -335,7 +297,6 @@ impl BinaryParser {
             }
             None => {
                 self.at = begin;
-                batch.values.truncate(before);
                 Ok(false)
             }
         }
@@ -353,13 +314,13 @@ impl BinaryParser {
             self.take(SIGNATURE.len())?;
             let flags = u32::from_be_bytes(self.number()?);
             let length = u32::from_be_bytes(self.number()?);
-            Some((flags, self.take(length as usize)?))
+            self.take(length as usize).map(|_| flags)
         })();
         match read {
-            Some((flags, _)) if flags & FLAG_OIDS != 0 => {
+            Some(flags) if flags & FLAG_OIDS != 0 => {
                 Err(corrupt("invalid COPY file header (WITH OIDS)"))
             }
-            Some((flags, _)) if flags & CRITICAL_FLAGS != 0 => {
+            Some(flags) if flags & CRITICAL_FLAGS != 0 => {
                 Err(corrupt("unrecognized critical flags in COPY file header"))
             }
             Some(_) => Ok(true),
@@ -377,7 +338,7 @@ impl BinaryParser {
         &mut self,
         copy: &CopyIn,
         encoding: Encoding,
-        batch: &mut CopyBatch,
+        batch: &mut BatchBuilder,
     ) -> SqlResult<Option<bool>> {
         let Some(count) = self.number() else { return Ok(None) };
         let count = i16::from_be_bytes(count);
@@ -388,6 +349,7 @@ impl BinaryParser {
         if usize::try_from(count) != Ok(expected) {
             return Err(corrupt(&format!("row field count is {count}, expected {expected}")));
         }
+        batch.values.clear();
         for column in &copy.columns {
             let Some(length) = self.number() else { return Ok(None) };
             let value = match i32::from_be_bytes(length) {
@@ -397,9 +359,9 @@ impl BinaryParser {
                         usize::try_from(length).map_err(|_| corrupt("invalid field size"))?;
                     let Some(bytes) = self.take(length) else { return Ok(None) };
                     let received = match may_have_text(column.ty) {
-                        true => decode_binary(column.ty, &bytes, encoding)
+                        true => decode_binary(column.ty, bytes, encoding)
                             .and_then(|bytes| binary_format::receive(column.ty, &bytes)),
-                        false => binary_format::receive(column.ty, &bytes),
+                        false => binary_format::receive(column.ty, bytes),
                     };
                     let fitted = received
                         .and_then(|value| typmod::apply(column.ty, column.typmod, value, false));
@@ -411,7 +373,7 @@ impl BinaryParser {
                     })?
                 }
             };
-            batch.values.push(value);
+            batch.values.push(column.ty, &value)?;
         }
         Ok(Some(true))
     }

@@ -1,19 +1,22 @@
 //! `COPY FROM STDIN` and `COPY TO STDOUT` in text, CSV and PostgreSQL's binary format.
 //!
 //! ```text
-//!   CopyData ─► lines ─► fields ─► values ─► INSERT … VALUES ($1, $2), …   in one transaction
+//!   CopyData ─► lines ─► fields ─► packed rows ─► INSERT, INSERT, …   in one transaction
 //!   CopyData ◄─ lines ◄─ the rows of a query
 //! ```
 //!
-//! Incoming rows are inserted a few hundred at a time with ordinary prepared statements, which
-//! route them to the replica sets that own them. Only one batch is held in memory, and a faster
-//! client is slowed by backpressure on its socket. If a batch violates a constraint, it is bisected
-//! to find the offending row.
+//! Incoming rows are inserted with prepared statements, which route them to the replica sets that own
+//! them. If the table allows it, each statement takes more [packed rows](basalt_exec::packed_rows)
+//! than the previous one, up to 16 MiB, because a statement sorts its rows and visits each bucket
+//! once. Otherwise it takes the values of a few hundred rows as parameters. A faster client is slowed
+//! by backpressure on its socket. If a statement violates a constraint, its rows are inserted again
+//! in smaller parts to find the offending one.
 //!
 //! | module | purpose |
 //! |---|---|
 //! | [`lines`], [`fields`] | splitting text and CSV into rows and fields |
 //! | [`input`] | parsing column values from text or binary input |
+//! | [`batch`] | parsed rows that wait to be inserted |
 //! | [`output`] | formatting outgoing rows |
 //! | [`pagination`] | paginated output of tables of any size |
 //!
@@ -21,9 +24,10 @@
 //! one, which is NULL.
 //!
 //! Server-side files and programs are not supported. The result of a query is materialized before
-//! its first row is sent, in a temporary file if it is large. Copying a table needs no such file
-//! ([`pagination`]).
+//! its first row is sent, in a temporary file if it is large. Copying a sharded table needs no
+//! such file ([`pagination`]).
 
+mod batch;
 mod fields;
 mod input;
 mod lines;
@@ -35,6 +39,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::activity::CopyProgress;
+use basalt_exec::Memory;
 use basalt_pgwire::backend::{self, CopyDirection};
 use basalt_pgwire::{Encoding, Format, Message};
 use basalt_plan::copy::{Copy, CopyFormat, CopyIn, CopyKind, CopyOut};
@@ -48,19 +53,27 @@ use crate::message_loop::{Session, execution};
 use crate::result_rows::ResultFormats;
 use crate::routines::CopyEvents;
 use crate::spooled_rows::SpooledRows;
-use input::{CopyBatch, CopyParser};
+use batch::{BatchBuilder, CopyBatch};
+use input::CopyParser;
 use output::CopyWriter;
 
-/// The maximum number of rows per `INSERT`. Like all batch sizes, it is a power of two.
+/// The maximum number of rows per batch. Like all batch sizes, it is a power of two.
 const ROWS_MAX: usize = 512;
 /// The maximum number of values per `INSERT`.
 const VALUES_MAX: usize = 4_096;
-/// The input size at which a batch is inserted, regardless of its row count.
+/// The input size at which a batch ends, regardless of its row count.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of result bytes written before yielding to other sessions.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The row size in bytes by which the size of a page is converted to a number of rows.
-const SHORT_ROW_BYTES: usize = 32;
+/// The size in bytes of the packed rows at which they are inserted.
+const PACKED_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of packed rows per `INSERT`, as a multiple of the rows inserted before.
+const PACKED_GROWTH: u64 = 3;
+/// The number of rows from which a table is sent in pages.
+const PAGED_ROWS_MIN: u64 = 32_768;
+/// The errors for which the offending input line is searched.
+const VIOLATIONS: [SqlState; 3] =
+    [SqlState::UniqueViolation, SqlState::NotNullViolation, SqlState::CheckViolation];
 /// The approximate cost of parsing input relative to writing output. `COPY TO` divides its output
 /// bytes by this ratio before charging them to the session's per-turn parsing quota.
 const READ_TO_WRITE_COST_RATIO: usize = 8;
@@ -108,8 +121,9 @@ impl<E: Engine> Session<E> {
         let timeout = self.settings.borrow().timeouts().statement;
         let until = timeout.map(|timeout| self.engine.now() + timeout);
         let mut input = CopyParser::new(copy, encoding);
-        let mut loader = CopyLoader::new(copy);
-        let mut batch = CopyBatch::default();
+        let mut loader =
+            CopyLoader::new(copy, Memory::new(usize::MAX, &self.client.sessions.results));
+        let mut batch = BatchBuilder::new(copy);
         let mut is_done = false;
         while !is_done {
             let frame = self.client.copy_frame(&*self.engine, until).await?;
@@ -141,14 +155,21 @@ impl<E: Engine> Session<E> {
             loop {
                 let style = &self.context.values.style;
                 let context = TextContext::new(style, now);
-                let has_row = input.next_row(copy, &context, &mut batch)?;
+                let has_row = match input.next_row(copy, &context, &mut batch) {
+                    Ok(has_row) => has_row,
+                    // An error in an earlier batch takes precedence.
+                    Err(error) => return self.insert_pending(&mut loader).await.and(Err(error)),
+                };
                 if !has_row && !is_done {
                     break;
                 }
                 if !has_row || loader.is_full(&batch) {
                     self.yield_if_needed(batch.text_bytes).await?;
-                    self.insert_batch(&mut loader, &batch).await?;
-                    batch = CopyBatch::default();
+                    if loader.add(batch.take(), self.client.sessions.limits.result_bytes)
+                        || !has_row
+                    {
+                        self.insert_pending(&mut loader).await?;
+                    }
                 }
                 if !has_row {
                     break;
@@ -164,17 +185,72 @@ impl<E: Engine> Session<E> {
         Ok(loader.inserted)
     }
 
+    /// Inserts the batches that `loader` has collected.
+    async fn insert_pending(&mut self, loader: &mut CopyLoader<'_>) -> SqlResult<()> {
+        let batches = std::mem::take(&mut loader.pending);
+        let rows: usize = batches.iter().map(CopyBatch::row_count).sum();
+        // Short input is not worth planning another statement for.
+        let is_long = batches.len() > 1 || rows >= loader.rows_max;
+        let packed = match is_long && loader.may_pack {
+            true => self.plan_insert(loader, 1).await?.with_packed_rows(batches.len()),
+            false => None,
+        };
+        loader.may_pack &= packed.is_some() || !is_long;
+        if let Some(packed) = packed {
+            self.insert_packed(loader, packed, &batches).await?;
+        } else {
+            for batch in &batches {
+                self.insert_batch(loader, batch).await?;
+            }
+        }
+        (loader.received, loader.pending_rows) = (loader.received + rows as u64, 0);
+        loader.pending_bytes = 0;
+        loader.memory.shrink_to(0);
+        Ok(())
+    }
+
+    /// Inserts `batches` with the statement `packed`, which takes each as a parameter.
+    async fn insert_packed(
+        &mut self,
+        loader: &mut CopyLoader<'_>,
+        packed: Prepared,
+        batches: &[CopyBatch],
+    ) -> SqlResult<()> {
+        basalt_runtime::sometimes!("copy: packed rows are inserted");
+        let params: Vec<Datum> = batches.iter().map(CopyBatch::packed).collect();
+        let error = match self.run_insert(&Arc::new(packed), &params).await {
+            Ok(inserted) => {
+                loader.inserted += inserted;
+                self.client.shared.status.count_copied(|done| done.rows += inserted);
+                return Ok(());
+            }
+            Err(error) if VIOLATIONS.contains(&error.state) => error,
+            Err(error) => return Err(error),
+        };
+        self.roll_back_statement();
+        for batch in batches {
+            self.yield_if_needed(batch.packed_bytes()).await?;
+            if let Err(located) = self.insert_batch(loader, batch).await {
+                return Err(if VIOLATIONS.contains(&located.state) { located } else { error });
+            }
+        }
+        Err(error)
+    }
+
+    /// Inserts `batch` with statements that take its values as parameters.
     async fn insert_batch(
         &mut self,
         loader: &mut CopyLoader<'_>,
         batch: &CopyBatch,
     ) -> SqlResult<()> {
-        let mut at = 0;
-        while at < batch.positions.len() {
-            let rows = at..at + loader.next_count(batch.positions.len() - at);
-            let inserted = match self.insert_range(loader, batch, rows.clone()).await {
+        let (values, mut at) = (batch.values()?, 0);
+        while at < batch.row_count() {
+            let rows = at..at + loader.next_count(batch.row_count() - at);
+            let inserted = match self.insert_range(loader, &values, rows.clone()).await {
                 Ok(inserted) => inserted,
-                Err(error) => return Err(self.locate_failed_row(loader, batch, rows, error).await),
+                Err(error) => {
+                    return Err(self.locate_failed_row(loader, batch, &values, rows, error).await);
+                }
             };
             loader.inserted += inserted;
             self.client.shared.status.count_copied(|done| {
@@ -189,24 +265,33 @@ impl<E: Engine> Session<E> {
     async fn insert_range(
         &mut self,
         loader: &mut CopyLoader<'_>,
-        batch: &CopyBatch,
+        values: &[Datum],
         rows: Range<usize>,
     ) -> SqlResult<u64> {
         let width = loader.copy.columns.len();
-        let params = &batch.values[rows.start * width..rows.end * width];
-        let slot = rows.len().ilog2() as usize;
+        let prepared = self.plan_insert(loader, rows.len()).await?;
+        self.run_insert(&prepared, &values[rows.start * width..rows.end * width]).await
+    }
+
+    /// Returns the current plan of the `INSERT` for a number of `rows` that is a power of two.
+    async fn plan_insert(
+        &mut self,
+        loader: &mut CopyLoader<'_>,
+        rows: usize,
+    ) -> SqlResult<Arc<Prepared>> {
+        let slot = rows.ilog2() as usize;
         let prepared = match loader.inserts.get(slot) {
             Some(Some(prepared)) => self.revalidate(&prepared.clone()).await,
             _ => {
                 let types = loader.copy.columns.iter().map(|column| column.ty);
-                let types: Vec<_> = types.cycle().take(params.len()).collect();
-                self.plan(&loader.statement(rows.len()), &types).await
+                let types: Vec<_> = types.cycle().take(rows * loader.copy.columns.len()).collect();
+                self.plan(&loader.statement(rows), &types).await
             }
         };
         let prepared = prepared.map_err(without_replan)?;
         loader.inserts.resize(loader.inserts.len().max(slot + 1), None);
         loader.inserts[slot] = Some(prepared.clone());
-        self.run_insert(&prepared, params).await
+        Ok(prepared)
     }
 
     async fn run_insert(&mut self, prepared: &Arc<Prepared>, params: &[Datum]) -> SqlResult<u64> {
@@ -225,36 +310,35 @@ impl<E: Engine> Session<E> {
         &mut self,
         loader: &mut CopyLoader<'_>,
         batch: &CopyBatch,
+        values: &[Datum],
         mut rows: Range<usize>,
         mut error: SqlError,
     ) -> SqlError {
-        let violations =
-            [SqlState::UniqueViolation, SqlState::NotNullViolation, SqlState::CheckViolation];
         // User code must not run twice for a row.
         let is_hosted = loader.inserts.iter().flatten().any(|insert| insert.hosted.is_some());
-        if !violations.contains(&error.state) || is_hosted {
+        if !VIOLATIONS.contains(&error.state) || is_hosted {
             return error;
         }
         while rows.len() > 1 {
             self.roll_back_statement();
             let middle = rows.start + rows.len() / 2;
-            match self.insert_range(loader, batch, rows.start..middle).await {
+            match self.insert_range(loader, values, rows.start..middle).await {
                 Ok(_) => rows.start = middle,
-                Err(other) if violations.contains(&other.state) => {
+                Err(other) if VIOLATIONS.contains(&other.state) => {
                     (error, rows.end) = (other, middle)
                 }
                 Err(_) => return error,
             }
         }
-        let Some(position) = batch.positions.get(rows.start) else { return error };
-        position.add_context(&loader.copy.relation, error)
+        batch.add_context(rows.start, &loader.copy.relation, error)
     }
 
     /// Sends the result of a query to the client and returns the row count.
     async fn copy_out(&mut self, copy: &CopyOut) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
+        let pages = self.plan_pages(copy).await;
         // The limit keeps other instances from buffering a whole table that turns out to need pages.
-        let rows_max = copy.pages.as_ref().map(|_| (self.page_bytes() / SHORT_ROW_BYTES) as u64);
+        let rows_max = pages.as_ref().map(|_| PAGED_ROWS_MIN);
         let suffix = rows_max.map_or(String::new(), |rows| format!(" LIMIT {rows}"));
         let query = format!("{}{suffix}", copy.query);
         let prepared = self.plan(&query, &[]).await.map_err(without_position)?;
@@ -270,15 +354,13 @@ impl<E: Engine> Session<E> {
         let output = CopyWriter::new(copy, &names)?;
         let header = output.header(&names, encoding)?;
         let format = wire_format(&copy.format);
-        let limit = if copy.pages.is_some() { self.page_bytes() } else { usize::MAX };
+        let limit = if pages.is_some() { self.page_bytes() } else { usize::MAX };
         let rows = match self
             .materialize(&prepared, &[], WireFormat { format, encoding }, limit)
             .await
         {
             Ok(rows) => Some(rows).filter(|rows| Some(rows.count()) != rows_max),
-            Err(error) if error.state == SqlState::ProgramLimitExceeded && copy.pages.is_some() => {
-                None
-            }
+            Err(error) if error.state == SqlState::ProgramLimitExceeded && pages.is_some() => None,
             Err(error) => return Err(without_position(error)),
         };
         if rows.is_none() {
@@ -287,9 +369,10 @@ impl<E: Engine> Session<E> {
         let out = &mut self.client.out.bytes;
         backend::copy_response(out, CopyDirection::Out, format, columns.len())?;
         out.extend_from_slice(&header);
-        let sent = match (rows, &copy.pages) {
-            (None, Some(pages)) => {
-                self.copy_pages(pages, &output, WireFormat { format, encoding }).await
+        let sent = match (rows, pages) {
+            (None, Some(query)) => {
+                self.copy_pages(&query, copy.buckets, &output, WireFormat { format, encoding })
+                    .await
             }
             (Some(rows), _) => self.send_copied(rows, &output).await,
             (None, None) => Ok(0),
@@ -339,17 +422,52 @@ struct CopyLoader<'a> {
     /// The statements for 1, 2, 4, … rows, prepared on first use.
     inserts: Vec<Option<Arc<Prepared>>>,
     rows_max: usize,
+    /// The number of rows that were passed to statements, and the number that those have inserted.
+    received: u64,
     inserted: u64,
+    /// Whether the table is not known to need the values of its rows as parameters.
+    may_pack: bool,
+    /// The batches for the next statement, with their total number of rows and size in bytes.
+    pending: Vec<CopyBatch>,
+    pending_rows: u64,
+    pending_bytes: usize,
+    /// The reservation for `pending`.
+    memory: Memory,
 }
 
 impl CopyLoader<'_> {
-    fn new(copy: &CopyIn) -> CopyLoader<'_> {
+    fn new(copy: &CopyIn, memory: Memory) -> CopyLoader<'_> {
         let fit = (VALUES_MAX / copy.columns.len().max(1)).clamp(1, ROWS_MAX);
-        CopyLoader { copy, inserts: Vec::new(), rows_max: 1 << fit.ilog2(), inserted: 0 }
+        let fit = if basalt_runtime::buggify!("copy: one row per batch") { 1 } else { fit };
+        CopyLoader {
+            copy,
+            inserts: Vec::new(),
+            rows_max: 1 << fit.ilog2(),
+            received: 0,
+            inserted: 0,
+            may_pack: true,
+            pending: Vec::new(),
+            pending_rows: 0,
+            pending_bytes: 0,
+            memory,
+        }
     }
 
-    fn is_full(&self, batch: &CopyBatch) -> bool {
-        batch.positions.len() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
+    fn is_full(&self, batch: &BatchBuilder) -> bool {
+        batch.row_count() >= self.rows_max || batch.text_bytes >= BATCH_BYTES
+    }
+
+    /// Adds `batch` to the pending ones, and returns whether they should be inserted now. A statement
+    /// may use `statement_bytes` of memory.
+    fn add(&mut self, batch: CopyBatch, statement_bytes: usize) -> bool {
+        let has_memory = self.memory.reserve(batch.memory_bytes()).is_ok();
+        self.pending_rows += batch.row_count() as u64;
+        self.pending_bytes += batch.packed_bytes();
+        self.pending.push(batch);
+        !self.may_pack
+            || !has_memory
+            || self.pending_rows >= PACKED_GROWTH * self.received
+            || self.pending_bytes >= PACKED_BYTES_MAX.min(statement_bytes / 4)
     }
 
     /// Returns the row count for the next `INSERT` when `left` rows remain: the largest power of

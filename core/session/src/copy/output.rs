@@ -110,6 +110,12 @@ impl CopyWriter<'_> {
     }
 
     fn text(&self, value: &[u8], out: &mut Vec<u8>) {
+        // This has no early exit, so that the compiler can check many bytes at once.
+        let is_special =
+            |byte: &u8| (*byte <= b'\r') | (*byte == b'\\') | (*byte == self.format.delimiter);
+        if !value.iter().fold(false, |found, byte| found | is_special(byte)) {
+            return out.extend_from_slice(value);
+        }
         for byte in value {
             let escaped = match byte {
                 0x08 => b'b',

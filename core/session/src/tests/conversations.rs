@@ -214,8 +214,12 @@ fn a_table_of_any_size_is_copied() {
     client::query(&mut out, "COPY kv TO STDOUT (DELIMITER '-')");
     let replies = transcript(&world.exchange(&out));
     assert!(replies.contains("54000 the result of the statement is too large"), "{replies}");
-    let expected: Vec<String> = (0..1_000).map(|k| format!("CopyData {k}-row {k}\\n")).collect();
-    let copied: Vec<&str> = replies.lines().filter(|line| line.starts_with("CopyData")).collect();
+    let mut expected: Vec<String> =
+        (0..1_000).map(|k| format!("CopyData {k}-row {k}\\n")).collect();
+    let mut copied: Vec<&str> =
+        replies.lines().filter(|line| line.starts_with("CopyData")).collect();
+    expected.sort_unstable();
+    copied.sort_unstable();
     assert_eq!(copied, expected);
     assert!(replies.ends_with("CopyDone\nCommandComplete COPY 1000\nReadyForQuery I\n"));
 }

@@ -196,8 +196,10 @@ async fn run_in_transaction(
         false => error.is_statement_outdated(),
     };
     let attempts_max = if may_take_snapshot { RETRIES_MAX } else { OPTIMISTIC_ATTEMPTS };
-    let is_read_only = statement.context.settings.borrow().read_only();
-    let mut attempts = if may_take_snapshot && is_read_only { OPTIMISTIC_ATTEMPTS } else { 0 };
+    // Once a page has been sent, a conflict with it would fail the whole `COPY`.
+    let is_report =
+        statement.context.settings.borrow().read_only() || statement.prepared.access.is_page;
+    let mut attempts = if may_take_snapshot && is_report { OPTIMISTIC_ATTEMPTS } else { 0 };
     loop {
         let result = if may_take_snapshot && attempts >= OPTIMISTIC_ATTEMPTS {
             run_on_global_snapshot(instance, statement, transaction, interrupt, Vec::new(), rows)

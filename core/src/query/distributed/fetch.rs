@@ -4,19 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use basalt_base::{BucketId, GroupId, SqlError, SqlResult};
-use basalt_exec::ConstraintLocks;
 use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_exec::{ConstraintLocks, KeyProbe};
 use basalt_plan::{RowLock, TableAccess};
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::transactions::{size_of_write, transaction_lost};
 use basalt_types::RowWrite;
+use basalt_types::byte_arena::ByteArena;
+use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::row_cache::{ReadBatch, RemoteRowCache, RowLocator};
 use crate::errors;
 use crate::follower::client::call_participant;
 use crate::rebalance::global_copies::locks_all_copies;
-use crate::rpc::message::{Lookup, LookupResult, ResponseKind, ShardRequest, WaitingSession};
+use crate::rpc::message::{
+    Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
+};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::InstanceHandle;
 use crate::txn::large_commit::entry_batch_len;
@@ -97,6 +101,30 @@ impl RemoteExecutor<'_> {
             Ok(())
         };
         wait::join(cache.take_batches().into_iter().map(read)).await.into_iter().collect()
+    }
+
+    /// Looks up the keys of `probe` in `table` with one round trip, without caching the results.
+    /// Returns the positions of those that have a row.
+    pub async fn existing_keys(
+        &self,
+        cache: &RemoteRowCache,
+        table: &TableDef,
+        probe: KeyProbe<'_>,
+    ) -> SqlResult<Vec<usize>> {
+        let (mut by_group, mut arena) = (BTreeMap::<GroupId, Vec<_>>::new(), ByteArena::default());
+        for (bucket, key) in probe.keys {
+            by_group.entry(cache.owner(*bucket)).or_default().push((*bucket, arena.copy(key)));
+        }
+        let read = |(group, keys)| {
+            let kind = LookupKind::Existing { keys, reads_table: probe.reads_table };
+            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], false)
+        };
+        let mut existing = BTreeSet::new();
+        for found in wait::join(by_group.into_iter().map(read)).await {
+            existing.extend(found?.into_iter().flat_map(|found| found.rows));
+        }
+        // A primary key determines its bucket.
+        probe.filter(|_, key| Ok(existing.contains(key)))
     }
 
     /// Tries the row locks that are queued in `cache`, and stores the results there.

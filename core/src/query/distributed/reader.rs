@@ -3,7 +3,7 @@
 use basalt_base::{BucketId, SqlError, SqlResult, Timestamp};
 use basalt_cluster::activity;
 use basalt_exec::motion::{Coordinator, Gathered, MotionSender, Stage};
-use basalt_exec::{Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
+use basalt_exec::{KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSink};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::Traffic;
 use basalt_plan::physical::MotionKind;
@@ -61,6 +61,10 @@ impl Reader for DistributedReader<'_> {
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
         self.read_row(table, &RowKey::unchecked(table.id, bucket, key))
+    }
+
+    fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
+        self.fiber.wait(self.executor.existing_keys(self.cache, table, probe))
     }
 
     fn scan<'s>(

@@ -178,7 +178,12 @@ impl PackedTree {
 
     /// Packs sorted `entries` into new leaves of up to `size_max` bytes. `first` is the separator
     /// key of the first leaf.
-    fn add_leaves(&mut self, mut first: Key, entries: &[(KeyRef<'_>, Record<'_>)], size_max: usize) {
+    fn add_leaves(
+        &mut self,
+        mut first: Key,
+        entries: &[(KeyRef<'_>, Record<'_>)],
+        size_max: usize,
+    ) {
         let mut left = entries;
         while !left.is_empty() {
             let (leaf, taken) = Leaf::from_entries(left, size_max);

@@ -150,7 +150,8 @@ impl TreeAndModel {
             assert_eq!(found.map(owned).as_ref(), model.get(keys[at]));
             let is_intent = found.is_some_and(|found| found.version.is_intent());
             // Only a few rows are as large as the generated one, to bound the test's memory.
-            let row = put.2.as_deref().map(|row| if at < 4 { row } else { &row[..row.len() % 300] });
+            let row =
+                put.2.as_deref().map(|row| if at < 4 { row } else { &row[..row.len() % 300] });
             let version = VersionRef { row, ..borrowed(put) };
             let change = match if kind < 5 { kind } else { at as u8 % 5 } {
                 0 | 1 => KeyChange::Put(Record { version, has_older: found.is_some() }),

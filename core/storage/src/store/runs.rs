@@ -25,9 +25,9 @@ impl Table {
     /// each whether its key will need garbage collection.
     pub(crate) fn put_writes(&mut self, written: AsOf, run: &[RowWrite]) -> Vec<bool> {
         let AsOf { ts, log_index } = written;
-        let rows = run.iter().map(|write| {
-            (&write.key[..], VersionRef { ts, log_index, row: write.row.as_deref() })
-        });
+        let rows = run
+            .iter()
+            .map(|write| (&write.key[..], VersionRef { ts, log_index, row: write.row.as_deref() }));
         self.put_run(run[0].bucket, &rows.collect::<Vec<_>>())
     }
 }

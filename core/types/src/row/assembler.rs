@@ -64,9 +64,12 @@ impl RowAssembler {
         let (fixed_bytes, variable_count) = layout.sizes[count];
         let ends = || variable().take(variable_count.saturating_sub(1)).map(<[u8]>::len);
         let (has_nulls, width) = (self.values.contains(&None), end_width(ends().sum()));
-        let (bitmap, bitmap_bytes) = (out.len() + HEADER_BYTES, usize::from(has_nulls) * count.div_ceil(8));
+        let (bitmap, bitmap_bytes) =
+            (out.len() + HEADER_BYTES, usize::from(has_nulls) * count.div_ceil(8));
         let variable_bytes: usize = variable().map(<[u8]>::len).sum();
-        row_end(HEADER_BYTES + bitmap_bytes + fixed_bytes + variable_count * END_BYTES + variable_bytes)?;
+        row_end(
+            HEADER_BYTES + bitmap_bytes + fixed_bytes + variable_count * END_BYTES + variable_bytes,
+        )?;
         out.extend_from_slice(&layout.header(width, has_nulls));
         let fixed = bitmap + bitmap_bytes;
         out.resize(fixed + fixed_bytes, 0);
