@@ -178,6 +178,7 @@ impl Instance {
             in_doubt::advance(&self.state);
             crate::ddl::decision::advance(&self.state);
             deadlocks::advance(&self.state);
+            crate::feed::maintenance::advance(&self.state);
             founding::advance(&self.state);
             handover::advance(&self.state);
             destination::advance(&self.state);
@@ -194,6 +195,7 @@ impl Instance {
         for _ in 0..rounds {
             self.executor.run_until_stalled();
             let progressed = self.state.borrow_mut().drive_groups();
+            crate::feed::maintenance::after_apply(&self.state);
             has_more_work = progressed || self.executor.has_ready();
             if !has_more_work {
                 break;

@@ -19,6 +19,7 @@
 //! | `routine` | `CALL`, and SQL execution for procedural code |
 //! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `advisory` | cluster-wide advisory locks |
+//! | `feed` | replication slots, and the merged feed of committed changes |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
 //! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
 //! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
@@ -55,6 +56,7 @@ mod cold;
 pub mod config;
 mod ddl;
 mod errors;
+mod feed;
 mod follower;
 mod governor;
 mod housekeeping;

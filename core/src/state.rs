@@ -29,6 +29,7 @@ use crate::advisory::state::AdvisoryState;
 use crate::clients::state::Clients;
 use crate::cold::state::ColdState;
 use crate::config::Config;
+use crate::feed::state::FeedState;
 use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
@@ -97,6 +98,7 @@ pub struct State {
     pub membership: MembershipState,
     pub replication: ReplicationState,
     pub cold: ColdState,
+    pub feed: FeedState,
     pub query: QueryState,
     pub followers: FollowerState,
     pub advisory: AdvisoryState,
@@ -170,6 +172,7 @@ impl State {
             membership: MembershipState::default(),
             replication: ReplicationState::default(),
             cold,
+            feed: FeedState::default(),
             query: QueryState::new(resources),
             followers: FollowerState::default(),
             advisory: AdvisoryState::default(),

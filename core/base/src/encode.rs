@@ -20,7 +20,7 @@ use super::codec::{CodecResult, Reader, Writer};
 use super::error::{ErrorFields, QuotedValues, RetryReason, SqlError, SqlState};
 use super::ids::{
     BucketId, CatalogVersion, ConstraintId, DatabaseId, GroupId, IndexId, InstanceId, LogIndex,
-    NamespaceId, TableId, TransactionId, UserId,
+    NamespaceId, TableId, Timestamp, TransactionId, UserId,
 };
 
 /// A type with a binary encoding. `read` must consume exactly the bytes that `write` appends.
@@ -147,6 +147,15 @@ wire_id!(
     UserId
 );
 wire_relation_id!(IndexId, TableId);
+
+impl Wire for Timestamp {
+    fn write(&self, w: &mut Writer) {
+        w.u64(self.0);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Timestamp> {
+        r.u64().map(Timestamp)
+    }
+}
 
 impl Wire for TransactionId {
     fn write(&self, w: &mut Writer) {

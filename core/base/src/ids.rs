@@ -143,6 +143,15 @@ impl DatabaseId {
 impl TableId {
     /// The first OID for user tables. PostgreSQL reserves lower OIDs for system objects.
     pub const FIRST_USER: TableId = TableId(16_384);
+    /// The first of the IDs for the private storage of imported schema changes. No OID reaches it.
+    pub const FIRST_IMPORT_STORAGE: TableId = TableId(0xF000_0000);
+    /// The first of the IDs for the segments of the change feed.
+    pub const FIRST_SEGMENT: TableId = TableId(0xFFFF_0000);
+
+    /// Returns the ID of the table that stores the change feed's segment `number`.
+    pub fn of_segment(number: u64) -> TableId {
+        TableId(Self::FIRST_SEGMENT.0 + u32::from(number as u16))
+    }
 }
 
 impl Timestamp {

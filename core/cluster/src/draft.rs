@@ -16,7 +16,7 @@ use std::sync::Arc;
 use basalt_base::codec::Writer;
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId,
-    TransactionId, UserId, Wire, wire_enum, wire_struct,
+    Timestamp, TransactionId, UserId, Wire, wire_enum, wire_struct,
 };
 use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp};
 use bytes::Bytes;
@@ -66,14 +66,7 @@ pub struct Resolution {
 impl Resolution {
     /// Returns the schema operations of the change. A change of roles or privileges has none.
     pub fn ops(&self) -> &[SchemaOp] {
-        self.effect.as_ref().map_or(&[], schema_ops)
-    }
-}
-
-fn schema_ops(change: &ResolvedChange) -> &[SchemaOp] {
-    match change {
-        ResolvedChange::Schema(op) => op.ops(),
-        ResolvedChange::Access { .. } => &[],
+        self.effect.as_ref().map_or(&[], ResolvedChange::ops)
     }
 }
 
@@ -107,7 +100,7 @@ impl RingState {
                 (is_changed.then_some(effect), next_oid, Vec::new())
             }
         };
-        let digest = self.digest(effect.as_ref().map_or(&[], schema_ops));
+        let digest = self.digest(effect.as_ref().map_or(&[], ResolvedChange::ops));
         let step = Step { change: change.clone(), first_oid, version, digest };
         Ok(Resolution { step, effect, oids: next_oid - first_oid, notices })
     }
@@ -180,6 +173,8 @@ pub struct CommitRequest {
     pub opened_at: LogIndex,
     /// The replica sets on which the transaction is prepared.
     pub participants: Vec<GroupId>,
+    /// The timestamp that the transaction's stamp must exceed.
+    pub clock: Timestamp,
     database: DatabaseId,
     steps: Vec<Step>,
 }
@@ -193,6 +188,7 @@ impl CommitRequest {
             base: ring.catalog.version,
             database: self.database,
             participants: self.participants.clone(),
+            clock: self.clock,
             changes: Vec::new(),
         };
         Replay { state: ring.in_database(self.database), steps: self.steps.iter(), commit }
@@ -368,7 +364,7 @@ impl Draft {
     }
 
     fn record_relations(&mut self, effect: &ResolvedChange) {
-        for op in schema_ops(effect) {
+        for op in effect.ops() {
             let copies = op.new_database().into_iter().flat_map(|new| new.sources.keys());
             self.relations
                 .extend(copies.map(|id| (*id, DraftRelation { is_new: true, storage: *id })));
@@ -410,10 +406,18 @@ impl Draft {
         &self,
         transaction: TransactionId,
         participants: Vec<GroupId>,
+        clock: Timestamp,
     ) -> CommitRequest {
         let steps = self.steps.iter().map(|applied| applied.step.clone()).collect();
         let database = self.base.catalog.database_id();
-        CommitRequest { transaction, opened_at: self.opened_at, participants, database, steps }
+        CommitRequest {
+            transaction,
+            opened_at: self.opened_at,
+            participants,
+            clock,
+            database,
+            steps,
+        }
     }
 }
 
@@ -422,4 +426,4 @@ wire_enum!(Change {
     1 = Access(entries),
 });
 wire_struct!(Step { change, first_oid, version, digest });
-wire_struct!(CommitRequest { transaction, opened_at, participants, database, steps });
+wire_struct!(CommitRequest { transaction, opened_at, participants, clock, database, steps });

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use basalt_base::{
-    CatalogVersion, DatabaseId, GroupId, LogIndex, TransactionId, wire_enum, wire_struct,
+    CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, wire_enum, wire_struct,
 };
 use basalt_catalog::ddl::SchemaOp;
 use bytes::Bytes;
@@ -59,6 +59,8 @@ pub struct DraftCommit {
     pub database: DatabaseId,
     /// The replica sets on which the transaction is prepared.
     pub participants: Vec<GroupId>,
+    /// The timestamp that the transaction's stamp must exceed.
+    pub clock: Timestamp,
     pub changes: Vec<ResolvedChange>,
 }
 
@@ -68,11 +70,8 @@ impl DraftCommit {
         let concerns = |op: &SchemaOp| {
             op.relation().is_some() || op.new_database().is_some_and(|new| !new.sources.is_empty())
         };
-        let changes_relation = |change: &ResolvedChange| match change {
-            ResolvedChange::Schema(op) => op.ops().iter().any(concerns),
-            ResolvedChange::Access { .. } => false,
-        };
-        !self.participants.is_empty() || self.changes.iter().any(changes_relation)
+        !self.participants.is_empty()
+            || self.changes.iter().flat_map(ResolvedChange::ops).any(concerns)
     }
 }
 
@@ -85,6 +84,16 @@ pub enum ResolvedChange {
         first_oid: u32,
         entries: Vec<Bytes>,
     },
+}
+
+impl ResolvedChange {
+    /// Returns the schema operations of the change. A change of roles or privileges has none.
+    pub fn ops(&self) -> &[SchemaOp] {
+        match self {
+            ResolvedChange::Schema(op) => op.ops(),
+            ResolvedChange::Access { .. } => &[],
+        }
+    }
 }
 
 /// An open draft, with the OIDs and versions of its latest reservation. Both ranges are half-open.
@@ -105,6 +114,8 @@ pub struct CommittedDraft {
     /// The catalog version that the commit created.
     pub version: CatalogVersion,
     pub participants: Vec<GroupId>,
+    /// The transaction's position in the change feed.
+    pub stamp: Timestamp,
 }
 
 /// The open and the recently committed drafts of the cluster.
@@ -126,6 +137,11 @@ impl DraftRegistry {
     /// Returns whether new sessions of `database` must wait for an open draft.
     pub fn excludes(&self, database: DatabaseId) -> bool {
         self.open.values().any(|open| open.excluded.contains(&database))
+    }
+
+    /// Returns the stamp of `transaction`, or `None` if there is no commit decision for it.
+    pub fn stamp_of(&self, transaction: TransactionId) -> Option<Timestamp> {
+        self.committed.get(&transaction).map(|committed| committed.stamp)
     }
 
     /// Records the reservation of `oids`, and of `versions` versions above `catalog`, by the entry
@@ -155,11 +171,12 @@ impl DraftRegistry {
         &mut self,
         commit: &DraftCommit,
         catalog: CatalogVersion,
+        stamp: Timestamp,
     ) -> CatalogVersion {
         let version = CatalogVersion(self.last_version.max(catalog.0 + 1));
         self.open.remove(&commit.transaction);
         let participants = commit.participants.clone();
-        self.committed.insert(commit.transaction, CommittedDraft { version, participants });
+        self.committed.insert(commit.transaction, CommittedDraft { version, participants, stamp });
         version
     }
 }
@@ -175,7 +192,7 @@ wire_enum!(ResolvedChange {
     0 = Schema(op),
     1 = Access { first_oid, entries },
 });
-wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, changes });
+wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, clock, changes });
 wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version, excluded });
-wire_struct!(CommittedDraft { version, participants });
+wire_struct!(CommittedDraft { version, participants, stamp });
 wire_struct!(DraftRegistry { open, committed, last_version });

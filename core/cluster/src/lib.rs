@@ -18,6 +18,7 @@
 //! | [`topology`] | records for the cluster, tiers, replica sets, instances and buckets |
 //! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
 //! | [`draft`], [`draft_registry`] | uncommitted catalog changes, and the ring's record of them |
+//! | [`slots`], [`catalog_history`] | replication slots, and the history of the catalog that they need |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
@@ -41,6 +42,7 @@
 pub mod activity;
 pub mod admin;
 pub mod bucket_owners;
+pub mod catalog_history;
 pub mod draft;
 pub mod draft_registry;
 pub mod governor;
@@ -49,6 +51,7 @@ pub mod password;
 pub mod placement;
 pub mod ring;
 pub mod ring_entry;
+pub mod slots;
 pub mod tiers;
 pub mod topology;
 

@@ -38,6 +38,9 @@ pub const HANDOVER_TIMEOUT: &str = "governor_handover_timeout";
 pub const MOVE_BUCKETS: &str = "governor_move_buckets";
 /// Whether a replica set with a witness accepts writes while it cannot store them twice.
 pub const DEGRADED_WRITES: &str = "degraded_writes";
+/// The megabytes of changes that a replica set keeps for replication slots before it invalidates
+/// the slowest.
+pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
 pub const PASSWORD_LOWERCASE: &str = "auth_password_enforce_lowercase";
@@ -54,7 +57,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 12] = [
+pub static PARAMETERS: [Parameter; 13] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
@@ -126,6 +129,12 @@ pub static PARAMETERS: [Parameter; 12] = [
         ValueKind::Bool,
         "true",
         "Enables automatic rebalancing of buckets across replica sets.",
+    ),
+    parameter(
+        SLOT_KEEP_SIZE_MAX,
+        ValueKind::Number(0, 1 << 30),
+        "10240",
+        "Megabytes of changes, before compression, that a replica set keeps for replication slots before it invalidates the slowest.",
     ),
 ];
 

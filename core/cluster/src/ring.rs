@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState,
-    TierBuckets, Wire,
+    BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, TableId,
+    TierBuckets, Timestamp, Wire,
 };
 use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
@@ -28,8 +28,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::bucket_owners::{BucketOwners, BucketRange};
+use crate::catalog_history::{CatalogChange, apply_change};
 use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
 use crate::ring_entry::{Bootstrap, RingEntry};
+use crate::slots::SlotRegistry;
 use crate::topology::{
     Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset,
     ReplicasetSeed, ReplicasetState,
@@ -74,6 +76,7 @@ pub struct RingState {
     /// The whole catalog, or the view of one database after [`RingState::in_database`].
     pub catalog: Arc<Catalog>,
     pub drafts: DraftRegistry,
+    pub slots: SlotRegistry,
     /// The services of each instance and plugin that could not start or fail their health check.
     /// There are no empty sets.
     pub failing_services: BTreeMap<(InstanceId, String), BTreeSet<String>>,
@@ -201,14 +204,22 @@ impl RingState {
     }
 
     /// Returns whether a replica set may hold rows. This includes migration destinations, because
-    /// the bucket map is updated only after buckets have moved.
+    /// the bucket map is updated only after buckets have moved, and drained replica sets whose
+    /// changes a replication slot has yet to consume.
     pub fn owns_buckets(&self, set: GroupId) -> bool {
         self.global_copies.contains(&set)
+            || self.slots.drained.contains(&set)
             || self.buckets.ranges().iter().any(|range| range.owner == set)
             || self
                 .migration_destinations
                 .values()
                 .any(|(_, destinations)| destinations.contains(&set))
+    }
+
+    /// Returns the replica sets that can have changes which a replication slot needs. A replica set
+    /// gets a copy of the global tables before its first bucket.
+    pub fn feed_sources(&self) -> BTreeSet<GroupId> {
+        self.global_copies.iter().chain(&self.slots.drained).copied().collect()
     }
 
     /// Returns whether a replica set's last instance is being expelled but the replica set is not
@@ -313,6 +324,9 @@ impl RingState {
                 (set.state, set.weight) = (*state, *weight);
                 if *state == ReplicasetState::Expelled {
                     self.migration_destinations.remove(id);
+                    if self.feed_sources().contains(id) {
+                        self.slots.invalidate(Timestamp::MAX);
+                    }
                 }
                 Ok(done_if(before != (*state, *weight)))
             }
@@ -334,6 +348,7 @@ impl RingState {
                 Ok(done_if(before.unwrap_or_default() != *services))
             }
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
+            RingEntry::Slot(entry) => self.slots.apply(entry, &self.catalog).map(done_if),
             RingEntry::Access(request) => self.change_access(request),
             RingEntry::SetConfig { key, tier, value } => {
                 self.set_config(key, tier, value.as_deref())
@@ -422,6 +437,9 @@ impl RingState {
         }
         let was_listed = self.global_copies.contains(&set);
         self.global_copies.retain(|listed| *listed != set);
+        if was_listed && self.slots.needed_after().is_some() {
+            self.slots.drained.insert(set);
+        }
         Ok(done_if(was_listed))
     }
 
@@ -691,7 +709,8 @@ impl RingState {
         match entry {
             DraftEntry::Reserve { transaction, oids, versions } => {
                 let first_oid = self.catalog.next_oid;
-                let Some(next_oid) = first_oid.checked_add(*oids) else {
+                let is_valid = |next: &u32| *next <= TableId::FIRST_IMPORT_STORAGE.0;
+                let Some(next_oid) = first_oid.checked_add(*oids).filter(is_valid) else {
                     return Err(SqlError::new(
                         SqlState::ProgramLimitExceeded,
                         "OIDs are exhausted",
@@ -721,10 +740,15 @@ impl RingState {
                 commit.changes.iter().try_for_each(|change| next.apply_change(change).map(drop))?;
                 let catalog = Arc::make_mut(&mut next.catalog);
                 catalog.set_scope(None);
-                catalog.version = next.drafts.commit(commit, catalog.version);
+                let stamp =
+                    Timestamp(commit.clock.max(self.slots.catalog_stamp).0.saturating_add(1));
+                catalog.version = next.drafts.commit(commit, catalog.version, stamp);
                 if commit.concerns_replicasets() {
                     catalog.schema_version = catalog.version;
                 }
+                next.slots.record_catalog_change(stamp, || {
+                    CatalogChange::new(stamp, catalog, Some(commit.database), &commit.changes)
+                });
                 *self = next;
             }
             DraftEntry::Exclude { transaction, database } => {
@@ -743,35 +767,24 @@ impl RingState {
         Ok(Applied::Done)
     }
 
-    /// Applies one statement's change to the catalog, in time that does not depend on the catalog's
-    /// size unless that is shared. Returns the next OID after the ones that a change of roles has
-    /// used. After an error, the state must be discarded.
+    /// [Applies](apply_change) one statement's change to the catalog, whose database must exist.
     pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<u32> {
         self.catalog.database()?;
-        let catalog = Arc::make_mut(&mut self.catalog);
-        let next_oid = catalog.next_oid;
-        match change {
-            ResolvedChange::Schema(op) => catalog.apply(op),
-            ResolvedChange::Access { first_oid, entries } => {
-                catalog.next_oid = *first_oid;
-                for entry in entries {
-                    let Ok(RingEntry::Access(request)) = RingEntry::decode(entry.clone()) else {
-                        return Err(SqlError::internal("invalid change of roles"));
-                    };
-                    (*catalog, _) = std::mem::take(catalog).into_changed(&request)?;
-                    catalog.version.0 += 1;
-                }
-            }
-        }
-        Ok(std::mem::replace(&mut catalog.next_oid, next_oid))
+        apply_change(Arc::make_mut(&mut self.catalog), change)
     }
 
     fn change_access(&mut self, request: &AccessRequest) -> ApplyOutcome {
         let (catalog, _) = self.catalog.apply_access(request)?;
         let is_changed = !catalog.has_same_access(&self.catalog);
         if is_changed {
+            let entries = vec![RingEntry::Access(Box::new(request.clone())).encode()];
+            let change = ResolvedChange::Access { first_oid: self.catalog.next_oid, entries };
             self.catalog = Arc::new(catalog);
             Arc::make_mut(&mut self.catalog).version.0 += 1;
+            let stamp = self.slots.catalog_stamp;
+            self.slots.record_catalog_change(stamp, || {
+                CatalogChange::new(stamp, &self.catalog, None, &[change])
+            });
         }
         Ok(done_if(is_changed))
     }
@@ -852,6 +865,7 @@ impl RingState {
         self.global_copies.write(&mut w);
         self.catalog.write(&mut w);
         self.drafts.write(&mut w);
+        self.slots.write(&mut w);
         self.config.write(&mut w);
         self.secret.write(&mut w);
         self.migration_destinations.write(&mut w);
@@ -879,6 +893,7 @@ impl RingState {
             global_copies: Wire::read(&mut r)?,
             catalog: Wire::read(&mut r)?,
             drafts: Wire::read(&mut r)?,
+            slots: Wire::read(&mut r)?,
             config: Wire::read(&mut r)?,
             secret: Wire::read(&mut r)?,
             migration_destinations: Wire::read(&mut r)?,

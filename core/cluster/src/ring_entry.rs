@@ -21,6 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::draft_registry::DraftEntry;
+use crate::slots::SlotEntry;
 use crate::tiers::TierDefinitions;
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,
@@ -110,6 +111,8 @@ pub enum RingEntry {
     },
     /// Opens, commits or aborts the catalog changes of a transaction.
     Draft(DraftEntry),
+    /// Creates, advances or drops a replication slot.
+    Slot(SlotEntry),
     /// Changes roles or privileges. The request is validated when the entry is applied.
     Access(Box<AccessRequest>),
     /// Sets a configuration parameter. An empty `tier` means the whole cluster, and a `value` of
@@ -177,6 +180,7 @@ mod tag {
     pub const SET_REPLICASET_MASTER: u8 = 7;
     pub const SET_REPLICASET_STATE: u8 = 8;
     pub const DRAFT: u8 = 9;
+    pub const SLOT: u8 = 210;
     pub const ACCESS: u8 = 12;
     pub const SET_CONFIG: u8 = 17;
     pub const SET_CLUSTER_VERSION: u8 = 18;
@@ -271,6 +275,7 @@ impl Wire for RingEntry {
                 put!(w, tag::SET_FAILING_SERVICES, instance, plugin, services);
             }
             RingEntry::Draft(entry) => put!(w, tag::DRAFT, entry),
+            RingEntry::Slot(entry) => put!(w, tag::SLOT, entry),
             RingEntry::Access(request) => put!(w, tag::ACCESS, request),
             RingEntry::SetConfig { key, tier, value } => {
                 put!(w, tag::SET_CONFIG, key, tier, value);
@@ -340,6 +345,7 @@ impl Wire for RingEntry {
                 services: Wire::read(r)?,
             },
             tag::DRAFT => RingEntry::Draft(Wire::read(r)?),
+            tag::SLOT => RingEntry::Slot(Wire::read(r)?),
             tag::ACCESS => RingEntry::Access(Wire::read(r)?),
             tag::SET_CONFIG => RingEntry::SetConfig {
                 key: Wire::read(r)?,

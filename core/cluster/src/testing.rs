@@ -171,7 +171,7 @@ pub fn commit_entry(
     transaction: TransactionId,
     draft: &Draft,
 ) -> SqlResult<RingEntry> {
-    let request = draft.commit_request(transaction, Vec::new());
+    let request = draft.commit_request(transaction, Vec::new(), Default::default());
     let mut replay = request.replay(state);
     while !replay.advance(1)? {}
     Ok(RingEntry::Draft(DraftEntry::Commit(Box::new(replay.commit))))

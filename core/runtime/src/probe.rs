@@ -224,6 +224,26 @@ canaries! {
 
     /// A write to a global table skips the last copy.
     SkipGlobalCopy => "acks linearizability serializability invariants sql replicas",
+    /// The feed's resolved stamp passes a prepared transaction.
+    ResolvePastPrepared => "feed",
+    /// A primary participant chooses a stamp without regard to the other participants' clocks.
+    StampIgnoresVotes => "feed",
+    /// A participant does not advance its clock to the stamp that it commits.
+    ClockIgnoresStamp => "feed",
+    /// An in-doubt participant commits with a stamp of its own.
+    LoseStampInDoubt => "feed",
+    /// The new owner of a bucket does not advance its clock to that of the source.
+    ClockIgnoresHandover => "feed",
+    /// A replica set does not advance its clock to the stamp of a new table.
+    ClockIgnoresCatalog => "feed",
+    /// A follower does not advance its clock for the ticks in the log.
+    NewLeaderIgnoresTicks => "feed",
+    /// A replica set returns its changes up to a stamp that it has not resolved.
+    ReadUnresolved => "feed",
+    /// A new slot does not keep later transactions from getting stamps before its first position.
+    SlotWithoutBarrier => "feed",
+    /// The feed attributes the intents of a failed leader to the next large transaction.
+    EmitOrphanedIntents => "feed",
     /// The source of a new copy of the global tables accepts writes that do not reach that copy.
     MissNewGlobalCopy => "acks linearizability serializability invariants sql replicas",
     /// A bucket keeps being served while it is frozen for its handover.

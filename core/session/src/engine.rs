@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use basalt_base::{
     CatalogVersion, ConstraintId, DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId,
-    TransactionId, TransactionProgress, UserId,
+    Timestamp, TransactionId, TransactionProgress, UserId,
 };
 use basalt_catalog::access::Required;
 use basalt_catalog::databases::DEFAULT_NAME;
@@ -386,6 +386,8 @@ pub struct Transaction {
     first_locking_statement: Cell<Option<u64>>,
     /// The replica set that executed the last completed statement, if there was only one.
     last_executor: Cell<Option<GroupId>>,
+    /// The highest clock that a participant has reported. The transaction's stamp must exceed it.
+    clock: Cell<Timestamp>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
     pub followers: RefCell<TransactionFollowers>,
@@ -466,6 +468,7 @@ impl Transaction {
             constraint_modes: RefCell::default(),
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
+            clock: Cell::default(),
             draft: RefCell::default(),
             followers: RefCell::default(),
             routines: Cell::default(),
@@ -828,6 +831,16 @@ impl Transaction {
     pub fn count_written(&self, rows: usize, bytes: usize) {
         let (rows_before, bytes_before) = self.written.get();
         self.written.set((rows_before.saturating_add(rows), bytes_before.saturating_add(bytes)));
+    }
+
+    /// Returns the highest clock that a participant has reported.
+    pub fn clock(&self) -> Timestamp {
+        self.clock.get()
+    }
+
+    /// Records the clock that a participant has reported.
+    pub fn observe_clock(&self, clock: Timestamp) {
+        self.clock.set(self.clock.get().max(clock));
     }
 
     /// Advances the attempt number before a statement is run or retried on any instance.

@@ -21,6 +21,7 @@
 //! | [`txn`] | the clock, log entries, read sets, two-phase commit records and bucket ownership |
 //! | [`sequences`] | allocation of sequence values |
 //! | [`bucket_copy`] | the rows that a migration sends |
+//! | [`feed`] | the committed changes that replication slots need |
 //! | [`index_build`] | incremental index builds |
 //!
 //! # Invariants
@@ -37,6 +38,7 @@
 //! This crate must not know about sessions, RPCs or routing.
 
 pub mod bucket_copy;
+pub mod feed;
 pub mod index_build;
 pub mod reader;
 pub mod replica;
@@ -47,4 +49,4 @@ pub mod table_locks;
 pub mod transactions;
 pub mod txn;
 
-pub use replica::{ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};
+pub use replica::{PreparedOutcome, ShardReplica, ShardSnapshotState, TURN_BYTES, TURN_ROWS};

@@ -25,6 +25,7 @@
 //! several entries ([`write_intents`](ShardReplica::write_intents)).
 
 mod apply;
+mod feed;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,7 +42,9 @@ use basalt_types::RowWrite;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use self::feed::ReplacedRowReads;
 use super::index_build::IndexBuild;
+use crate::feed::FeedLog;
 use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
@@ -71,6 +74,10 @@ pub struct ShardReplica {
     pub ledger: Ledger,
     pub clock: HybridClock,
     pub receipts: Receipts,
+    /// The change feed as of `applied`.
+    pub feed: FeedLog,
+    /// The disk reads that the feed needs before the next entry can be applied.
+    pub replaced_rows: ReplacedRowReads,
     /// The index of the last entry that was committed, emitted by Raft and applied.
     pub applied: LogIndex,
     /// The term of the entry at `applied`.
@@ -95,6 +102,8 @@ pub struct ShardReplica {
     last_release: LogIndex,
     /// The index of the last prepare entry that this replica proposed in its current leader term.
     last_prepare: LogIndex,
+    /// The highest stamp to which this replica has advanced the feed in its current leader term.
+    last_tick: Timestamp,
     /// The number of rows that an index build processes per turn.
     index_rows: usize,
     /// Whether the last garbage collection pass left collectable rows.
@@ -183,6 +192,21 @@ pub struct ShardSnapshotState {
     pub schema: CatalogVersion,
     pub ledger: Ledger,
     pub drafts: BTreeMap<TransactionId, ShardDraft>,
+    pub feed: FeedLog,
+}
+
+/// The outcome of a prepared transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PreparedOutcome {
+    Abort,
+    /// On the primary participant: commits with a stamp above `clock`, the highest among the
+    /// participants. `others` are the participants that must be notified.
+    Decide {
+        clock: Timestamp,
+        others: Vec<GroupId>,
+    },
+    /// On another participant: commits with the stamp that the primary has chosen.
+    Commit(Timestamp),
 }
 
 impl ShardReplica {
@@ -196,13 +220,15 @@ impl ShardReplica {
     ) -> ShardReplica {
         let replay_target = group.committed();
         let mut clock = HybridClock::default();
-        clock.observe(position.applied_at);
+        clock.observe(position.applied_at.max(position.feed.clock()));
         ShardReplica {
             group,
             store,
             ledger: position.ledger,
             clock,
             receipts: Receipts::default(),
+            feed: position.feed,
+            replaced_rows: ReplacedRowReads::default(),
             applied,
             applied_term,
             applied_at: position.applied_at,
@@ -216,6 +242,7 @@ impl ShardReplica {
             last_schema_entry: LogIndex(0),
             last_release: LogIndex(0),
             last_prepare: LogIndex(0),
+            last_tick: Timestamp(0),
             index_rows,
             has_garbage: false,
             uncommitted: UncommittedEntries::default(),
@@ -275,6 +302,24 @@ impl ShardReplica {
     pub fn write(&mut self, now: Now, writes: &[RowWrite]) -> Result<LogIndex, ProposeError> {
         let timestamp = self.clock.tick(now.wall);
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes))?;
+        self.store.apply(index, timestamp, writes);
+        Ok(index)
+    }
+
+    /// Proposes and applies writes to storage that is private to the uncommitted schema changes of
+    /// `transaction`, and returns the entry's index.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
+    pub fn fill(
+        &mut self,
+        now: Now,
+        transaction: TransactionId,
+        writes: &[RowWrite],
+    ) -> Result<LogIndex, ProposeError> {
+        let timestamp = self.clock.tick(now.wall);
+        let entry = ShardEntry::Fill { timestamp, transaction, writes: writes.to_vec() };
+        let index = self.append(now, entry.encode())?;
         self.store.apply(index, timestamp, writes);
         Ok(index)
     }
@@ -396,9 +441,8 @@ impl ShardReplica {
         );
     }
 
-    /// Proposes the commit of a prepared transaction, or its abort if `commit` is `false`, and
-    /// returns the entry's log index. On the primary participant, this entry is the two-phase
-    /// commit decision, and `others` lists the participants that must be notified.
+    /// Proposes the `outcome` of a prepared transaction, and returns the entry's log index. On the
+    /// primary participant, this entry is the two-phase commit decision.
     ///
     /// # Errors
     /// Fails without any effect if this replica is not the leader.
@@ -406,28 +450,35 @@ impl ShardReplica {
         &mut self,
         now: Now,
         transaction: TransactionId,
-        commit: bool,
-        others: Vec<GroupId>,
+        outcome: PreparedOutcome,
     ) -> Result<LogIndex, ProposeError> {
-        let timestamp = commit.then(|| self.clock.tick(now.wall));
-        let entry = ShardEntry::End { commit: timestamp, transaction, others };
+        let mut tick_after = |seen| {
+            self.clock.observe(seen);
+            self.clock.tick(now.wall)
+        };
+        let (commit, stamp, others) = match outcome {
+            PreparedOutcome::Abort => (None, Timestamp(0), Vec::new()),
+            PreparedOutcome::Decide { clock, others } => {
+                let is_ignored = basalt_runtime::canary!(StampIgnoresVotes);
+                let stamp = tick_after(if is_ignored { Timestamp(0) } else { clock });
+                (Some(stamp), stamp, others)
+            }
+            PreparedOutcome::Commit(stamp) if basalt_runtime::canary!(ClockIgnoresStamp) => {
+                (Some(tick_after(Timestamp(0))), stamp, Vec::new())
+            }
+            PreparedOutcome::Commit(stamp) => (Some(tick_after(stamp)), stamp, Vec::new()),
+        };
+        let entry = ShardEntry::End { commit, transaction, others, stamp };
         let index = self.append(now, entry.encode())?;
-        let ShardEntry::End { others, .. } = entry else { return Ok(index) };
-        self.end_transaction(index, transaction, timestamp, &others);
+        self.end_transaction(index, &entry);
         Ok(index)
     }
 
-    /// Applies the log entry at `index` that ends a prepared transaction: commits its writes at the
-    /// timestamp `commit`, or discards them if that is `None`. `others` lists the participants that
-    /// the primary must notify. Returns the number of buffered row writes, which excludes intents.
-    fn end_transaction(
-        &mut self,
-        index: LogIndex,
-        transaction: TransactionId,
-        commit: Option<Timestamp>,
-        others: &[GroupId],
-    ) -> usize {
-        let ended = self.ledger.end(index, transaction, commit.is_some(), others);
+    /// Applies the `End` entry at `index`, which commits or discards the writes of a prepared
+    /// transaction. Returns the number of buffered row writes, which excludes intents.
+    fn end_transaction(&mut self, index: LogIndex, entry: &ShardEntry) -> usize {
+        let &ShardEntry::End { commit, transaction, ref others, stamp } = entry else { return 0 };
+        let ended = self.ledger.end(index, transaction, commit.and(Some(stamp)), others);
         let Some(prepared) = ended else { return 0 };
         if !prepared.intents.is_empty() {
             self.store.decide_intents(index, commit);
@@ -559,6 +610,7 @@ impl ShardReplica {
             self.applied_at.0,
             ledger,
             self.drafts.len() as u64,
+            self.feed.digest(),
         ];
         xxh3_64(&state.map(u64::to_le_bytes).concat())
     }
@@ -677,7 +729,8 @@ impl ShardReplica {
         let replaced = std::mem::replace(&mut self.store, store);
         self.store.free_incrementally(replaced);
         self.ledger = position.ledger;
-        self.clock.observe(position.applied_at);
+        self.clock.observe(position.applied_at.max(position.feed.clock()));
+        (self.feed, self.replaced_rows) = (position.feed, ReplacedRowReads::default());
         self.applied = index;
         (self.applied_term, self.intents_term) = (term, term);
         self.applied_at = position.applied_at;

@@ -27,6 +27,8 @@ pub struct ShardDraft {
     /// The tables that are [`FENCED`] until the draft is decided, each with the ID of the storage
     /// that has its rows if the draft commits.
     pub fenced: BTreeMap<TableId, TableId>,
+    /// Whether the transaction has written to storage that the draft replaces or drops.
+    pub has_discarded_writes: bool,
 }
 
 /// One change to a replica set's stored tables.
@@ -83,7 +85,7 @@ impl SchemaChange {
     }
 }
 
-wire_struct!(ShardDraft { opened_at, tables, fenced });
+wire_struct!(ShardDraft { opened_at, tables, fenced, has_discarded_writes });
 wire_enum!(StorageOp {
     0 = PutTable(table),
     1 = DropTable(id),

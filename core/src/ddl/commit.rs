@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId};
+use basalt_base::{GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp};
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::CommitRequest;
 use basalt_cluster::draft_registry::DraftEntry;
@@ -21,10 +21,12 @@ use super::owners::Owners;
 use super::schema_sync::wait_for_schema;
 use crate::errors::{no_leader, outcome_unknown};
 use crate::membership::readiness;
+use crate::replication::ring_replica::RingReplica;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::{broadcast, client};
 use crate::state::InstanceHandle;
+use crate::txn::coordinator::CommitDecision;
 use crate::txn::{self, coordinator, deferred_fk};
 use crate::wait;
 
@@ -54,9 +56,9 @@ pub async fn commit(
     instance.borrow_mut().record_commit_reply(transaction.id(), decided.as_ref().err());
     match decided {
         Ok(index) => {
-            coordinator::broadcast_outcome(instance, transaction, Some(GroupId::RING));
+            announce_commit(instance, transaction, index).await;
             txn::commit::forget(instance, transaction);
-            let deadline = propagate(instance, index).await;
+            let deadline = propagate(instance).await;
             if wait.is_none() {
                 broadcast::wait_for_propagation(instance, deadline).await;
             }
@@ -117,7 +119,8 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
     };
     wait::join(groups.iter().map(fence)).await.into_iter().collect::<SqlResult<()>>()?;
     coordinator::prepare(instance, transaction, &groups, Some(GroupId::RING), interrupt).await?;
-    owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups))
+    let clock = transaction.clock().max(Timestamp::from_micros(instance.borrow().now.wall.0));
+    owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups, clock))
 }
 
 /// Asks the ring leader to commit, and returns a ring index at which the commit is applied.
@@ -152,11 +155,21 @@ async fn decide(instance: &InstanceHandle, request: CommitRequest) -> SqlResult<
     }
 }
 
-/// Waits until this instance has applied the ring up to `index`, and briefly until the replica
-/// sets have the new schema. Returns the deadline of that wait.
-async fn propagate(instance: &InstanceHandle, index: LogIndex) -> Mono {
+/// Waits until this instance has applied the ring up to `index`, which has committed `transaction`,
+/// and then notifies the participants. If that times out, they learn the outcome from the ring.
+async fn announce_commit(instance: &InstanceHandle, transaction: &Transaction, index: LogIndex) {
     let deadline = instance.borrow().leader_wait_deadline();
     readiness::wait_ring_applied(instance, index, deadline).await;
+    let stamp_in = |ring: &RingReplica| ring.state.drafts.stamp_of(transaction.id());
+    let stamp = instance.borrow().ring.as_ref().and_then(stamp_in);
+    if let Some(stamp) = stamp {
+        let decision = CommitDecision { primary: GroupId::RING, stamp };
+        coordinator::broadcast_outcome(instance, transaction, Some(decision));
+    }
+}
+
+/// Waits briefly until the replica sets have the new schema, and returns the deadline of that wait.
+async fn propagate(instance: &InstanceHandle) -> Mono {
     let deadline = propagation_deadline(instance);
     let (groups, version) = {
         let state = instance.borrow();

@@ -233,7 +233,7 @@ async fn applied_decisions(
     decisions: Vec<(TransactionId, CommittedDraft)>,
 ) -> Vec<TransactionId> {
     let mut needed = BTreeMap::new();
-    for (_, CommittedDraft { version, participants }) in &decisions {
+    for (_, CommittedDraft { version, participants, .. }) in &decisions {
         for group in
             participants.iter().filter(|group| !instance.borrow().is_group_removed(**group))
         {

@@ -286,7 +286,7 @@ impl State {
         self.check_disk_space(writes)?;
         let now = self.now;
         let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
-        shard.write(now, writes).map(|_| true).map_err(|_| transaction_lost())
+        shard.fill(now, progress.id, writes).map(|_| true).map_err(|_| transaction_lost())
     }
 
     /// Applies `operation` to a sequence under the definition of the transaction `id`, logs the
@@ -327,7 +327,14 @@ impl State {
             }
         }
         let write = RowWrite { table: storage, ..sequences::write_of(&table, value)? };
-        self.commit(&[write], None).map(|_| values)
+        // Other transactions share the value only if the draft uses the committed storage.
+        let mut catalogs = self.ring.iter().map(|ring| &ring.state.catalog);
+        if catalogs.any(|catalog| catalog.by_id(storage).is_some()) {
+            return self.commit(&[write], None).map(|_| values);
+        }
+        let now = self.now;
+        let shard = self.shard.as_mut().ok_or_else(transaction_lost)?;
+        shard.fill(now, id, &[write]).map(|_| values).map_err(|_| transaction_lost())
     }
 
     /// Takes one step toward fencing `tables` for the transaction, and returns whether that is done.
@@ -338,7 +345,7 @@ impl State {
         tables: &BTreeMap<TableId, Option<TableId>>,
     ) -> SqlResult<bool> {
         let (transactions, shard) = self.transactions_and_shard()?;
-        transactions.finish_draft(shard, progress, tables)?;
+        let has_discarded_writes = transactions.finish_draft(shard, progress, tables)?;
         if shard.has_pending_schema_change()
             || tables.keys().any(|t| shard.is_building_index_of(*t))
         {
@@ -351,7 +358,7 @@ impl State {
         };
         let fenced: BTreeMap<_, _> = tables.iter().map(|(id, to)| storage(id, to)).collect();
         let ops = if state.fenced == fenced { Vec::new() } else { shard.plan_fence(&fenced) };
-        state.fenced = fenced;
+        (state.fenced, state.has_discarded_writes) = (fenced, has_discarded_writes);
         self.propose_draft_change(progress.id, state, ops)
     }
 
@@ -376,6 +383,7 @@ impl State {
 
 /// Returns the replicated state of the draft of the transaction `id`, which is empty at first.
 fn draft_state(shard: &ShardReplica, id: TransactionId, opened_at: LogIndex) -> ShardDraft {
-    let empty = ShardDraft { opened_at, tables: BTreeSet::new(), fenced: BTreeMap::new() };
+    let (tables, fenced) = Default::default();
+    let empty = ShardDraft { opened_at, tables, fenced, has_discarded_writes: false };
     shard.drafts().get(&id).cloned().unwrap_or(empty)
 }

@@ -3,7 +3,7 @@
 //! Every instance has a replica of the ring, so a replica set's leader needs no message to learn of
 //! a new table or of a draft's outcome. A replica set that was down catches up in the same way.
 
-use basalt_base::{CatalogVersion, GroupId, TransactionId};
+use basalt_base::{CatalogVersion, GroupId, Timestamp, TransactionId};
 use basalt_cluster::RingState;
 use basalt_runtime::Mono;
 use basalt_shard::ShardReplica;
@@ -47,6 +47,13 @@ impl State {
         let (now, has_buckets) = (self.now, self.has_buckets());
         let (Some(ring), Some(shard)) = (&self.ring, &mut self.shard) else { return };
         let version = ring.state.catalog.schema_version;
+        // Rows must follow the creation of their table in the feed, even if clocks disagree.
+        if shard.feed.is_recording()
+            && !basalt_runtime::canary!(ClockIgnoresCatalog)
+            && shard.advance_stamp(now, ring.state.slots.catalog_stamp).is_err()
+        {
+            return;
+        }
         if (shard.schema < version || !shard.drafts().is_empty())
             && let Some(change) = shard.plan_sync(&ring.state, has_buckets)
         {
@@ -56,13 +63,15 @@ impl State {
 }
 
 /// Returns the transactions with state on `shard` whose outcome `ring` has decided, each with
-/// whether it committed.
-fn decided_transactions(shard: &ShardReplica, ring: &RingState) -> Vec<(TransactionId, bool)> {
-    let closed =
-        shard.closed_drafts(ring).map(|(id, _)| (id, ring.drafts.committed.contains_key(&id)));
+/// its stamp if it committed.
+fn decided_transactions(
+    shard: &ShardReplica,
+    ring: &RingState,
+) -> Vec<(TransactionId, Option<Timestamp>)> {
+    let closed = shard.closed_drafts(ring).map(|(id, _)| (id, ring.drafts.stamp_of(id)));
     // A draft's state is deleted only after it was closed, so a prepare that follows is too late.
     let late = shard.ledger.prepared().filter(|(id, prepared)| {
         prepared.primary == GroupId::RING && !shard.drafts().contains_key(id)
     });
-    closed.chain(late.map(|(id, _)| (id, false))).collect()
+    closed.chain(late.map(|(id, _)| (id, None))).collect()
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
+use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState, Timestamp};
 use basalt_cluster::RingEntry;
+use basalt_cluster::slots::SlotEntry;
 use basalt_cluster::topology::InstanceState::Expelled;
 use basalt_runtime::{Lane, PeerAddr};
 
@@ -103,6 +104,9 @@ async fn apply(instance: &InstanceHandle, plan: &RecoveryPlan) -> SqlResult<()> 
             apply_in_ring(instance, entry).await?;
         }
     }
+    // A subscriber may have received changes that are now lost.
+    apply_in_ring(instance, RingEntry::Slot(SlotEntry::Invalidate { before: Timestamp::MAX }))
+        .await?;
     if !plan.commits.is_empty() {
         let commits = plan.commits.iter().copied().collect();
         apply_in_ring(instance, RingEntry::RecoverCommits(commits)).await?;

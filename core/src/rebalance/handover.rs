@@ -78,11 +78,13 @@ pub async fn apply_bucket_change(
 /// Tells the destination to take ownership, and then records the new owner in the ring.
 pub async fn complete(instance: &InstanceHandle, term: Term, handover: Handover) -> SqlResult<()> {
     let Handover { to, attempt, buckets } = handover;
-    let (from, deadline) = {
+    let (from, deadline, clock, retention) = {
         let state = instance.borrow();
-        (state.own_group(), state.now.mono + STEP_TIMEOUT)
+        let retention = state.shard.as_ref().and_then(|shard| shard.feed.inherited_retention());
+        (state.own_group(), state.now.mono + STEP_TIMEOUT, state.current_stamp(), retention)
     };
-    let request = ShardRequest::TakeOwnership { buckets: buckets.clone(), from, attempt };
+    let request =
+        ShardRequest::TakeOwnership { buckets: buckets.clone(), from, attempt, clock, retention };
     match client::call_shard(instance, to, request, deadline).await {
         RpcOutcome::Response(ResponseKind::Done) => {}
         RpcOutcome::Response(ResponseKind::Failed(error)) => return Err(error),

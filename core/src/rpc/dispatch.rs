@@ -43,10 +43,12 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     instance.borrow_mut().rpc.inflight.end(&from, id);
     // A long result must not delay heartbeats and commits.
-    let lane = if matches!(kind, ResponseKind::Batch(_) | ResponseKind::FileChunk(_)) {
-        Lane::Bulk
-    } else {
-        Lane::Fast
+    let lane = match kind {
+        ResponseKind::Batch(_)
+        | ResponseKind::FileChunk(_)
+        | ResponseKind::FeedPage(_)
+        | ResponseKind::CopiedRows(_) => Lane::Bulk,
+        _ => Lane::Fast,
     };
     instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
 }
@@ -155,6 +157,9 @@ pub async fn dispatch(
         }
         RequestKind::Shard { request: ShardRequest::Draft(request), .. } => {
             Box::pin(ddl::participant::handle_request(instance, request)).await
+        }
+        RequestKind::Shard { request: ShardRequest::Feed(request), .. } => {
+            Box::pin(crate::feed::source::handle_request(instance, request, interrupt)).await
         }
         RequestKind::Shard {
             request: ShardRequest::ApplyWrites { transaction, waiter }, ..

@@ -552,7 +552,7 @@ mod tests {
         };
         let kind = ResponseKind::LookupResults(vec![found]);
         round_trip(Body::Response(Response { id: 6, kind }));
-        let kind = ResponseKind::Prepared { has_read: true };
+        let kind = ResponseKind::Prepared { has_read: true, clock: basalt_base::Timestamp(70) };
         round_trip(Body::Response(Response { id: 6, kind }));
         let response = FragmentResponse { shipments: vec![rows], buckets: 3, ..Default::default() };
         let kind = ResponseKind::Fragment(Box::new(response));

@@ -4,8 +4,8 @@ use crate::ddl::message::DraftStatus;
 use crate::quorum_loss::message::{ForceRequest, InstanceFacts};
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, TransactionId,
-    TransactionProgress, UserId, Wire,
+    CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, Term, Timestamp,
+    TransactionId, TransactionProgress, UserId, Wire,
 };
 use basalt_catalog::roles::ADMIN;
 use basalt_cluster::activity::Activity;
@@ -21,6 +21,7 @@ use super::cancel_request::{Signal, SignalOutcome};
 use super::stream_message::{Shipment, StreamBatch, StreamRequest};
 use crate::advisory::message::{AdvisoryRequest, ClaimReport, Registration};
 use crate::cold::message::ColdRequest;
+use crate::feed::message::{CopiedRows, FeedPage};
 use crate::follower::message::{FollowerRequest, QuerySnapshot, ReadIndex, SnapshotPosition};
 use crate::membership::message::{read_pair, write_pair};
 use crate::txn::fragment_message::FragmentResponse;
@@ -469,10 +470,15 @@ pub enum ResponseKind {
     /// One result per lookup, in request order.
     LookupResults(Vec<LookupResult>),
     /// The transaction is prepared. If `has_read`, it read rows that it did not write, so its read
-    /// set must still be validated.
+    /// set must still be validated. Its stamp must be above `clock`.
     Prepared {
         has_read: bool,
+        clock: Timestamp,
     },
+    /// The stamp of a committed transaction, or the clock of a replica set.
+    Stamp(Timestamp),
+    FeedPage(FeedPage),
+    CopiedRows(Box<CopiedRows>),
     /// The IDs of the requested distributed transactions that have committed.
     Transactions(Vec<TransactionId>),
     /// The row lock waits at a leader.
@@ -579,9 +585,22 @@ impl ResponseKind {
                 w.u8(10);
                 found.write(w);
             }
-            ResponseKind::Prepared { has_read } => {
+            ResponseKind::Prepared { has_read, clock } => {
                 w.u8(11);
                 w.bool(*has_read);
+                clock.write(w);
+            }
+            ResponseKind::Stamp(stamp) => {
+                w.u8(210);
+                stamp.write(w);
+            }
+            ResponseKind::FeedPage(page) => {
+                w.u8(211);
+                page.write(w);
+            }
+            ResponseKind::CopiedRows(rows) => {
+                w.u8(212);
+                rows.write(w);
             }
             ResponseKind::Transactions(transactions) => {
                 w.u8(12);
@@ -653,7 +672,10 @@ impl ResponseKind {
             50 => ResponseKind::Payload(r.bytes()?),
             9 => ResponseKind::SignalOutcome(Wire::read(r)?),
             10 => ResponseKind::LookupResults(Wire::read(r)?),
-            11 => ResponseKind::Prepared { has_read: r.bool()? },
+            11 => ResponseKind::Prepared { has_read: r.bool()?, clock: Wire::read(r)? },
+            210 => ResponseKind::Stamp(Wire::read(r)?),
+            211 => ResponseKind::FeedPage(Wire::read(r)?),
+            212 => ResponseKind::CopiedRows(Wire::read(r)?),
             12 => ResponseKind::Transactions(Wire::read(r)?),
             13 => ResponseKind::Fragment(Wire::read(r)?),
             62 => ResponseKind::Batch(Wire::read(r)?),

@@ -382,7 +382,7 @@ fn commit_decisions_are_processed_in_bounded_batches() {
                 id,
                 PreparedTransaction { primary, writes: Vec::new(), intents },
             );
-            shard.ledger.end(index, id, true, &[]);
+            shard.ledger.end(index, id, Some(basalt_base::Timestamp(1)), &[]);
         }
     }
     // Reset the in-memory state, so that the decisions are discovered as by a new leader.

@@ -313,10 +313,11 @@ async fn check_liveness(instance: InstanceHandle, transaction: TransactionId) {
     }
 }
 
-/// Responds with `Done` if a transaction of a local session is still open, and with an error
-/// otherwise.
+/// Responds with `Done` if a transaction or slot lease of a local session is still open, and with
+/// an error otherwise.
 pub fn is_open(instance: &InstanceHandle, transaction: TransactionId) -> ResponseKind {
-    if instance.borrow().transactions.is_open(transaction) {
+    let state = instance.borrow();
+    if state.transactions.is_open(transaction) || state.feed.is_lease_held(transaction) {
         return ResponseKind::Done;
     }
     let message = "the transaction has ended";

@@ -33,6 +33,12 @@
 //! A transaction at READ COMMITTED has no reads to validate. The same step confirms that it still
 //! holds its locks on the rows that it has not written.
 //!
+//! # Stamps
+//!
+//! Each vote and each validation reports the participant's clock, and the primary commits at a
+//! higher timestamp. That is the transaction's [stamp](basalt_shard::feed) on all replica sets. It
+//! follows the stamps of all transactions whose writes it has read or replaced.
+//!
 //! # Failures
 //!
 //! A prepared participant that times out asks the primary for the outcome. If no decision is
@@ -43,7 +49,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use basalt_base::{GroupId, SqlResult};
+use basalt_base::{GroupId, SqlResult, Timestamp};
 use basalt_runtime::Mono;
 use basalt_session::{Interrupt, Transaction};
 use basalt_shard::TURN_BYTES;
@@ -103,11 +109,11 @@ async fn prepare_and_decide(
     let others: Vec<GroupId> = writers.into_iter().filter(|group| *group != primary).collect();
     let deadline = phase_deadline();
     loop {
-        let request =
-            ShardRequest::Decide { transaction: transaction.id(), others: others.clone() };
+        let (others, clock) = (others.clone(), transaction.clock());
+        let request = ShardRequest::Decide { transaction: transaction.id(), others, clock };
         match call_shard(instance, primary, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Done) => {
-                broadcast_outcome(instance, transaction, Some(primary));
+            RpcOutcome::Response(ResponseKind::Stamp(stamp)) => {
+                broadcast_outcome(instance, transaction, Some(CommitDecision { primary, stamp }));
                 return Ok(());
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => {
@@ -166,7 +172,8 @@ async fn prepare_writers(
     let prepare = async |group: GroupId, deadline: Mono| {
         let request = ShardRequest::Prepare { transaction: transaction.progress(group), primary };
         match call_shard(instance, group, request, deadline).await {
-            RpcOutcome::Response(ResponseKind::Prepared { has_read }) => {
+            RpcOutcome::Response(ResponseKind::Prepared { has_read, clock }) => {
+                transaction.observe_clock(clock);
                 Ok(has_read.then_some(group))
             }
             other => Err(outcome_to_error(other)),
@@ -296,20 +303,29 @@ pub async fn validate(
         let request = ShardRequest::Validate { transaction: transaction.progress(*group) };
         call_participant(instance, transaction, *group, request, deadline)
     };
-    let outcomes = wait::join(readers.iter().map(validate)).await;
-    let mut failed = outcomes
-        .into_iter()
-        .filter(|outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
-    failed.next().map_or(Ok(()), |outcome| Err(outcome_to_error(outcome)))
+    for outcome in wait::join(readers.iter().map(validate)).await {
+        match outcome {
+            RpcOutcome::Response(ResponseKind::Stamp(clock)) => transaction.observe_clock(clock),
+            other => return Err(outcome_to_error(other)),
+        }
+    }
+    Ok(())
 }
 
-/// Sends the outcome to all participants in the background: a commit if `committed_by` names the
-/// primary, and otherwise an abort. The primary is notified last, once all others have
+/// A primary participant's decision to commit a transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct CommitDecision {
+    pub primary: GroupId,
+    pub stamp: Timestamp,
+}
+
+/// Sends the outcome to all participants in the background: a commit if there is a `decision`, and
+/// otherwise an abort. The primary is notified last, once all others have
 /// acknowledged, so that it can forget the decision.
 pub fn broadcast_outcome(
     instance: &InstanceHandle,
     transaction: &Transaction,
-    committed_by: Option<GroupId>,
+    decision: Option<CommitDecision>,
 ) {
     let (spawner, deadline) = {
         let state = instance.borrow();
@@ -317,7 +333,7 @@ pub fn broadcast_outcome(
     };
     let (instance, transaction, involved) =
         (instance.clone(), transaction.id(), transaction.involved());
-    let commit = committed_by.is_some();
+    let (committed_by, commit) = decision.map(|of| (of.primary, of.stamp)).unzip();
     spawner.spawn(async move {
         let end = |group| {
             call_shard(&instance, group, ShardRequest::End { transaction, commit }, deadline)

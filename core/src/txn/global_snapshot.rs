@@ -58,6 +58,18 @@ pub async fn take(
     tables: Vec<TableId>,
     deadline: Mono,
 ) -> SqlResult<()> {
+    take_with(instance, transaction, groups, tables, deadline, async { Ok(()) }).await
+}
+
+/// Takes a global snapshot as [`take`] does, and awaits `while_frozen` before commits resume.
+pub async fn take_with<T>(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    groups: &BTreeSet<GroupId>,
+    tables: Vec<TableId>,
+    deadline: Mono,
+    while_frozen: impl Future<Output = SqlResult<T>>,
+) -> SqlResult<T> {
     basalt_runtime::sometimes!("statement: global snapshot");
     let id = transaction.id();
     transaction.drop_global_snapshot();
@@ -86,7 +98,8 @@ pub async fn take(
                 deadline,
             )
         };
-        wait::join(groups.iter().map(pin_on)).await.into_iter().collect::<SqlResult<()>>()
+        wait::join(groups.iter().map(pin_on)).await.into_iter().collect::<SqlResult<()>>()?;
+        while_frozen.await
     };
     let pinned = pinned.await;
     groups.iter().for_each(|group| transaction.record_response(*group));
@@ -94,11 +107,11 @@ pub async fn take(
         call_expecting_done(instance, *group, ShardRequest::Thaw { transaction: id }, deadline)
     };
     let thawed = wait::join(groups.iter().map(thaw)).await;
-    pinned?;
+    let result = pinned?;
     thawed.into_iter().collect::<SqlResult<()>>()?;
     transaction.take_global_snapshot();
     follower::client::finish_copies(instance, transaction, &followers).await;
-    Ok(())
+    Ok(result)
 }
 
 /// Makes the handovers of `groups` wait for `transaction`, and checks that no other replica set can

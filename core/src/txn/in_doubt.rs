@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use basalt_base::{GroupId, Term, TransactionId};
+use basalt_base::{GroupId, Term, Timestamp, TransactionId};
 use basalt_runtime::Mono;
 use basalt_shard::txn::Ledger;
 use basalt_shard::txn::ledger::TwoPhaseRecord;
@@ -60,7 +60,7 @@ pub fn advance(instance: &InstanceHandle) {
         decisions.scan_ledger(now.mono, &shard.ledger);
         let limit = REDELIVERIES_MAX.saturating_sub(resolving.len());
         let redeliveries = decisions.take_undelivered(now.mono, timeout, &shard.ledger, limit);
-        resolving.extend(redeliveries.iter().map(|(id, _)| *id));
+        resolving.extend(redeliveries.iter().map(|decision| decision.transaction));
         // Retain delivered decisions for a while, because the coordinator may still retry its
         // request.
         let mut forgotten =
@@ -77,9 +77,17 @@ pub fn advance(instance: &InstanceHandle) {
     for (id, primary) in in_doubt {
         spawner.spawn(query_primary(instance.clone(), term, id, primary));
     }
-    for (id, others) in redeliveries {
-        spawner.spawn(redeliver_decision(instance.clone(), term, id, others));
+    for decision in redeliveries {
+        spawner.spawn(redeliver_decision(instance.clone(), term, decision));
     }
+}
+
+/// A commit decision that some participants may not have received.
+struct Undelivered {
+    transaction: TransactionId,
+    stamp: Timestamp,
+    /// The participants other than this primary.
+    others: Vec<GroupId>,
 }
 
 impl CommitDecisions {
@@ -98,14 +106,14 @@ impl CommitDecisions {
     }
 
     /// Dequeues up to `limit` decisions that are at least `after` old and not known to be
-    /// delivered, each with its other participants.
+    /// delivered.
     fn take_undelivered(
         &mut self,
         now: Mono,
         after: Duration,
         ledger: &Ledger,
         limit: usize,
-    ) -> Vec<(TransactionId, Vec<GroupId>)> {
+    ) -> Vec<Undelivered> {
         let mut undelivered = Vec::new();
         for _ in 0..DECISIONS_PER_TURN {
             let is_due = |(since, _): &&(Mono, TransactionId)| now.since(*since) >= after;
@@ -113,10 +121,14 @@ impl CommitDecisions {
                 self.undelivered.front().filter(is_due).filter(|_| undelivered.len() < limit);
             let Some((_, id)) = next.copied() else { break };
             self.undelivered.pop_front();
-            if let Some(TwoPhaseRecord::Committed { others }) = ledger.transaction(id)
+            if let Some(TwoPhaseRecord::Committed { others, stamp }) = ledger.transaction(id)
                 && !self.delivered.contains(&id)
             {
-                undelivered.push((id, others.clone()));
+                undelivered.push(Undelivered {
+                    transaction: id,
+                    stamp: *stamp,
+                    others: others.clone(),
+                });
             }
         }
         undelivered
@@ -154,20 +166,28 @@ async fn query_primary(
         };
         (state.is_group_removed(primary), state.now.mono + timeout)
     };
+    // The stamp is lost with the primary's decision, which also invalidates all replication slots.
+    let new_stamp = instance.borrow().current_stamp();
     let outcome = if instance.borrow().is_recovered_commit(transaction) {
-        Some(true)
+        Some(Some(new_stamp))
     } else if is_removed {
         // A primary is removed only after it has delivered its commit decisions, unless it was
         // expelled while permanently down.
         basalt_runtime::sometimes!("transaction: primary removed without a decision");
-        recall_outcome(&instance, transaction, primary, deadline).await
+        let has_committed = recall_outcome(&instance, transaction, primary, deadline).await;
+        has_committed.map(|has_committed| has_committed.then_some(new_stamp))
     } else {
         match call_shard(&instance, primary, ShardRequest::ResolveOutcome { transaction }, deadline)
             .await
         {
-            RpcOutcome::Response(ResponseKind::Done) => Some(true),
-            RpcOutcome::Response(ResponseKind::Failed(_)) => Some(false),
-            _ => basalt_runtime::canary!(AbortUnilaterally).then_some(false),
+            RpcOutcome::Response(ResponseKind::Stamp(_))
+                if basalt_runtime::canary!(LoseStampInDoubt) =>
+            {
+                Some(Some(new_stamp))
+            }
+            RpcOutcome::Response(ResponseKind::Stamp(stamp)) => Some(Some(stamp)),
+            RpcOutcome::Response(ResponseKind::Failed(_)) => Some(None),
+            _ => basalt_runtime::canary!(AbortUnilaterally).then_some(None),
         }
     };
     let state = &mut *instance.borrow_mut();
@@ -203,15 +223,10 @@ async fn recall_outcome(
     }
 }
 
-/// Resends the commit decision of `transaction` to `others`, its participants other than this
-/// primary. Unless all acknowledge it, queues it for another attempt, provided that this instance
-/// is still the leader in `term`.
-async fn redeliver_decision(
-    instance: InstanceHandle,
-    term: Term,
-    transaction: TransactionId,
-    others: Vec<GroupId>,
-) {
+/// Resends a commit decision to the other participants. Unless all acknowledge it, queues it for
+/// another attempt, provided that this instance is still the leader in `term`.
+async fn redeliver_decision(instance: InstanceHandle, term: Term, decision: Undelivered) {
+    let Undelivered { transaction, stamp, others } = decision;
     let (others, deadline) = {
         let state = instance.borrow();
         // Skip removed replica sets, because one with prepared transactions is not removed.
@@ -219,7 +234,12 @@ async fn redeliver_decision(
         (others.collect::<Vec<_>>(), state.now.mono + IN_DOUBT_TIMEOUT)
     };
     let end = |group: &GroupId| {
-        call_shard(&instance, *group, ShardRequest::End { transaction, commit: true }, deadline)
+        call_shard(
+            &instance,
+            *group,
+            ShardRequest::End { transaction, commit: Some(stamp) },
+            deadline,
+        )
     };
     let ended = wait::join(others.iter().map(end)).await;
     let state = &mut *instance.borrow_mut();

@@ -5,18 +5,20 @@ use std::collections::BTreeMap;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, TransactionId,
+    BucketId, CatalogVersion, GroupId, IndexId, LogIndex, TableId, Timestamp, TransactionId,
     TransactionProgress, Wire, wire_struct,
 };
 use basalt_exec::{FirstRows, KeyRange, ScanSource};
 use basalt_plan::{ColumnsRead, RowLock};
 use basalt_session::SessionContext;
+use basalt_shard::feed::FeedRetention;
 use basalt_shard::txn::ledger::MigrationPart;
 use basalt_types::RowWrite;
 use bytes::Bytes;
 
 use super::fragment_message::FragmentRequest;
 use crate::ddl::message::DraftRequest;
+use crate::feed::message::FeedRequest;
 
 /// A request to the leader of a replica set. The two-phase commit coordinator and the bucket
 /// migration modules describe the order in which these are sent.
@@ -85,13 +87,15 @@ pub enum ShardRequest {
     Validate { transaction: TransactionProgress },
     /// Locks a table, or prepares storage for an uncommitted schema change.
     Draft(DraftRequest),
-    /// To the primary participant: logs the commit decision. `others` are the other prepared
-    /// participants.
-    Decide { transaction: TransactionId, others: Vec<GroupId> },
-    /// Applies the commit or abort decision (phase two), or discards the state of an unprepared
-    /// transaction.
-    End { transaction: TransactionId, commit: bool },
-    /// To the primary participant: returns whether the transaction committed, aborting it if it is
+    /// Reads or controls the change feed.
+    Feed(FeedRequest),
+    /// To the primary participant: logs the commit decision, and returns a stamp above `clock`.
+    /// `others` are the other prepared participants.
+    Decide { transaction: TransactionId, others: Vec<GroupId>, clock: Timestamp },
+    /// Commits the transaction with the stamp `commit` (phase two). `None` aborts it, or discards its
+    /// state if it is not prepared.
+    End { transaction: TransactionId, commit: Option<Timestamp> },
+    /// To the primary participant: returns the transaction's stamp if it committed, aborting it if it is
     /// undecided (presumed abort).
     ResolveOutcome { transaction: TransactionId },
     /// Makes bucket handovers wait until the transaction ends. Responds once none is in progress,
@@ -124,8 +128,15 @@ pub enum ShardRequest {
     /// To the source of a migration: responds with `MigrationAbandoned` if the rows sent in this
     /// attempt will never be handed over.
     InquireMigration { attempt: u64 },
-    /// Takes ownership of buckets whose rows have all been ingested.
-    TakeOwnership { buckets: Vec<BucketId>, from: GroupId, attempt: u64 },
+    /// Takes ownership of buckets whose rows have all been ingested. Their later changes must get
+    /// stamps above `clock`, and must be recorded if the source has a `retention`.
+    TakeOwnership {
+        buckets: Vec<BucketId>,
+        from: GroupId,
+        attempt: u64,
+        clock: Timestamp,
+        retention: Option<FeedRetention>,
+    },
 }
 
 /// A key or range lookup in a table, which must be at the definition `version`.
@@ -349,7 +360,10 @@ impl Wire for ShardRequest {
             ShardRequest::Prepare { transaction, primary } => put!(w, 3, transaction, primary),
             ShardRequest::Validate { transaction } => put!(w, 4, transaction),
             ShardRequest::Draft(request) => put!(w, 22, request),
-            ShardRequest::Decide { transaction, others } => put!(w, 5, transaction, others),
+            ShardRequest::Decide { transaction, others, clock } => {
+                put!(w, 5, transaction, others, clock)
+            }
+            ShardRequest::Feed(request) => put!(w, 210, request),
             ShardRequest::End { transaction, commit } => put!(w, 6, transaction, commit),
             ShardRequest::ResolveOutcome { transaction } => put!(w, 7, transaction),
             ShardRequest::MigrateBuckets { buckets, to } => put!(w, 8, buckets, to),
@@ -357,8 +371,8 @@ impl Wire for ShardRequest {
                 put!(w, 9, schema, versions, arrival)
             }
             ShardRequest::InquireMigration { attempt } => put!(w, 77, attempt),
-            ShardRequest::TakeOwnership { buckets, from, attempt } => {
-                put!(w, 10, buckets, from, attempt)
+            ShardRequest::TakeOwnership { buckets, from, attempt, clock, retention } => {
+                put!(w, 10, buckets, from, attempt, clock, retention)
             }
         }
     }
@@ -398,7 +412,12 @@ impl Wire for ShardRequest {
             3 => ShardRequest::Prepare { transaction: Wire::read(r)?, primary: Wire::read(r)? },
             4 => ShardRequest::Validate { transaction: Wire::read(r)? },
             22 => ShardRequest::Draft(Wire::read(r)?),
-            5 => ShardRequest::Decide { transaction: Wire::read(r)?, others: Wire::read(r)? },
+            5 => ShardRequest::Decide {
+                transaction: Wire::read(r)?,
+                others: Wire::read(r)?,
+                clock: Wire::read(r)?,
+            },
+            210 => ShardRequest::Feed(Wire::read(r)?),
             6 => ShardRequest::End { transaction: Wire::read(r)?, commit: Wire::read(r)? },
             7 => ShardRequest::ResolveOutcome { transaction: Wire::read(r)? },
             8 => ShardRequest::MigrateBuckets { buckets: Wire::read(r)?, to: Wire::read(r)? },
@@ -412,6 +431,8 @@ impl Wire for ShardRequest {
                 buckets: Wire::read(r)?,
                 from: Wire::read(r)?,
                 attempt: Wire::read(r)?,
+                clock: Wire::read(r)?,
+                retention: Wire::read(r)?,
             },
             12 => ShardRequest::Freeze { transaction: Wire::read(r)?, tables: Wire::read(r)? },
             80 => {
@@ -463,6 +484,8 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
     let rows = vec![(TableId(9), (bucket, key.clone()))];
     let writes = vec![RowWrite { table: TableId(9), bucket, key, row: None }];
     let waiter = WaitingSession { pid: 7, timeout_ms: Some(100) };
+    let clock = Timestamp(70);
+    let retention = Some(FeedRetention { ring_index: LogIndex(8), after: Some(clock) });
     let arrival = MigrationPart {
         from: GroupId(1),
         attempt: 3,
@@ -490,8 +513,9 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::Prepare { transaction, primary: other },
         ShardRequest::Validate { transaction },
         ShardRequest::Draft(DraftRequest::Fill { transaction, writes: arrival.rows.clone() }),
-        ShardRequest::Decide { transaction: id, others: vec![other] },
-        ShardRequest::End { transaction: id, commit: true },
+        ShardRequest::Decide { transaction: id, others: vec![other], clock },
+        ShardRequest::End { transaction: id, commit: Some(clock) },
+        ShardRequest::Feed(FeedRequest::Advance { to: clock }),
         ShardRequest::ResolveOutcome { transaction: id },
         ShardRequest::RunFragment { transaction, waiter, request: Box::default() },
         ShardRequest::ApplyWrites { transaction, waiter },
@@ -509,7 +533,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
             arrival,
         },
         ShardRequest::InquireMigration { attempt: 3 },
-        ShardRequest::TakeOwnership { buckets, from: GroupId(1), attempt: 3 },
+        ShardRequest::TakeOwnership { buckets, from: GroupId(1), attempt: 3, clock, retention },
     ]
 }
 

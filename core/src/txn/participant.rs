@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use basalt_base::{
-    BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, TransactionId,
+    BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp, TransactionId,
     TransactionProgress,
 };
 use basalt_plan::{ColumnSet, RowLock};
 use basalt_session::Interrupt;
+use basalt_shard::PreparedOutcome;
 use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::{ReadValidity, read_conflict, transaction_lost};
 use basalt_shard::txn::ReadSet;
@@ -124,22 +125,25 @@ pub async fn handle_request(
             return prepare(instance, transaction, primary, interrupt).await;
         }
         ShardRequest::Validate { transaction } => {
-            let state = &mut *instance.borrow_mut();
+            if let Err(error) = instance.borrow_mut().validate(transaction) {
+                return ResponseKind::Failed(error);
+            }
             // The validation may depend on uncommitted entries, so respond only after they commit.
-            state.validate(transaction).map(|()| state.last_uncommitted_index())
+            let index = instance.borrow().last_uncommitted_index();
+            let clock = ResponseKind::Stamp(instance.borrow().current_stamp());
+            return respond_when_committed(instance, index, clock).await;
         }
-        ShardRequest::Draft(_) | ShardRequest::ApplyWrites { .. } => {
+        ShardRequest::Draft(_) | ShardRequest::Feed(_) | ShardRequest::ApplyWrites { .. } => {
             Err(SqlError::internal("misrouted request"))
         }
-        ShardRequest::Decide { transaction, others } => {
+        ShardRequest::Decide { transaction, others, clock } => {
             write_admission::wait_until_thawed(instance).await;
             if !instance.borrow().is_shard_leader() {
                 return ResponseKind::NotLeader(None);
             }
-            let decided = instance.borrow_mut().decide_prepared(transaction, others);
+            let decided = instance.borrow_mut().decide_prepared(transaction, others, clock);
             let response = match decided {
-                Ok(_) if instance.borrow().has_committed(transaction) => ResponseKind::Done,
-                Ok(_) => ResponseKind::Failed(transaction_lost()),
+                Ok(_) => instance.borrow().report_decision(transaction),
                 Err(error) => return ResponseKind::Failed(error),
             };
             let index = decided.unwrap_or_default();
@@ -196,7 +200,11 @@ pub async fn handle_request(
                 .await
                 .map(|()| None)
         }
-        ShardRequest::TakeOwnership { buckets, from, attempt } => {
+        ShardRequest::TakeOwnership { buckets, from, attempt, clock, retention } => {
+            let inherited = instance.borrow_mut().inherit_feed(clock, retention);
+            if inherited.is_err() {
+                return ResponseKind::NotLeader(None);
+            }
             destination::take_ownership(instance, buckets, from, attempt).await.map(|()| None)
         }
         ShardRequest::InquireMigration { attempt } if instance.borrow().has_abandoned(attempt) => {
@@ -225,8 +233,7 @@ async fn prepare(
 ) -> ResponseKind {
     if instance.borrow_mut().touch_prepared(progress.id) {
         let index = instance.borrow().last_uncommitted_index();
-        return respond_when_committed(instance, index, ResponseKind::Prepared { has_read: true })
-            .await;
+        return vote(instance, index, true).await;
     }
     if let Err(error) = Box::pin(lock_deferred_parents(instance, progress, interrupt)).await {
         return ResponseKind::Failed(error);
@@ -247,12 +254,7 @@ async fn prepare(
                 let is_primary = primary == instance.borrow().own_group();
                 let index =
                     index.filter(|_| !is_primary && !basalt_runtime::canary!(VoteBeforeDurable));
-                return respond_when_committed(
-                    instance,
-                    index,
-                    ResponseKind::Prepared { has_read },
-                )
-                .await;
+                return vote(instance, index, has_read).await;
             }
             Err(error) => error,
         };
@@ -274,6 +276,12 @@ async fn prepare(
             return ResponseKind::Failed(error);
         }
     }
+}
+
+/// Returns a yes vote once the log is committed up to `index`.
+async fn vote(instance: &InstanceHandle, index: Option<LogIndex>, has_read: bool) -> ResponseKind {
+    let clock = instance.borrow().current_stamp();
+    respond_when_committed(instance, index, ResponseKind::Prepared { has_read, clock }).await
 }
 
 /// Waits until the transaction `id` may prepare: its tables are not locked, and the log has
@@ -316,30 +324,29 @@ async fn prepare_large(
         Err(end) => Err(end),
     };
     match prepared {
-        Ok(index) => {
-            respond_when_committed(instance, Some(index), ResponseKind::Prepared { has_read: true })
-                .await
-        }
+        Ok(index) => vote(instance, Some(index), true).await,
         Err(LargeCommitOutcome::Failed(error)) => ResponseKind::Failed(error),
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
 
-/// Reports, as the primary participant, whether the transaction `id` committed: `Done` if it did,
-/// and an error otherwise. An undecided transaction is aborted first (presumed abort).
+/// Reports, as the primary participant, whether the transaction `id` committed: its stamp if it
+/// did, and an error otherwise. An undecided transaction is aborted first (presumed abort).
 async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> ResponseKind {
     let resolved = {
         let state = &mut *instance.borrow_mut();
         let record = state.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)).cloned();
         match record {
-            _ if state.is_recovered_commit(id) => return ResponseKind::Done,
+            _ if state.is_recovered_commit(id) => {
+                return ResponseKind::Stamp(state.current_stamp());
+            }
             Some(TwoPhaseRecord::Committed { .. }) => Ok(state.last_uncommitted_index()),
             Some(TwoPhaseRecord::Prepared(_)) if basalt_runtime::canary!(PresumeCommit) => {
-                return ResponseKind::Done;
+                return ResponseKind::Stamp(state.current_stamp());
             }
             Some(TwoPhaseRecord::Prepared(_)) => {
                 basalt_runtime::sometimes!("transaction: presumed abort by the primary");
-                state.end_transaction(id, false, Vec::new())
+                state.end_transaction(id, PreparedOutcome::Abort)
             }
             None => {
                 // Discard its state so that it can no longer prepare here. Respond only once the
@@ -351,17 +358,24 @@ async fn resolve_outcome(instance: &InstanceHandle, id: TransactionId) -> Respon
         }
     };
     match resolved {
-        Ok(index) if instance.borrow().has_committed(id) => {
-            respond_when_committed(instance, index, ResponseKind::Done).await
-        }
         Ok(index) => {
-            respond_when_committed(instance, index, ResponseKind::Failed(transaction_lost())).await
+            let decision = instance.borrow().report_decision(id);
+            respond_when_committed(instance, index, decision).await
         }
         Err(_) => ResponseKind::NotLeader(None),
     }
 }
 
 impl State {
+    /// Returns the stamp with which this primary participant has committed the transaction `id`, or
+    /// an error if it has not.
+    fn report_decision(&self, id: TransactionId) -> ResponseKind {
+        match self.shard.as_ref().and_then(|shard| shard.ledger.transaction(id)) {
+            Some(TwoPhaseRecord::Committed { stamp, .. }) => ResponseKind::Stamp(*stamp),
+            _ => ResponseKind::Failed(transaction_lost()),
+        }
+    }
+
     /// Redirects the writes of the transaction `id` to the private storage of the tables that it
     /// has truncated or rewritten.
     fn redirect_to_draft_storage(&self, id: TransactionId, writes: &mut [RowWrite]) {
@@ -629,15 +643,12 @@ impl State {
         Ok((Some(index), has_read))
     }
 
-    /// Appends the entry that commits the transaction `id`, or aborts it if `commit` is `false`,
-    /// and wakes its waiters. When the primary participant commits, `others` are the other
-    /// participants, which must learn the decision. Returns the log index that must commit before
-    /// the response is sent.
+    /// Appends the entry with the `outcome` of the transaction `id`, and wakes its waiters. Returns
+    /// the log index that must commit before the response is sent.
     fn end_transaction(
         &mut self,
         id: TransactionId,
-        commit: bool,
-        others: Vec<GroupId>,
+        outcome: PreparedOutcome,
     ) -> SqlResult<Option<LogIndex>> {
         let now = self.now;
         let shard = self
@@ -645,7 +656,7 @@ impl State {
             .as_mut()
             .filter(|shard| shard.may_serve(now))
             .ok_or_else(transaction_lost)?;
-        let index = shard.end_prepared(now, id, commit, others).map_err(|_| transaction_lost())?;
+        let index = shard.end_prepared(now, id, outcome).map_err(|_| transaction_lost())?;
         let is_decision = self.has_committed(id);
         self.transactions.close(id);
         if let Some(leader) = self.current_leader_state_mut() {
@@ -663,28 +674,34 @@ impl State {
         &mut self,
         id: TransactionId,
         others: Vec<GroupId>,
+        clock: Timestamp,
     ) -> SqlResult<Option<LogIndex>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
-            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(id, true, others),
+            Some(TwoPhaseRecord::Prepared(_)) => {
+                self.end_transaction(id, PreparedOutcome::Decide { clock, others })
+            }
             // The transaction was already committed or aborted, possibly by an entry that is not
             // committed yet.
             Some(TwoPhaseRecord::Committed { .. }) | None => Ok(self.last_uncommitted_index()),
         }
     }
 
-    /// Applies the outcome of the transaction `id` (phase two), and returns the log index to wait
-    /// for. On the primary, a commit instead records that all participants have applied the
-    /// decision.
+    /// Commits the transaction `id` with the stamp `commit`, or aborts it for `None` (phase two).
+    /// Returns the log index to wait for. On the primary, a commit instead records that all
+    /// participants have applied the decision.
     pub fn apply_outcome(
         &mut self,
         id: TransactionId,
-        commit: bool,
+        commit: Option<Timestamp>,
     ) -> SqlResult<Option<LogIndex>> {
         let shard = self.shard.as_ref().ok_or_else(transaction_lost)?;
         match shard.ledger.transaction(id) {
-            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(id, commit, Vec::new()),
-            Some(TwoPhaseRecord::Committed { .. }) if commit => {
+            Some(TwoPhaseRecord::Prepared(_)) => self.end_transaction(
+                id,
+                commit.map_or(PreparedOutcome::Abort, PreparedOutcome::Commit),
+            ),
+            Some(TwoPhaseRecord::Committed { .. }) if commit.is_some() => {
                 let now = self.now.mono;
                 if let Some(leader) = self.current_leader_state_mut() {
                     leader.two_phase.decisions.delivered(now, id);

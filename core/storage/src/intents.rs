@@ -174,6 +174,11 @@ impl Store {
         decision.is_some_and(|decision| decision.at <= self.committed)
     }
 
+    /// Returns the log index of the decision on the store's intents, or `None` if there is none.
+    pub fn intents_decided_at(&self) -> Option<LogIndex> {
+        Some(self.intents.as_ref()?.decision?.at)
+    }
+
     /// Returns the log index of the latest commit or abort decision of a large transaction whose
     /// intents the store has started to resolve.
     pub fn last_resolved_decision(&self) -> LogIndex {

@@ -403,7 +403,7 @@ impl Store {
 
     /// Drops a bucket's rows from all tables, in constant time per table. [`Store::gc`] frees them.
     pub fn drop_bucket(&mut self, bucket: BucketId) {
-        let tables: Vec<TableId> = self.tables.keys().copied().collect();
+        let tables: Vec<TableId> = self.tables().map(|table| table.id).collect();
         tables.into_iter().for_each(|table| self.drop_bucket_of(table, bucket));
     }
 
@@ -558,7 +558,13 @@ impl Store {
         self.tables.get(&table).map(Table::def)
     }
 
+    /// Returns the tables that store relations, which excludes the segments of the change feed.
     pub fn tables(&self) -> impl Iterator<Item = &TableRef> {
+        self.tables.range(..TableId::FIRST_SEGMENT).map(|(_, table)| table.def())
+    }
+
+    /// Returns all tables, including the segments of the change feed.
+    pub fn tables_and_segments(&self) -> impl Iterator<Item = &TableRef> {
         self.tables.values().map(Table::def)
     }
 
@@ -871,9 +877,9 @@ impl Store {
         }
     }
 
-    /// Applies `writes`, which the committed log entry at `log_index` migrates into this store.
-    /// They get timestamp 0, because their bucket is not served yet. Only a snapshot scan can need
-    /// the versions that they replace.
+    /// Applies `writes`, which the committed log entry at `log_index` migrates into this store or
+    /// adds to the change feed. They get timestamp 0, because no statement reads them yet. Only a
+    /// snapshot scan can need the versions that they replace.
     pub fn ingest_rows(&mut self, log_index: LogIndex, writes: &[RowWrite]) {
         for write in writes {
             let version = VersionRef { ts: Timestamp(0), log_index, row: write.row.as_deref() };

@@ -284,6 +284,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         base: CatalogVersion(129),
         database: DatabaseId::DEFAULT,
         participants: vec![GroupId(1)],
+        clock: Default::default(),
         changes: vec![ResolvedChange::Schema(create)],
     };
     let change = AccessChange::CreateRole(CreateRole { name: "u".into(), ..CreateRole::default() });

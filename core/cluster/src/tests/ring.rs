@@ -322,6 +322,7 @@ fn commit_entry((name, transaction, after, base): (&str, TransactionId, u64, u64
         base: CatalogVersion(base),
         database: basalt_base::DatabaseId::DEFAULT,
         participants: Vec::new(),
+        clock: Default::default(),
         changes: resolution.effect.into_iter().collect(),
     })))
 }

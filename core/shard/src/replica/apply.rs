@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use basalt_base::LogIndex;
+use basalt_base::{LogIndex, Timestamp};
 use basalt_consensus::raft::{Entry, EntryKind};
 use basalt_runtime::{Mono, WorkKind};
 use basalt_storage::Store;
 
 use super::{ShardReplica, ShardSnapshotState, UncommittedEntries};
+use crate::feed::FeedChange;
 use crate::txn::ShardEntry;
 use crate::txn::ledger::{BucketChange, MigrationPart, PreparedTransaction};
 
@@ -87,6 +88,10 @@ impl ShardReplica {
     /// later entries must wait.
     fn resolve_intents(&mut self) -> bool {
         self.store.committed(self.applied);
+        // The feed has yet to read the rows that the intents replace.
+        if self.feed.is_recording() && self.store.intents_decided_at() > Some(self.applied) {
+            return true;
+        }
         if self.store.can_resolve_intents() {
             let resolved = self.store.resolve_intents(self.budget.rows);
             self.budget.spend(resolved, 0);
@@ -110,6 +115,9 @@ impl ShardReplica {
         }
         if starts_large_transaction && self.snapshot_is_due && next.index > self.speculated {
             basalt_runtime::sometimes!("shard: a large transaction waits for a snapshot");
+            return false;
+        }
+        if !self.record_next_entry() {
             return false;
         }
         let Some(entry) = self.backlog.pop_front() else { return false };
@@ -203,6 +211,7 @@ impl ShardReplica {
             }
             Ok(
                 ShardEntry::Write { timestamp, writes }
+                | ShardEntry::Fill { timestamp, writes, .. }
                 | ShardEntry::Forwarded { timestamp, writes: Some(writes), .. },
             ) => {
                 self.clock.observe(timestamp);
@@ -238,18 +247,24 @@ impl ShardReplica {
                 self.record_prepared_intents(index, transaction, primary);
                 1
             }
-            Ok(ShardEntry::End { commit, transaction, others }) => {
+            Ok(end @ ShardEntry::End { commit, .. }) => {
                 if let Some(timestamp) = commit {
                     self.clock.observe(timestamp);
                     self.applied_at = timestamp;
                 }
-                self.end_transaction(index, transaction, commit, &others)
+                self.end_transaction(index, &end)
             }
             Ok(ShardEntry::Forget { transactions }) => {
                 self.ledger.forget(index, &transactions);
                 1
             }
-            Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. }) => 1,
+            Ok(ShardEntry::Feed(FeedChange::Tick(stamp))) => {
+                if !basalt_runtime::canary!(NewLeaderIgnoresTicks) {
+                    self.clock.observe(stamp);
+                }
+                1
+            }
+            Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_)) => 1,
             Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
         self.budget.spend(rows, bytes);
@@ -286,6 +301,7 @@ impl ShardReplica {
         self.uncommitted = UncommittedEntries::default();
         self.last_schema_entry = LogIndex(0);
         self.last_prepare = LogIndex(0);
+        self.last_tick = Timestamp(0);
         let keep = self.rollback_target.unwrap_or(self.committed_as_leader.max(self.applied));
         // An entry up to `keep` is not speculated again. If it gives up the frozen buckets, they
         // must stay frozen until it is applied, because this replica could be reelected before

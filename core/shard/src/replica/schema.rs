@@ -249,6 +249,8 @@ impl ShardReplica {
                 }
                 StorageOp::PutDraft { transaction, draft: None } => {
                     self.drafts.remove(&transaction);
+                    // A draft that was never prepared leaves the rows that it has staged.
+                    self.feed.take_undecided(transaction);
                 }
             }
         }

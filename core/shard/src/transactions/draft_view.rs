@@ -83,6 +83,7 @@ impl Transactions {
     /// Discards the transaction's writes to storage that will be dropped, and the deferred checks
     /// that were run before their tables changed.
     /// `tables` maps each changed relation to its final storage, or to `None` if it is dropped.
+    /// Returns whether this or an earlier call has discarded any write.
     ///
     /// # Errors
     /// `40001` if the transaction cannot commit.
@@ -91,20 +92,21 @@ impl Transactions {
         shard: &ShardReplica,
         progress: TransactionProgress,
         tables: &BTreeMap<TableId, Option<TableId>>,
-    ) -> SqlResult<()> {
+    ) -> SqlResult<bool> {
         let open = self.resume(shard, progress)?;
         if open.validity(shard) != ReadValidity::Valid {
             return Err(read_conflict());
         }
         let live: BTreeSet<TableId> = tables.values().flatten().copied().collect();
         for table in open.draft.storage.iter().chain(tables.keys()).filter(|t| !live.contains(t)) {
+            open.draft.has_discarded_writes |= open.writes.table_keys(*table) > 0;
             open.writes.drop_table(*table);
             open.spill.forget_table(*table);
         }
         let is_current =
             |check: &DeferredFkCheck| check.tables().all(|t| !tables.contains_key(&t.id));
         open.deferred_checks.retain(|(_, check)| is_current(check));
-        Ok(())
+        Ok(open.draft.has_discarded_writes)
     }
 
     /// Returns the transactions, other than `id`, that would hold a lock on `table` in PostgreSQL

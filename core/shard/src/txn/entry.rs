@@ -3,16 +3,19 @@
 //! ```text
 //! version   u8       1
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
-//!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents
+//!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
+//!                    210 fill · 211 feed
 //! write     timestamp u64, writes
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents    writes
 //! decision  option<timestamp u64>
 //! prepare   transaction, primary participant varint, writes
-//! end       option<timestamp u64>, transaction, list<group varint>
+//! end       option<timestamp u64>, transaction, list<group varint>, stamp u64
 //! forget    list<transaction>
 //! prepare intents    transaction, primary participant varint
 //! forwarded timestamp u64, a [`Receipt`], option<writes>
+//! fill      timestamp u64, transaction, writes
+//! feed      a [`FeedChange`], tag first
 //! buckets   a [`BucketChange`], tag first
 //! writes    count varint, then: table varint, bucket varint, key bytes, row option<bytes>
 //! transaction        instance varint, number u64
@@ -35,40 +38,81 @@ use bytes::Bytes;
 
 use super::ledger::BucketChange;
 use super::receipts::Receipt;
+use crate::feed::FeedChange;
 
 const VERSION: u8 = 1;
 const FORWARDED: u8 = 20;
 const STAGED_INTENTS: u8 = 60;
+const FILL: u8 = 210;
+const FEED: u8 = 211;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardEntry {
     /// The writes of one transaction, committed atomically at `timestamp`.
-    Write { timestamp: Timestamp, writes: Vec<RowWrite> },
+    Write {
+        timestamp: Timestamp,
+        writes: Vec<RowWrite>,
+    },
     /// A schema change, which takes effect at this log position.
-    Schema { version: CatalogVersion, change: Bytes },
+    Schema {
+        version: CatalogVersion,
+        change: Bytes,
+    },
     /// A batch of a large transaction's writes, which a later entry commits or aborts.
-    Intents { writes: Vec<RowWrite> },
+    Intents {
+        writes: Vec<RowWrite>,
+    },
     /// Like `Intents`, for rows of cold tables that replicas may flush before the decision.
-    StagedIntents { writes: Vec<RowWrite> },
+    StagedIntents {
+        writes: Vec<RowWrite>,
+    },
     /// Commits all preceding intents at the timestamp `commit`, or aborts them if it is `None`.
-    Decision { commit: Option<Timestamp> },
+    Decision {
+        commit: Option<Timestamp>,
+    },
     /// Prepares this replica set's writes of a distributed transaction. `primary` decides the
     /// outcome.
-    Prepare { transaction: TransactionId, primary: GroupId, writes: Vec<RowWrite> },
+    Prepare {
+        transaction: TransactionId,
+        primary: GroupId,
+        writes: Vec<RowWrite>,
+    },
     /// Commits a prepared transaction at the timestamp `commit`, or aborts it if that is `None`. On
     /// the primary participant this is the decision, and `others` are the participants to notify.
-    End { commit: Option<Timestamp>, transaction: TransactionId, others: Vec<GroupId> },
+    /// `stamp` is the commit timestamp on the primary participant, or 0 after an abort.
+    End {
+        commit: Option<Timestamp>,
+        transaction: TransactionId,
+        others: Vec<GroupId>,
+        stamp: Timestamp,
+    },
     /// Deletes the decision records of transactions that all participants have completed.
-    Forget { transactions: Vec<TransactionId> },
+    Forget {
+        transactions: Vec<TransactionId>,
+    },
     /// A step of a bucket migration.
     Buckets(BucketChange),
     /// Prepares a distributed transaction whose writes on this replica set are the preceding
     /// intents. The participant `primary` decides the outcome.
-    PrepareIntents { transaction: TransactionId, primary: GroupId },
+    PrepareIntents {
+        transaction: TransactionId,
+        primary: GroupId,
+    },
     /// Commits a write that another instance forwarded: `writes`, or all preceding intents if that
     /// is `None`.
-    Forwarded { timestamp: Timestamp, receipt: Receipt, writes: Option<Vec<RowWrite>> },
+    Forwarded {
+        timestamp: Timestamp,
+        receipt: Receipt,
+        writes: Option<Vec<RowWrite>>,
+    },
+    /// Writes to storage that is private to the uncommitted schema changes of `transaction`.
+    Fill {
+        timestamp: Timestamp,
+        transaction: TransactionId,
+        writes: Vec<RowWrite>,
+    },
+    Feed(FeedChange),
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
@@ -139,6 +183,11 @@ impl ShardEntry {
         bytes.get(1) == Some(&8)
     }
 
+    /// Returns whether an encoded entry, which may be empty, is a `Feed` entry.
+    pub fn is_feed(bytes: &[u8]) -> bool {
+        bytes.get(1) == Some(&FEED)
+    }
+
     /// Returns whether an encoded entry, which may be empty, has intents.
     pub fn is_intents(bytes: &[u8]) -> bool {
         matches!(bytes.get(1), Some(&(3 | STAGED_INTENTS)))
@@ -147,7 +196,7 @@ impl ShardEntry {
     /// Returns the commit timestamp of an encoded entry, or `None` if it commits no writes.
     pub fn timestamp(bytes: &[u8]) -> Option<Timestamp> {
         let at = match bytes.get(1..3)? {
-            [1 | FORWARDED, _] => 2,
+            [1 | FORWARDED | FILL, _] => 2,
             [4 | 6, 1] => 3,
             _ => return None,
         };
@@ -181,11 +230,24 @@ impl ShardEntry {
                 writes.write(&mut w);
                 w.into_bytes()
             }
-            ShardEntry::End { commit, transaction, others } => {
-                let mut w = write_header(6, 32);
+            ShardEntry::Fill { timestamp, transaction, writes } => {
+                let mut w = write_header(FILL, encoded_capacity(writes) + 40);
+                timestamp.write(&mut w);
+                transaction.write(&mut w);
+                writes.write(&mut w);
+                w.into_bytes()
+            }
+            ShardEntry::Feed(change) => {
+                let mut w = write_header(FEED, 24);
+                change.write(&mut w);
+                w.into_bytes()
+            }
+            ShardEntry::End { commit, transaction, others, stamp } => {
+                let mut w = write_header(6, 40);
                 w.option(*commit, |w, commit| w.u64(commit.0));
                 transaction.write(&mut w);
                 others.write(&mut w);
+                stamp.write(&mut w);
                 w.into_bytes()
             }
             ShardEntry::Forget { transactions } => {
@@ -235,8 +297,13 @@ impl ShardEntry {
             6 => {
                 let commit = r.option(Reader::u64)?.map(Timestamp);
                 let (transaction, others) = Wire::read(&mut r)?;
-                ShardEntry::End { commit, transaction, others }
+                ShardEntry::End { commit, transaction, others, stamp: Wire::read(&mut r)? }
             }
+            FILL => {
+                let (timestamp, transaction) = Wire::read(&mut r)?;
+                ShardEntry::Fill { timestamp, transaction, writes: Wire::read(&mut r)? }
+            }
+            FEED => ShardEntry::Feed(Wire::read(&mut r)?),
             7 => ShardEntry::Forget { transactions: Wire::read(&mut r)? },
             8 => ShardEntry::Buckets(Wire::read(&mut r)?),
             9 => {
@@ -314,9 +381,19 @@ mod tests {
                 "0105030201000000000000020109010 16b00",
             ),
             (
-                ShardEntry::End { commit, transaction, others: vec![GroupId(2)] },
-                "010601040300000000000003020100000000000001 02",
+                ShardEntry::End {
+                    commit,
+                    transaction,
+                    others: vec![GroupId(2)],
+                    stamp: Timestamp(5),
+                },
+                "010601040300000000000003020100000000000001 02 0500000000000000",
             ),
+            (
+                ShardEntry::Fill { timestamp: Timestamp(5), transaction, writes: Vec::new() },
+                "01d2 0500000000000000 030201000000000000 00",
+            ),
+            (ShardEntry::Feed(FeedChange::Tick(Timestamp(5))), "01d3 00 0500000000000000"),
             (ShardEntry::Forget { transactions: vec![transaction] }, "010701030201000000000000"),
             (
                 ShardEntry::PrepareIntents { transaction, primary: GroupId(2) },

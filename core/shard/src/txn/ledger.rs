@@ -44,7 +44,7 @@ use std::rc::Rc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{
-    BucketId, GroupId, LogIndex, TableId, TierBuckets, TransactionId, Wire, wire_struct,
+    BucketId, GroupId, LogIndex, TableId, TierBuckets, Timestamp, TransactionId, Wire, wire_struct,
 };
 use basalt_storage::inline_key::Key;
 use basalt_types::RowWrite;
@@ -61,8 +61,9 @@ pub enum TwoPhaseRecord {
     /// The transaction is prepared and waits for the decision.
     Prepared(Rc<PreparedTransaction>),
     /// This replica set is the primary participant and has decided to commit. The participants in
-    /// `others` may not know the decision yet.
-    Committed { others: Vec<GroupId> },
+    /// `others` may not know the decision yet. `stamp` is the transaction's position in the
+    /// change feed.
+    Committed { others: Vec<GroupId>, stamp: Timestamp },
 }
 
 /// A participant's prepared share of a distributed transaction.
@@ -217,24 +218,25 @@ impl Ledger {
         self.record(index, transaction, Some(TwoPhaseRecord::Prepared(Rc::new(prepared))));
     }
 
-    /// Applies the entry at `index` that commits or aborts a prepared transaction. Returns its
+    /// Applies the entry at `index` that commits a prepared transaction with the stamp `commit`,
+    /// or aborts it for `None`. Returns its
     /// prepared writes, or `None` if it is not prepared. The primary participant records a commit
     /// decision, together with the `others` that it must notify.
     pub fn end(
         &mut self,
         index: LogIndex,
         transaction: TransactionId,
-        commit: bool,
+        commit: Option<Timestamp>,
         others: &[GroupId],
     ) -> Option<Rc<PreparedTransaction>> {
         let Some(TwoPhaseRecord::Prepared(prepared)) = self.transactions.get(&transaction) else {
             return None;
         };
         let prepared = prepared.clone();
-        let keeps_decision = commit && prepared.primary == self.group;
-        let record = keeps_decision.then(|| TwoPhaseRecord::Committed { others: others.to_vec() });
-        self.record(index, transaction, record);
-        if commit {
+        let keeps_decision = prepared.primary == self.group;
+        let decision = |stamp| TwoPhaseRecord::Committed { others: others.to_vec(), stamp };
+        self.record(index, transaction, commit.filter(|_| keeps_decision).map(decision));
+        if commit.is_some() {
             let primary = std::slice::from_ref(&prepared.primary);
             self.history.add(index, transaction, if keeps_decision { others } else { primary });
         }
@@ -746,9 +748,10 @@ impl Wire for TwoPhaseRecord {
                 w.u8(1);
                 prepared.write(w);
             }
-            TwoPhaseRecord::Committed { others } => {
+            TwoPhaseRecord::Committed { others, stamp } => {
                 w.u8(2);
                 others.write(w);
+                stamp.write(w);
             }
         }
     }
@@ -756,7 +759,7 @@ impl Wire for TwoPhaseRecord {
     fn read(r: &mut Reader) -> CodecResult<TwoPhaseRecord> {
         Ok(match r.u8()? {
             1 => TwoPhaseRecord::Prepared(Rc::new(Wire::read(r)?)),
-            2 => TwoPhaseRecord::Committed { others: Wire::read(r)? },
+            2 => TwoPhaseRecord::Committed { others: Wire::read(r)?, stamp: Wire::read(r)? },
             tag => return r.unknown_tag(tag),
         })
     }
@@ -965,8 +968,8 @@ mod tests {
                             let (primary, writes) = (GroupId(1), vec![write(number)]);
                             ledger.prepare(index, id, PreparedTransaction { primary, writes, intents: BTreeSet::new() });
                         }
-                        2 => drop(ledger.end(index, id, true, &[GroupId(2)])),
-                        3 => drop(ledger.end(index, id, false, &[])),
+                        2 => drop(ledger.end(index, id, Some(Timestamp(7)), &[GroupId(2)])),
+                        3 => drop(ledger.end(index, id, None, &[])),
                         4 => ledger.forget(index, &[id]),
                         7 if index.0 <= keep => {
     let given = BucketChange::Given { buckets, to: GroupId(2), attempt: 1 };

@@ -181,6 +181,7 @@ impl State {
             schema: shard.schema,
             ledger,
             drafts: shard.drafts().clone(),
+            feed: shard.feed.clone(),
         };
         self.cold.round_before_snapshot = None;
         let state = encode_position(&position, &shard.store);

@@ -117,14 +117,15 @@ pub fn begin_load(
 }
 
 /// Encodes a shard's state other than its rows in memory: the timestamp, schema version, table
-/// definitions, ledger, drafts and the manifests of cold tables.
+/// definitions, ledger, drafts, change feed and the manifests of cold tables.
 pub fn encode_position(position: &ShardSnapshotState, store: &Store) -> Bytes {
     let mut w = Writer::new();
     w.u64(position.applied_at.0);
     w.varint(position.schema.0);
-    w.list(&store.tables().collect::<Vec<_>>(), |w, table| table.write(w));
+    w.list(&store.tables_and_segments().collect::<Vec<_>>(), |w, table| table.write(w));
     position.ledger.write(&mut w);
     position.drafts.write(&mut w);
+    position.feed.write(&mut w);
     store.write_cold_manifests(&mut w);
     w.into_bytes()
 }
@@ -138,8 +139,8 @@ fn decode_position(bytes: Bytes, state: &State) -> CodecResult<(ShardSnapshotSta
         store.create_table(table);
     }
     let ledger = Wire::read(&mut r)?;
-    let drafts = Wire::read(&mut r)?;
+    let (drafts, feed) = Wire::read(&mut r)?;
     store.read_cold_manifests(&mut r, &state.cold.space)?;
     r.finish()?;
-    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts }, store))
+    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts, feed }, store))
 }

@@ -1,0 +1,88 @@
+//! Committed changes of the catalog, from which a reader of the change feed derives the table
+//! definitions that were in effect at each stamp.
+
+use std::sync::Arc;
+
+use basalt_base::{CatalogVersion, DatabaseId, SqlError, SqlResult, Timestamp, wire_struct};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::SchemaOp;
+
+use crate::draft_registry::ResolvedChange;
+use crate::ring_entry::RingEntry;
+
+/// Applies one statement's change to `catalog`, in time that does not depend on the catalog's size
+/// unless that is shared. Returns the next OID after the ones that a change of roles has used. After
+/// an error, the catalog must be discarded.
+pub(crate) fn apply_change(catalog: &mut Catalog, change: &ResolvedChange) -> SqlResult<u32> {
+    let next_oid = catalog.next_oid;
+    match change {
+        ResolvedChange::Schema(op) => catalog.apply(op),
+        ResolvedChange::Access { first_oid, entries } => {
+            catalog.next_oid = *first_oid;
+            for entry in entries {
+                let Ok(RingEntry::Access(request)) = RingEntry::decode(entry.clone()) else {
+                    return Err(SqlError::internal("invalid change of roles"));
+                };
+                (*catalog, _) = std::mem::take(catalog).into_changed(&request)?;
+                catalog.version.0 += 1;
+            }
+        }
+    }
+    Ok(std::mem::replace(&mut catalog.next_oid, next_oid))
+}
+
+/// The changes that one transaction has made to the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CatalogChange {
+    /// The transaction's position in the change feed. Stamps never decrease in version order.
+    pub stamp: Timestamp,
+    /// The version of the resulting catalog.
+    pub version: CatalogVersion,
+    next_oid: u32,
+    /// The database in whose view `changes` were applied, or `None` for the whole catalog.
+    scope: Option<DatabaseId>,
+    changes: Vec<ResolvedChange>,
+}
+
+impl CatalogChange {
+    pub(crate) fn new(
+        stamp: Timestamp,
+        result: &Catalog,
+        scope: Option<DatabaseId>,
+        changes: &[ResolvedChange],
+    ) -> Self {
+        let (version, next_oid) = (result.version, result.next_oid);
+        CatalogChange { stamp, version, next_oid, scope, changes: changes.to_vec() }
+    }
+
+    /// Returns a change that stands for discarded ones, which concerned no rows and led to `result`.
+    /// It is to be applied to `result` itself.
+    pub fn discarded(result: &Catalog) -> CatalogChange {
+        CatalogChange::new(Timestamp(0), result, None, &[])
+    }
+
+    /// Returns the schema operations, in order.
+    pub fn ops(&self) -> impl Iterator<Item = &SchemaOp> {
+        self.changes.iter().flat_map(ResolvedChange::ops)
+    }
+
+    /// Returns whether the transaction has made only schema changes, all of which `is_match` accepts.
+    pub fn has_only(&self, is_match: impl Fn(&SchemaOp) -> bool) -> bool {
+        !self.changes.is_empty()
+            && self.changes.iter().all(|change| !change.ops().is_empty())
+            && self.ops().all(is_match)
+    }
+
+    /// Applies the changes to `catalog`, which must be the one that they were committed on.
+    pub fn apply_to(&self, catalog: &mut Arc<Catalog>) {
+        let catalog = Arc::make_mut(catalog);
+        catalog.set_scope(self.scope);
+        for change in &self.changes {
+            apply_change(catalog, change).expect("the change was committed on this catalog");
+        }
+        catalog.set_scope(None);
+        (catalog.version, catalog.next_oid) = (self.version, self.next_oid);
+    }
+}
+
+wire_struct!(CatalogChange { stamp, version, next_oid, scope, changes });

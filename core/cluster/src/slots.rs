@@ -1,0 +1,288 @@
+//! Replication slots, and the history of the catalog that their readers need.
+//!
+//! A slot records how far its consumer has confirmed the change feed. It is stored in the ring, so
+//! it survives failovers and can be read through any instance. The replica sets keep their changes
+//! from the lowest confirmed stamp on, and the ring does the same for changes of the catalog.
+//!
+//! A slot is used through a [`SlotLease`], which is valid for as long as the instance that issued
+//! it says so.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use basalt_base::{
+    GroupId, SqlError, SqlResult, SqlState, Timestamp, TransactionId, wire_enum, wire_struct,
+};
+use basalt_catalog::catalog::Catalog;
+
+use crate::catalog_history::CatalogChange;
+
+/// The maximum number of replication slots in a cluster.
+pub const SLOTS_MAX: usize = 64;
+/// The maximum number of catalog changes that are kept. A slot that needs more is invalidated.
+const HISTORY_MAX: usize = 20_000;
+
+/// The use of a slot by one session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotLease {
+    /// A unique ID, which also names the session's instance.
+    pub id: TransactionId,
+    pub pid: i32,
+}
+
+/// A replication slot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Slot {
+    /// The name of the output plugin.
+    pub plugin: String,
+    /// The OID of the database in which the slot was created.
+    pub database: u32,
+    /// The lease that created the slot. It distinguishes slots that have had the same name.
+    pub creator: SlotLease,
+    /// Whether the slot is dropped when the lease of its creator ends. Every slot starts that way.
+    pub is_temporary: bool,
+    /// The lease under which the slot is being read, if any.
+    pub reader: Option<SlotLease>,
+    /// The stamp up to which the consumer has confirmed all transactions. It is 0 while the slot is
+    /// being created.
+    pub confirmed: Timestamp,
+    /// Whether changes that the slot needs are gone. It can then only be dropped.
+    pub is_lost: bool,
+}
+
+impl Slot {
+    /// Returns the lease of the session that is reading or owns the slot, if any.
+    pub fn user(&self) -> Option<SlotLease> {
+        self.reader.or(self.is_temporary.then_some(self.creator))
+    }
+}
+
+/// A ring entry that changes replication slots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SlotEntry {
+    /// Adds a temporary slot that needs all changes from now on.
+    Create { name: String, plugin: String, database: u32, creator: SlotLease },
+    /// Sets the first position of the slot that `creator` has added.
+    Start { name: String, creator: TransactionId, stamp: Timestamp, is_temporary: bool },
+    /// Makes `reader` the slot's reader. Rejected unless that is still `previous`.
+    Acquire { name: String, previous: Option<TransactionId>, reader: SlotLease },
+    /// Advances the slot that is being read under `lease`.
+    Confirm { lease: TransactionId, stamp: Timestamp },
+    /// Ends `lease`: its slot loses its reader, or is dropped if it is temporary.
+    Release { lease: TransactionId },
+    /// Drops a slot. Rejected unless its reader is still `reader`.
+    Drop { name: String, creator: TransactionId, reader: Option<TransactionId> },
+    /// Invalidates the slots that have confirmed less than `before`.
+    Invalidate { before: Timestamp },
+    /// Records that no slot needs the changes of the drained replica set `set` anymore.
+    ForgetDrained { set: GroupId },
+    /// Records that a backup can restore the cluster as of `stamp`.
+    RecordBackup { stamp: Timestamp },
+    /// Records whether a backup is being restored into the cluster.
+    SetRestoring(bool),
+}
+
+/// The replication slots of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SlotRegistry {
+    pub by_name: BTreeMap<String, Slot>,
+    /// The stamp of the latest change of the catalog.
+    pub catalog_stamp: Timestamp,
+    /// The catalog before `history`. It is `None` unless there is a valid slot.
+    pub base_catalog: Option<Arc<Catalog>>,
+    /// The changes of the catalog that a slot has not confirmed, oldest first.
+    pub history: VecDeque<Arc<CatalogChange>>,
+    /// The replica sets that have no rows anymore, but may have changes that a slot needs.
+    pub drained: BTreeSet<GroupId>,
+    /// The latest stamp as of which a backup can restore the cluster, if any.
+    pub last_backup: Option<Timestamp>,
+    /// Whether a backup is being restored, so that the tables are incomplete.
+    pub is_restoring: bool,
+}
+
+/// Returns the error (`42704`) for an unknown slot.
+pub fn undefined_slot(name: &str) -> SqlError {
+    SqlError::new(SqlState::UndefinedObject, format!("replication slot \"{name}\" does not exist"))
+}
+
+/// Returns the error (`55006`) for a slot that the session `pid` is using.
+pub fn slot_in_use(name: &str, pid: i32) -> SqlError {
+    let message = format!("replication slot \"{name}\" is active for PID {pid}");
+    SqlError::new(SqlState::ObjectInUse, message)
+}
+
+/// Returns the error (`55000`) for reading a slot whose changes are gone.
+pub fn slot_lost(name: &str) -> SqlError {
+    let message = format!("cannot read from logical replication slot \"{name}\"");
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+        .with_detail(
+            "This slot has been invalidated because it exceeded the maximum reserved size, or \
+             because a replica set has lost changes.",
+        )
+        .with_hint("Drop the slot, and start again with a new copy of the data.")
+}
+
+impl SlotRegistry {
+    /// Returns the slot `name`, or fails with `42704`.
+    pub fn get(&self, name: &str) -> SqlResult<&Slot> {
+        self.by_name.get(name).ok_or_else(|| undefined_slot(name))
+    }
+
+    /// Returns the stamp after which a valid slot needs all changes, or `None` if there is none.
+    pub fn needed_after(&self) -> Option<Timestamp> {
+        self.by_name.values().filter(|slot| !slot.is_lost).map(|slot| slot.confirmed).min()
+    }
+
+    /// Applies `entry` while the cluster has `catalog`, and returns whether it changed anything.
+    pub(crate) fn apply(&mut self, entry: &SlotEntry, catalog: &Arc<Catalog>) -> SqlResult<bool> {
+        let before = self.by_name.clone();
+        match entry {
+            SlotEntry::Create { name, plugin, database, creator } => {
+                self.create(name, plugin, *database, *creator)?;
+                self.base_catalog.get_or_insert_with(|| catalog.clone());
+            }
+            SlotEntry::Start { name, creator, stamp, is_temporary } => {
+                let slot = self.created_by(name, *creator)?;
+                (slot.confirmed, slot.is_temporary) = (slot.confirmed.max(*stamp), *is_temporary);
+            }
+            SlotEntry::Acquire { name, previous, reader } => {
+                let slot = self.by_name.get_mut(name).ok_or_else(|| undefined_slot(name))?;
+                let is_other = |of: &SlotLease| of != reader && Some(of.id) != *previous;
+                if let Some(other) = slot.reader.filter(is_other) {
+                    return Err(slot_in_use(name, other.pid));
+                }
+                slot.reader = Some(*reader);
+            }
+            SlotEntry::Confirm { lease, stamp } => {
+                self.read_under(*lease)
+                    .for_each(|slot| slot.confirmed = slot.confirmed.max(*stamp));
+            }
+            SlotEntry::Release { lease } => {
+                self.read_under(*lease).for_each(|slot| slot.reader = None);
+                self.by_name.retain(|_, slot| !slot.is_temporary || slot.creator.id != *lease);
+            }
+            SlotEntry::Drop { name, creator, reader } => {
+                let current = self.created_by(name, *creator)?.reader;
+                if let Some(other) = current.filter(|of| Some(of.id) != *reader) {
+                    return Err(slot_in_use(name, other.pid));
+                }
+                self.by_name.remove(name);
+            }
+            SlotEntry::Invalidate { before } => self.invalidate(*before),
+            SlotEntry::ForgetDrained { set } => return Ok(self.drained.remove(set)),
+            SlotEntry::RecordBackup { stamp } => {
+                self.last_backup = self.last_backup.max(Some(*stamp));
+                return Ok(true);
+            }
+            SlotEntry::SetRestoring(is_restoring) => {
+                return Ok(
+                    std::mem::replace(&mut self.is_restoring, *is_restoring) != *is_restoring
+                );
+            }
+        }
+        self.trim_history();
+        Ok(self.by_name != before)
+    }
+
+    fn create(
+        &mut self,
+        name: &str,
+        plugin: &str,
+        database: u32,
+        creator: SlotLease,
+    ) -> SqlResult<()> {
+        match self.by_name.get(name) {
+            Some(known) if known.creator == creator => return Ok(()),
+            Some(_) => {
+                let message = format!("replication slot \"{name}\" already exists");
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
+            None if self.by_name.len() >= SLOTS_MAX => {
+                let state = SqlState::ConfigurationLimitExceeded;
+                return Err(SqlError::new(state, "all replication slots are in use")
+                    .with_hint(format!("A cluster can have {SLOTS_MAX} slots. Drop one.")));
+            }
+            None => {}
+        }
+        let slot = Slot {
+            plugin: plugin.to_owned(),
+            database,
+            creator,
+            is_temporary: true,
+            reader: None,
+            confirmed: Timestamp(0),
+            is_lost: false,
+        };
+        self.by_name.insert(name.to_owned(), slot);
+        Ok(())
+    }
+
+    fn created_by(&mut self, name: &str, creator: TransactionId) -> SqlResult<&mut Slot> {
+        let slot = self.by_name.get_mut(name).filter(|slot| slot.creator.id == creator);
+        slot.ok_or_else(|| undefined_slot(name))
+    }
+
+    fn read_under(&mut self, lease: TransactionId) -> impl Iterator<Item = &mut Slot> {
+        self.by_name.values_mut().filter(move |slot| slot.reader.is_some_and(|of| of.id == lease))
+    }
+
+    /// Invalidates the slots that have confirmed less than `before`.
+    pub(crate) fn invalidate(&mut self, before: Timestamp) {
+        self.by_name.values_mut().for_each(|slot| slot.is_lost |= slot.confirmed < before);
+        self.trim_history();
+    }
+
+    /// Records that the transaction with `stamp` has changed the catalog. Calls `change` only if a slot
+    /// needs it.
+    pub(crate) fn record_catalog_change(
+        &mut self,
+        stamp: Timestamp,
+        change: impl FnOnce() -> CatalogChange,
+    ) {
+        self.catalog_stamp = stamp;
+        if self.base_catalog.is_none() {
+            return;
+        }
+        self.history.push_back(Arc::new(change()));
+        if self.history.len() > HISTORY_MAX {
+            self.invalidate(self.history[0].stamp);
+        }
+    }
+
+    /// Discards the history that no slot needs.
+    fn trim_history(&mut self) {
+        let Some((after, base)) = self.needed_after().zip(self.base_catalog.as_mut()) else {
+            (self.base_catalog, self.history, self.drained) = Default::default();
+            return;
+        };
+        while self.history.front().is_some_and(|oldest| oldest.stamp <= after)
+            && let Some(oldest) = self.history.pop_front()
+        {
+            oldest.apply_to(base);
+        }
+    }
+}
+
+wire_struct!(SlotLease { id, pid });
+wire_struct!(Slot { plugin, database, creator, is_temporary, reader, confirmed, is_lost });
+wire_enum!(SlotEntry {
+    0 = Create { name, plugin, database, creator },
+    1 = Start { name, creator, stamp, is_temporary },
+    2 = Acquire { name, previous, reader },
+    3 = Confirm { lease, stamp },
+    4 = Release { lease },
+    5 = Drop { name, creator, reader },
+    6 = Invalidate { before },
+    7 = ForgetDrained { set },
+    8 = RecordBackup { stamp },
+    9 = SetRestoring(is_restoring),
+});
+wire_struct!(SlotRegistry {
+    by_name,
+    catalog_stamp,
+    base_catalog,
+    history,
+    drained,
+    last_backup,
+    is_restoring,
+});

@@ -1,0 +1,239 @@
+//! Records the changes of committed entries in the [feed](crate::feed).
+//!
+//! A log entry has only the new rows. The rows that it replaces are read from the store as of the
+//! previous entry, which gives the same result on every replica. For a cold table that can take a
+//! disk read, and the entry is then applied after it. The next flush would have read the same rows.
+
+use basalt_base::{LogIndex, Timestamp, TransactionId};
+use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
+use basalt_runtime::{Now, WorkKind};
+use basalt_storage::cold::ColdWait;
+use basalt_storage::lsm::{Access, Pins};
+use basalt_types::RowWrite;
+use basalt_types::schema::TableDef;
+use bytes::Bytes;
+
+use super::ShardReplica;
+use crate::feed::{AppliedEntry, FeedChange, FeedRecord, Previous, RecordKey, RowChange};
+use crate::txn::ShardEntry;
+
+/// The number of later entries whose replaced rows are requested together with a missing one.
+const LOOKAHEAD_ENTRIES: usize = 64;
+
+/// The disk reads for the rows that the next entry replaces.
+#[derive(Debug, Default)]
+pub struct ReplacedRowReads {
+    /// The reads that have yet to be started.
+    pub wanted: Option<ColdWait>,
+    /// Whether the entry waits for reads, started or not.
+    pub is_waiting: bool,
+    /// The blocks that have been read for the entry.
+    pub pins: Pins,
+    /// Whether to record the entry without the rows that could not be read.
+    pub skips_missing: bool,
+}
+
+/// Returns the writes of `entry` that may replace committed rows.
+fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {
+    match entry {
+        ShardEntry::Write { writes, .. }
+        | ShardEntry::Forwarded { writes: Some(writes), .. }
+        | ShardEntry::Intents { writes }
+        | ShardEntry::StagedIntents { writes }
+        | ShardEntry::Prepare { writes, .. } => writes,
+        _ => &[],
+    }
+}
+
+fn decode(entry: &Entry) -> Option<ShardEntry> {
+    let has_command = entry.kind == EntryKind::Normal && !entry.data.is_empty();
+    has_command.then(|| match ShardEntry::decode(entry.data.clone()) {
+        Ok(decoded) => decoded,
+        Err(error) => panic!("could not decode log entry {}: {error}", entry.index),
+    })
+}
+
+impl ShardReplica {
+    /// Proposes an entry that controls the feed, and returns its log index.
+    ///
+    /// # Errors
+    /// Fails without any effect if this replica is not the leader.
+    pub fn change_feed(&mut self, now: Now, change: FeedChange) -> Result<LogIndex, ProposeError> {
+        let index = self.append(now, ShardEntry::Feed(change).encode())?;
+        if let FeedChange::Tick(stamp) = change {
+            self.clock.observe(stamp);
+            self.last_tick = self.last_tick.max(stamp);
+        }
+        Ok(index)
+    }
+
+    /// Ensures that the log gets a stamp of at least `stamp`, so that every later transaction has a
+    /// higher one.
+    ///
+    /// # Errors
+    /// Fails without any effect if that takes an entry and this replica is not the leader.
+    pub fn advance_stamp(&mut self, now: Now, stamp: Timestamp) -> Result<(), ProposeError> {
+        if self.feed.clock().max(self.last_tick) >= stamp {
+            return Ok(());
+        }
+        self.change_feed(now, FeedChange::Tick(stamp)).map(drop)
+    }
+
+    /// Returns a stamp that is at least the time `now` and that of every transaction in the log.
+    pub fn current_stamp(&self, now: Now) -> Timestamp {
+        self.clock.last().max(Timestamp::from_micros(now.wall.0))
+    }
+
+    /// Applies the next committed entry to the feed, before it is applied to anything else. Returns
+    /// `false`, without any effect, if it must wait for [disk reads](ShardReplica::replaced_rows).
+    pub(super) fn record_next_entry(&mut self) -> bool {
+        let Some(entry) = self.backlog.front() else { return true };
+        let at = AppliedEntry { index: entry.index, term: entry.term };
+        let is_command = entry.kind == EntryKind::Normal;
+        let timestamp = ShardEntry::timestamp(&entry.data).filter(|_| is_command);
+        if self.feed.is_recording() || is_command && ShardEntry::is_feed(&entry.data) {
+            if self.replaced_rows.is_waiting {
+                return false;
+            }
+            let decoded = decode(entry);
+            match self.describe_writes(decoded.as_ref().map_or(&[], replacing_writes)) {
+                Ok(changes) => self.record(at, decoded, changes),
+                Err(wait) => {
+                    basalt_runtime::sometimes!(
+                        "feed: an entry waits for the rows that it replaces"
+                    );
+                    self.replaced_rows.wanted = Some(self.with_lookahead(wait));
+                    self.replaced_rows.is_waiting = true;
+                    return false;
+                }
+            }
+            self.replaced_rows = ReplacedRowReads::default();
+        }
+        self.feed.observe(timestamp.unwrap_or_default());
+        true
+    }
+
+    /// Adds the reads that the following entries will need to `wait`.
+    fn with_lookahead(&self, mut wait: ColdWait) -> ColdWait {
+        for entry in self.backlog.iter().skip(1).take(LOOKAHEAD_ENTRIES).filter_map(decode) {
+            if wait.reads() >= LOOKAHEAD_ENTRIES {
+                break;
+            }
+            let writes = replacing_writes(&entry).iter().take(LOOKAHEAD_ENTRIES);
+            let missing = writes.filter_map(|write| self.replaced_row(write).err());
+            missing.for_each(|more| wait.absorb(more));
+        }
+        wait
+    }
+
+    /// Records `entry`, whose [replacing writes](replacing_writes) make `changes`.
+    fn record(&mut self, at: AppliedEntry, entry: Option<ShardEntry>, changes: Vec<RowChange>) {
+        let (feed, store) = (&mut self.feed, &mut self.store);
+        feed.abort_orphaned_intents(at.term);
+        self.budget.spend(changes.len(), 0);
+        let key = |stamp| RecordKey { stamp, index: at.index };
+        let inline = |changes| FeedRecord { changes, ..FeedRecord::default() };
+        let staged = |staged| FeedRecord { staged, ..FeedRecord::default() };
+        match entry {
+            Some(
+                ShardEntry::Write { timestamp, .. }
+                | ShardEntry::Forwarded { timestamp, writes: Some(_), .. },
+            ) => feed.commit(store, key(timestamp), &inline(changes)),
+            Some(
+                ShardEntry::Decision { commit: Some(timestamp) }
+                | ShardEntry::Forwarded { timestamp, writes: None, .. },
+            ) => {
+                let record = staged(feed.take_intents());
+                feed.commit(store, key(timestamp), &record);
+            }
+            Some(ShardEntry::Decision { commit: None }) => drop(feed.take_intents()),
+            Some(ShardEntry::Intents { .. } | ShardEntry::StagedIntents { .. }) => {
+                feed.stage_intents(store, at, changes)
+            }
+            Some(ShardEntry::Fill { transaction, writes, .. }) => {
+                let insert = |write| RowChange {
+                    write,
+                    previous: Previous::Absent,
+                    changes_unique_key: false,
+                };
+                feed.stage_fill(
+                    store,
+                    at.index,
+                    transaction,
+                    writes.into_iter().map(insert).collect(),
+                );
+            }
+            Some(ShardEntry::Prepare { transaction, .. }) => {
+                feed.prepare(transaction, inline(changes))
+            }
+            Some(ShardEntry::PrepareIntents { transaction, .. }) => {
+                let record = staged(feed.take_intents());
+                feed.prepare(transaction, record);
+            }
+            Some(ShardEntry::End { commit, transaction, stamp, .. }) => {
+                self.record_end(transaction, commit.map(|_| key(stamp)));
+            }
+            Some(ShardEntry::Feed(change)) => feed.apply_change(store, change),
+            _ => {}
+        }
+    }
+
+    /// Records that a prepared transaction has committed under `key`, or aborted for `None`.
+    fn record_end(&mut self, transaction: TransactionId, key: Option<RecordKey>) {
+        let Some((mut record, key)) = self.feed.take_undecided(transaction).zip(key) else {
+            return;
+        };
+        let draft = self.drafts.get(&transaction);
+        record.has_discarded_writes = draft.is_some_and(|draft| draft.has_discarded_writes);
+        self.feed.commit(&mut self.store, key, &record);
+    }
+
+    /// Compares `writes` with the rows that they replace. Omits those that change nothing.
+    fn describe_writes(&self, writes: &[RowWrite]) -> Result<Vec<RowChange>, ColdWait> {
+        let (mut changes, mut wait) = (Vec::with_capacity(writes.len()), None::<ColdWait>);
+        self.store.work().add(WorkKind::Scan, writes.len());
+        for write in writes {
+            let Some(table) = self.store.table(write.table) else { continue };
+            let (previous, changes_unique_key) = match self.replaced_row(write) {
+                Ok(None) if write.row.is_none() => continue,
+                Ok(None) => (Previous::Absent, false),
+                Ok(Some(old)) => {
+                    let changes_key = self.changes_unique_key(table, write, &old);
+                    let is_needed = write.row.is_none() || changes_key;
+                    (if is_needed { Previous::Row(old) } else { Previous::Present }, changes_key)
+                }
+                Err(_) if self.replaced_rows.skips_missing => (Previous::Present, false),
+                Err(more) => {
+                    wait.get_or_insert_default().absorb(more);
+                    continue;
+                }
+            };
+            changes.push(RowChange { write: write.clone(), previous, changes_unique_key });
+        }
+        wait.map_or(Ok(changes), Err)
+    }
+
+    /// Returns the row that has the key of `write` as of the last applied entry.
+    fn replaced_row(&self, write: &RowWrite) -> Result<Option<Bytes>, ColdWait> {
+        let RowWrite { table, bucket, ref key, .. } = *write;
+        match self.store.cold_reader(table, self.applied_at, Access::Background) {
+            Some(reader) => {
+                let reader = reader.expect("no flush passes the applied entries");
+                reader.get(bucket, key).map(|seen| seen.row)
+            }
+            None => {
+                let seen = self.store.get(table, bucket, key, self.applied_at);
+                Ok(seen.and_then(|seen| seen.row).map(Bytes::copy_from_slice))
+            }
+        }
+    }
+
+    /// Returns whether `write` updates the row `old` and changes its key in a unique index.
+    fn changes_unique_key(&self, table: &TableDef, write: &RowWrite, old: &[u8]) -> bool {
+        let Some(new) = &write.row else { return false };
+        table.indexes.iter().filter(|index| index.unique).any(|index| {
+            let key_of = |row| self.store.index_key(table.id, index.id, row, &write.key);
+            key_of(old) != key_of(new)
+        })
+    }
+}

@@ -1,0 +1,416 @@
+//! Turns the merged feed into transactions on tables.
+//!
+//! The feed has the net effect of a transaction on each row, not its statements. For a consumer that
+//! checks unique keys after every row, the changes of one stamp are ordered as deletes, updates and
+//! inserts. If several updates change unique keys, they could exchange values, so each of them
+//! becomes a delete and an insert. A change of the primary key always does.
+//!
+//! A table rewrite is omitted, as in PostgreSQL. The exception is a transaction that has written to
+//! a table before rewriting it: those writes are only in the new contents, which are then sent after
+//! a truncation.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use basalt_base::{BucketId, GroupId, LogIndex, SqlResult, TableId, Timestamp};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::SchemaOp;
+use basalt_cluster::catalog_history::CatalogChange;
+use basalt_planner::bind::is_temporary;
+use basalt_shard::feed::{Previous, RowChange, StagedChanges};
+use basalt_types::RowWrite;
+use basalt_types::schema::{RelationKind, TableDef, TableRef};
+
+use super::merge::{Committed, Merge, Pace, ReadSlot, decode};
+use super::message::FeedRequest;
+use super::position::{Position, group_end};
+use super::slots::{IfActive, SlotClient, with_ring};
+use super::state::Lease;
+use crate::state::InstanceHandle;
+use crate::wait;
+
+/// The changes that a reader returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FeedScope {
+    /// The rows of ordinary tables, in an order that PostgreSQL can apply.
+    Tables,
+    /// Everything that the replica sets store, including sequences, materialized views, global
+    /// indexes and rewritten rows, and the changes of the catalog.
+    Storage,
+}
+
+/// The change of one row.
+#[derive(Clone, Debug)]
+pub struct Change {
+    /// The table's definition as of the transaction's commit, with which both rows can be read.
+    pub table: TableRef,
+    /// The key and the new row, which is `None` for a delete.
+    pub write: RowWrite,
+    /// The old row. For a delete, it is missing only if it was in a corrupt block.
+    pub previous: Previous,
+    /// Whether the row is part of the initial contents of the table's new storage.
+    pub is_fill: bool,
+}
+
+/// An item of the change feed. Everything but `Keepalive` is between a `Begin` and a `Commit`.
+#[derive(Clone, Debug)]
+pub enum FeedEvent {
+    /// The start of a group of transactions, whose rows also have this position.
+    Begin(Position),
+    /// The catalog has changed, and the listed tables have lost all their rows. This occurs only in
+    /// [`FeedScope::Storage`].
+    Catalog {
+        replaced: Vec<TableId>,
+    },
+    /// These tables have lost all their rows. This occurs only in [`FeedScope::Tables`].
+    Truncate(Vec<TableRef>),
+    Changes(Vec<Change>),
+    /// The end of the group that began at this position.
+    Commit(Position),
+    /// Every transaction before this position has been returned.
+    Keepalive(Position),
+}
+
+/// The changes that one pass over a stamp's rows returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pass {
+    All,
+    Deletes,
+    Updates,
+    Inserts,
+}
+
+#[derive(Debug)]
+enum StepRows {
+    Inline(Rc<[RowChange]>),
+    /// The batches that follow the log index `after`.
+    Staged {
+        staged: StagedChanges,
+        after: LogIndex,
+    },
+}
+
+/// One pass over some rows of one replica set.
+#[derive(Debug)]
+struct Step {
+    group: GroupId,
+    pass: Pass,
+    rows: StepRows,
+}
+
+/// The interpretation of the rows of one stamp.
+#[derive(Debug, Default)]
+struct StampContext {
+    /// The tables that get new storage, each with the ID under which that storage was written.
+    storage_of: BTreeMap<TableId, TableId>,
+    /// The rewritten tables whose new contents are not returned.
+    omitted_fills: BTreeSet<TableId>,
+    /// The replica set whose changes of global tables are returned. All have the same ones.
+    global_source: Option<GroupId>,
+    splits_key_changes: bool,
+}
+
+/// A reader of a replication slot. The slot is in use until the reader is dropped.
+#[derive(Debug)]
+pub struct FeedReader {
+    lease: Lease,
+    merge: Merge,
+    scope: FeedScope,
+    context: StampContext,
+    steps: VecDeque<Step>,
+    events: VecDeque<FeedEvent>,
+    /// The next stamp, if it must wait for the commit of the previous group to be returned.
+    waiting: Option<Committed>,
+    /// The group whose `Begin` has been queued, and its `Commit` not.
+    open_group: Option<Position>,
+    /// The stamp up to which the consumer may confirm the feed.
+    returned: Timestamp,
+}
+
+impl FeedReader {
+    /// Starts reading the slot `name` at `from`, or at the position that it has confirmed if that is
+    /// later.
+    ///
+    /// # Errors
+    /// As [`SlotClient::acquire`].
+    pub async fn open(
+        client: SlotClient<'_>,
+        name: &str,
+        from: Position,
+        scope: FeedScope,
+        if_active: IfActive,
+    ) -> SqlResult<FeedReader> {
+        let (lease, slot) = client.acquire(name, if_active).await?;
+        // A round advances all clocks beyond its start, which a client must not be able to choose.
+        let latest = super::slots::current_position(client.instance).await?;
+        let returned = slot.confirmed.max(from.min(latest).confirmed_stamp());
+        let slot = ReadSlot { name: name.to_owned(), lease: lease.slot };
+        Ok(FeedReader {
+            merge: with_ring(client.instance, |ring| Merge::new(ring, slot, returned))??,
+            lease,
+            scope,
+            context: StampContext::default(),
+            steps: VecDeque::new(),
+            events: VecDeque::new(),
+            waiting: None,
+            open_group: None,
+            returned,
+        })
+    }
+
+    /// Returns the catalog as of the last event.
+    pub fn catalog(&self) -> &Arc<Catalog> {
+        &self.merge.catalog
+    }
+
+    /// Returns the position before which all transactions have been returned.
+    pub fn position(&self) -> Position {
+        Position::after_group(self.returned)
+    }
+
+    /// Returns the lease under which the slot is read.
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Lets the slot forget the transactions that committed before `position`, as far as they have
+    /// been returned. A position that is lower than an earlier one has no effect.
+    pub fn confirm(&self, position: Position) {
+        let stamp = position.confirmed_stamp().min(self.returned);
+        self.lease.confirmed.set(self.lease.confirmed.get().max(stamp));
+    }
+
+    /// Makes the next round start without waiting for changes.
+    pub fn skip_wait(&mut self) {
+        self.merge.pace = Pace::Immediately;
+    }
+
+    /// Returns the next event. An idle feed has a `Keepalive` about twice per second. The future can
+    /// be dropped without losing an event.
+    ///
+    /// # Errors
+    /// `57P03` if the ring or a replica set has no leader, after which the call can be repeated.
+    /// `55000` if the slot is invalidated, and `55006` or `42704` if it is taken over or dropped.
+    pub async fn next(&mut self, instance: &InstanceHandle) -> SqlResult<FeedEvent> {
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                match event {
+                    FeedEvent::Commit(group) => {
+                        self.returned = group.commit_end().confirmed_stamp()
+                    }
+                    FeedEvent::Keepalive(position) => self.returned = position.confirmed_stamp(),
+                    _ => {}
+                }
+                return Ok(event);
+            }
+            wait::yield_if_slice_spent(instance).await;
+            if !self.steps.is_empty() {
+                self.run_step(instance).await?;
+            } else if let Some(committed) = self.waiting.take() {
+                self.begin_stamp(committed);
+            } else {
+                self.waiting = self.merge.next(instance).await?;
+                let next = self.waiting.as_ref().map(|next| Position::of_group(next.stamp));
+                let ended = self.open_group.take_if(|open| Some(*open) != next);
+                self.events.extend(ended.map(FeedEvent::Commit));
+                if next.is_none() {
+                    let position = Position::after_group(self.merge.position());
+                    self.events.push_back(FeedEvent::Keepalive(position));
+                }
+            }
+        }
+    }
+
+    /// Queues an event of the current stamp, after the `Begin` of its group.
+    fn emit(&mut self, event: FeedEvent) {
+        if self.open_group.is_none() {
+            let group = Position::of_group(group_end(self.merge.position()));
+            self.open_group = Some(group);
+            self.events.push_back(FeedEvent::Begin(group));
+        }
+        self.events.push_back(event);
+    }
+
+    /// Applies the catalog changes of the next stamp, and plans the passes over its rows.
+    fn begin_stamp(&mut self, Committed { catalog_changes, records, .. }: Committed) {
+        self.context = StampContext::default();
+        if !catalog_changes.is_empty() {
+            let has_discarded_writes =
+                records.iter().any(|(_, record)| record.has_discarded_writes);
+            self.change_catalog(&catalog_changes, has_discarded_writes);
+        }
+        let staged =
+            || records.iter().flat_map(|(group, of)| of.staged.iter().map(|s| (*group, *s)));
+        let inline = records.iter().flat_map(|(_, record)| &record.changes);
+        let key_changes = inline.filter(|change| change.changes_unique_key).count() as u64
+            + staged().map(|(_, staged)| staged.unique_key_changes).sum::<u64>();
+        self.context.splits_key_changes = key_changes > 1;
+        let step = |pass, (group, staged)| Step {
+            group,
+            pass,
+            rows: StepRows::Staged { staged, after: LogIndex(0) },
+        };
+        let fills = staged().filter(|(_, staged)| staged.is_fill);
+        if self.scope == FeedScope::Storage || self.has_wanted_fills() {
+            self.steps.extend(fills.map(|fill| step(Pass::All, fill)));
+        }
+        let staged: Vec<_> = staged().filter(|(_, staged)| !staged.is_fill).collect();
+        let inline: Vec<(GroupId, Rc<[RowChange]>)> =
+            records.into_iter().map(|(group, record)| (group, record.changes.into())).collect();
+        let passes = match self.scope {
+            FeedScope::Tables => &[Pass::Deletes, Pass::Updates, Pass::Inserts][..],
+            FeedScope::Storage => &[Pass::All],
+        };
+        for pass in passes.iter().copied() {
+            let matching = staged.iter().filter(|(_, staged)| pass.may_match(staged));
+            self.steps.extend(matching.map(|staged| step(pass, *staged)));
+            for (group, rows) in &inline {
+                self.steps.push_back(Step {
+                    group: *group,
+                    pass,
+                    rows: StepRows::Inline(rows.clone()),
+                });
+            }
+        }
+    }
+
+    fn has_wanted_fills(&self) -> bool {
+        let StampContext { storage_of, omitted_fills, .. } = &self.context;
+        storage_of.keys().any(|id| !omitted_fills.contains(id) && self.table(*id).is_some())
+    }
+
+    fn change_catalog(&mut self, changes: &[Arc<CatalogChange>], has_discarded_writes: bool) {
+        let (mut truncated, mut rewritten) = (BTreeSet::new(), BTreeSet::new());
+        for op in changes.iter().flat_map(|change| change.ops()) {
+            let Some((table, storage)) = op.relation().zip(op.new_storage()) else { continue };
+            self.context.storage_of.insert(table, storage);
+            if self.merge.catalog.by_id(table).is_some() {
+                let is_truncation = has_discarded_writes || matches!(op, SchemaOp::Truncate { .. });
+                if is_truncation {
+                    truncated.insert(table)
+                } else {
+                    rewritten.insert(table)
+                };
+            }
+        }
+        self.context.omitted_fills = &rewritten - &truncated;
+        let mut is_permanent = false;
+        for change in changes {
+            is_permanent |= !change.has_only(|op| is_temporary_change(&self.merge.catalog, op));
+            change.apply_to(&mut self.merge.catalog);
+        }
+        let truncated: Vec<TableRef> =
+            truncated.iter().filter_map(|id| self.table(*id)).cloned().collect();
+        match self.scope {
+            FeedScope::Tables if !truncated.is_empty() => self.emit(FeedEvent::Truncate(truncated)),
+            FeedScope::Storage if is_permanent => {
+                let replaced =
+                    self.context.storage_of.keys().filter(|id| self.table(**id).is_some());
+                self.emit(FeedEvent::Catalog { replaced: replaced.copied().collect() });
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the table `id` if it exists and is in the reader's scope.
+    fn table(&self, id: TableId) -> Option<&TableRef> {
+        let is_in_scope = self.merge.catalog.by_id(id).filter(|table| is_permanent(table));
+        is_in_scope
+            .filter(|table| self.scope == FeedScope::Storage || table.kind == RelationKind::Table)
+    }
+
+    /// Returns the table that has the rows which were written to `storage`, if they survive.
+    fn table_stored_in(&self, storage: TableId) -> Option<&TableRef> {
+        let storage_of = &self.context.storage_of;
+        match storage_of.iter().find(|(_, of)| **of == storage) {
+            Some((table, _)) => self.table(*table),
+            None => self.table(storage).filter(|_| !storage_of.contains_key(&storage)),
+        }
+    }
+
+    /// Executes the first step, or its next page.
+    async fn run_step(&mut self, instance: &InstanceHandle) -> SqlResult<()> {
+        let Some(Step { group, pass, rows }) = self.steps.front_mut() else { return Ok(()) };
+        let (group, pass) = (*group, *pass);
+        let (rows, is_fill, is_done) = match rows {
+            StepRows::Inline(rows) => (rows.clone(), false, true),
+            StepRows::Staged { staged, after } => {
+                basalt_runtime::sometimes!("feed: a reader fetches staged changes");
+                let request = FeedRequest::ReadStaged { staged: *staged, after: *after };
+                let page = self.merge.slot().fetch(instance, group, request).await?;
+                let mut rows = Vec::new();
+                for (_, batch) in &page.values {
+                    rows.extend(decode::<Vec<RowChange>>(batch.clone())?);
+                }
+                *after = page.values.last().map_or(*after, |(key, _)| key.index);
+                (rows.into(), staged.is_fill, page.is_last)
+            }
+        };
+        if is_done {
+            self.steps.pop_front();
+        }
+        instance.borrow().charge_rows(rows.len());
+        let mut changes = Vec::new();
+        for row in rows.iter() {
+            let is_global = row.write.bucket == BucketId::GLOBAL;
+            if !is_global || *self.context.global_source.get_or_insert(group) == group {
+                changes.extend(self.select(row, pass, is_fill));
+            }
+        }
+        if !changes.is_empty() {
+            self.emit(FeedEvent::Changes(changes));
+        }
+        Ok(())
+    }
+
+    /// Returns the change that `row` makes in `pass`, if any.
+    fn select(&self, row: &RowChange, pass: Pass, is_fill: bool) -> Option<Change> {
+        let is_split = row.changes_unique_key && self.context.splits_key_changes;
+        let (is_delete, is_insert) = (row.write.row.is_none(), row.previous == Previous::Absent);
+        let (previous, new) = match pass {
+            Pass::Deletes if is_delete || is_split => (&row.previous, None),
+            Pass::Inserts if is_insert || is_split => (&Previous::Absent, row.write.row.as_ref()),
+            Pass::Updates if !(is_delete || is_insert || is_split) => {
+                (&row.previous, row.write.row.as_ref())
+            }
+            Pass::All => (&row.previous, row.write.row.as_ref()),
+            _ => return None,
+        };
+        let table = self.table_stored_in(row.write.table)?;
+        let is_omitted =
+            self.scope == FeedScope::Tables && self.context.omitted_fills.contains(&table.id);
+        let RowWrite { bucket, ref key, .. } = row.write;
+        let write = RowWrite { table: table.id, bucket, key: key.clone(), row: new.cloned() };
+        let change = Change { table: table.clone(), write, previous: previous.clone(), is_fill };
+        (!(is_fill && is_omitted)).then_some(change)
+    }
+}
+
+impl Pass {
+    /// Returns whether this pass may return any of the changes in `staged`.
+    fn may_match(self, staged: &StagedChanges) -> bool {
+        match self {
+            Pass::All => true,
+            Pass::Deletes => staged.deletes + staged.unique_key_changes > 0,
+            Pass::Updates => staged.updates > 0,
+            Pass::Inserts => staged.inserts + staged.unique_key_changes > 0,
+        }
+    }
+}
+
+/// Returns whether `table` stores rows that outlive their session.
+pub fn is_permanent(table: &TableDef) -> bool {
+    table.has_storage() && !is_temporary(&table.schema)
+}
+
+/// Returns whether `op`, which is about to change `catalog`, concerns only temporary objects.
+fn is_temporary_change(catalog: &Catalog, op: &SchemaOp) -> bool {
+    match op {
+        SchemaOp::PutNamespace(namespace) => is_temporary(&namespace.name),
+        _ => {
+            let table = op.new_definition().or(op.relation().and_then(|id| catalog.by_id(id)));
+            table.is_some_and(|table| is_temporary(&table.schema))
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! A replica set leader's handlers for [`FeedRequest`]s.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use basalt_base::{
+    BucketId, CatalogVersion, LogIndex, SqlError, SqlResult, SqlState, TableId, Timestamp,
+    TransactionId,
+};
+use basalt_runtime::Mono;
+use basalt_session::Interrupt;
+use basalt_shard::feed::{FeedChange, FeedRetention, RecordKey};
+use basalt_shard::transactions::transaction_lost;
+use basalt_shard::{ShardReplica, TURN_BYTES, TURN_ROWS};
+use basalt_storage::Store;
+use basalt_storage::cold::{ColdWait, ScanPlan};
+use basalt_storage::lsm::{Access, Pins};
+use basalt_types::RowWrite;
+use bytes::Bytes;
+
+use super::message::{CopiedRows, CopyPosition, FeedPage, FeedRequest};
+use crate::cold;
+use crate::rpc::message::ResponseKind;
+use crate::state::{InstanceHandle, State};
+use crate::wait::{self, INTERRUPT_POLL_INTERVAL, respond_when_committed};
+
+/// How long a request waits for a new record, or for a stamp to be resolved. An idle feed advances
+/// at this interval.
+const WAIT_MAX: Duration = Duration::from_millis(500);
+/// The number of blocks that are read at once.
+const READ_AHEAD_BLOCKS: usize = 32;
+/// The maximum number of keys that one response examines.
+const PAGE_KEYS: usize = 2 * TURN_ROWS;
+
+/// Executes `request` as the leader of this instance's replica set. After `NotLeader`, it can be
+/// repeated.
+pub async fn handle_request(
+    instance: &InstanceHandle,
+    request: FeedRequest,
+    interrupt: &Interrupt,
+) -> ResponseKind {
+    let leader = Leader { instance, interrupt };
+    let response = match request {
+        FeedRequest::Start { ring_index } => leader.start(ring_index).await,
+        FeedRequest::Clock => Ok(ResponseKind::Stamp(instance.borrow().current_stamp())),
+        FeedRequest::Advance { to } => leader.advance(to).await,
+        FeedRequest::Wait { after } => {
+            let waited = leader.wait_until(Some(WAIT_MAX), |shard| shard.feed.newest() > after);
+            waited.await.map(|_| ResponseKind::Done)
+        }
+        FeedRequest::Read { after, through } => leader.read(after, through).await,
+        FeedRequest::ReadStaged { staged, after } => {
+            let range = (staged.batch_key(after), staged.batch_key(LogIndex(u64::MAX)));
+            let tables = |shard: &ShardReplica| Some(vec![shard.feed.table_of(&staged)?]);
+            leader.read_page(range, tables).await
+        }
+        FeedRequest::Copy { table, version, from } => leader.copy(table, version, from).await,
+    };
+    response.unwrap_or_else(|error| match error == transaction_lost() {
+        true => ResponseKind::NotLeader(None),
+        false => ResponseKind::Failed(error),
+    })
+}
+
+/// Returns the error (`55000`) for changes that this replica set has dropped or never recorded.
+fn changes_missing() -> SqlError {
+    let message = "the replica set does not have the requested changes";
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+}
+
+/// The context of one request.
+#[derive(Clone, Copy)]
+struct Leader<'a> {
+    instance: &'a InstanceHandle,
+    interrupt: &'a Interrupt,
+}
+
+impl Leader<'_> {
+    /// Calls `access` on the replica, or fails with [`transaction_lost`] unless it may serve.
+    fn with_shard<T>(self, access: impl FnOnce(&ShardReplica) -> T) -> SqlResult<T> {
+        let state = self.instance.borrow();
+        let shard = state.shard.as_ref().filter(|_| state.is_shard_leader());
+        shard.map(access).ok_or_else(transaction_lost)
+    }
+
+    /// Waits until `is_ready` accepts the replica. Returns `false` if `timeout` expires first.
+    async fn wait_until(
+        self,
+        timeout: Option<Duration>,
+        mut is_ready: impl FnMut(&ShardReplica) -> bool,
+    ) -> SqlResult<bool> {
+        let deadline = timeout.map_or(Mono::NEVER, |time| self.instance.borrow().now.mono + time);
+        while !self.with_shard(&mut is_ready)? {
+            self.interrupt.check().map_err(|_| transaction_lost())?;
+            let (applied, timer) = {
+                let state = &mut *self.instance.borrow_mut();
+                if state.now.mono >= deadline {
+                    return Ok(false);
+                }
+                let (applied, resolver) = state.spawner.completion();
+                state.feed.waiting.retain(|waiter| !waiter.is_abandoned());
+                state.feed.waiting.push(resolver);
+                (applied, state.sleep_until(deadline.min(state.now.mono + INTERRUPT_POLL_INTERVAL)))
+            };
+            wait::with_timeout(applied, timer).await;
+        }
+        Ok(true)
+    }
+
+    async fn start(self, ring_index: LogIndex) -> SqlResult<ResponseKind> {
+        let term = self.instance.borrow().leading_term()?;
+        let retention = FeedRetention { ring_index, after: Some(Timestamp(0)) };
+        let index = self.instance.borrow_mut().change_feed(FeedChange::Retain(retention))?;
+        self.wait_until(None, |shard| shard.applied >= index).await?;
+        let (mut earlier, mut has_intents): (Vec<TransactionId>, bool) =
+            self.with_shard(|shard| {
+                let prepared = shard.ledger.prepared().map(|(id, _)| id);
+                (prepared.chain(shard.drafts().keys().copied()).collect(), true)
+            })?;
+        let have_ended = |shard: &ShardReplica| {
+            let is_prepared = |id| shard.ledger.prepared().any(|(prepared, _)| prepared == id);
+            earlier.retain(|id| is_prepared(*id) || shard.drafts().contains_key(id));
+            has_intents &= shard.store.has_undecided_intents();
+            earlier.is_empty() && !has_intents
+        };
+        self.wait_until(None, have_ended).await?;
+        // In another term, the entry may have been replaced.
+        if self.instance.borrow().leading_term()? != term {
+            return Err(transaction_lost());
+        }
+        Ok(self.when_committed(ResponseKind::Done).await)
+    }
+
+    /// Returns `response` once everything in the log is committed.
+    async fn when_committed(self, response: ResponseKind) -> ResponseKind {
+        let index = self.instance.borrow().last_uncommitted_index();
+        respond_when_committed(self.instance, index, response).await
+    }
+
+    async fn advance(self, to: Timestamp) -> SqlResult<ResponseKind> {
+        if !self.with_shard(|shard| shard.feed.is_recording())? {
+            return Err(changes_missing());
+        }
+        self.instance.borrow_mut().advance_stamp(to)?;
+        Ok(self.when_committed(ResponseKind::Done).await)
+    }
+
+    async fn read(self, after: RecordKey, through: Timestamp) -> SqlResult<ResponseKind> {
+        self.instance.borrow_mut().advance_stamp(through)?;
+        let is_resolved = |shard: &ShardReplica| {
+            shard.feed.resolved() >= through || basalt_runtime::canary!(ReadUnresolved)
+        };
+        if !self.wait_until(Some(WAIT_MAX), is_resolved).await? {
+            basalt_runtime::sometimes!("feed: a reader waits for a prepared transaction");
+            return Err(transaction_lost());
+        }
+        let tables = |shard: &ShardReplica| {
+            let tables = shard.feed.tables_from(after.stamp).collect();
+            shard.feed.has_records_after(after.stamp).then_some(tables)
+        };
+        self.read_page((after.encode(), RecordKey::end_of(through).encode()), tables).await
+    }
+
+    /// Reads the next values of the segments that `tables` returns, whose keys follow the first of
+    /// `range` and do not exceed the second.
+    async fn read_page(
+        self,
+        range: (Vec<u8>, Vec<u8>),
+        tables: impl Fn(&ShardReplica) -> Option<Vec<TableId>>,
+    ) -> SqlResult<ResponseKind> {
+        let read = |shard: &ShardReplica| {
+            let mut page = PageScan::default();
+            for table in tables(shard).ok_or_else(changes_missing)? {
+                let end = Bound::Included(range.1.as_slice());
+                if !page.scan(&shard.store, table, BucketId::GLOBAL, &range.0, end) {
+                    return Ok((page, false));
+                }
+            }
+            Ok((page, true))
+        };
+        let (page, is_last) = self.with_blocks(read).await?;
+        let value = |write: RowWrite| RecordKey::decode(&write.key).zip(write.row);
+        let values = page.rows.into_iter().filter_map(value).collect();
+        Ok(ResponseKind::FeedPage(FeedPage { values, is_last }))
+    }
+
+    /// Repeats `read` until it has made progress, and loads the blocks that it needs in between.
+    async fn with_blocks<T>(
+        self,
+        read: impl Fn(&ShardReplica) -> SqlResult<(PageScan, T)>,
+    ) -> SqlResult<(PageScan, T)> {
+        let mut pins = Pins::default();
+        loop {
+            wait::yield_if_slice_spent(self.instance).await;
+            let (mut page, result) = self.with_shard(&read)??;
+            self.instance.borrow().charge_rows(page.examined);
+            match page.wait.take().filter(|_| page.examined == 0) {
+                Some(wait) => pins.absorb(cold::read::load(self.instance, wait).await?),
+                None => return Ok((page, result)),
+            }
+        }
+    }
+
+    /// Reads the rows of `table` from `from` on, up to the first bucket that is not owned.
+    async fn copy(
+        self,
+        table: TableId,
+        version: CatalogVersion,
+        from: CopyPosition,
+    ) -> SqlResult<ResponseKind> {
+        let read = |shard: &ShardReplica| {
+            let stored = shard.store.table(table).filter(|stored| stored.version == version);
+            let buckets = stored.ok_or_else(SqlError::table_changed)?.buckets();
+            if !shard.ledger.owns(from.bucket) {
+                return Err(SqlError::bucket_not_owned());
+            }
+            let later = buckets.ids().skip_while(|bucket| *bucket <= from.bucket);
+            let (mut page, mut after) = (PageScan::default(), from.after.clone());
+            for bucket in std::iter::once(from.bucket).chain(later) {
+                if !shard.ledger.owns(bucket) {
+                    return Ok((page, Some(CopyPosition { bucket, after })));
+                }
+                page.last_key = None;
+                if !page.scan(&shard.store, table, bucket, &after, Bound::Unbounded) {
+                    let after = page.last_key.take().unwrap_or(after);
+                    return Ok((page, Some(CopyPosition { bucket, after })));
+                }
+                after.clear();
+            }
+            Ok((page, None))
+        };
+        let (PageScan { rows, .. }, next) = self.with_blocks(read).await?;
+        let clock = self.instance.borrow().current_stamp();
+        let rows = ResponseKind::CopiedRows(Box::new(CopiedRows { rows, next, clock }));
+        Ok(self.when_committed(rows).await)
+    }
+}
+
+/// The rows of one response.
+#[derive(Default)]
+struct PageScan {
+    rows: Vec<RowWrite>,
+    bytes: usize,
+    examined: usize,
+    /// The key at which the scan has stopped because the page is full or needs the disk.
+    last_key: Option<Bytes>,
+    wait: Option<ColdWait>,
+}
+
+impl PageScan {
+    /// Adds the newest rows of a bucket whose keys follow `after`, up to `end`. Returns `false` if it
+    /// has stopped early.
+    fn scan(
+        &mut self,
+        store: &Store,
+        table: TableId,
+        bucket: BucketId,
+        after: &[u8],
+        end: Bound<&[u8]>,
+    ) -> bool {
+        let range = (Bound::Excluded(after), end);
+        let Some(reader) = store.cold_reader(table, Timestamp::MAX, Access::Background) else {
+            return store.scan(table, bucket, range, Timestamp::MAX).all(|(key, seen)| {
+                let row = seen.row.map(Bytes::copy_from_slice);
+                self.add(RowWrite { table, bucket, key: key.to_vec().into(), row })
+            });
+        };
+        let reader = reader.expect("the newest rows are never too old");
+        let plan = ScanPlan { read_ahead: READ_AHEAD_BLOCKS, ..ScanPlan::default() };
+        reader.scan(bucket, range, plan).all(|entry| match entry {
+            Ok(entry) => {
+                let key = Bytes::copy_from_slice(entry.key.as_slice());
+                self.add(RowWrite { table, bucket, key, row: entry.seen.row })
+            }
+            Err(wait) => {
+                self.wait = Some(wait);
+                false
+            }
+        })
+    }
+
+    /// Examines one key, which has no row if it is deleted. Returns whether another one fits.
+    fn add(&mut self, found: RowWrite) -> bool {
+        self.examined += 1;
+        self.last_key = Some(found.key.clone());
+        if let Some(row) = &found.row {
+            self.bytes += found.key.len() + row.len();
+            self.rows.push(found);
+        }
+        let keys = if basalt_runtime::buggify!("feed: tiny pages") { 3 } else { PAGE_KEYS };
+        self.examined < keys && self.bytes < TURN_BYTES
+    }
+}
+
+impl State {
+    /// Returns a stamp that is at least the current time and that of every transaction in the log of
+    /// this instance's replica set.
+    pub fn current_stamp(&self) -> Timestamp {
+        self.shard.as_ref().map(|shard| shard.current_stamp(self.now)).unwrap_or_default()
+    }
+
+    fn serving_shard(&mut self) -> SqlResult<&mut ShardReplica> {
+        let now = self.now;
+        self.shard.as_mut().filter(|shard| shard.may_serve(now)).ok_or_else(transaction_lost)
+    }
+
+    /// Proposes `change` to this replica set, or fails with `40001` unless this instance leads it.
+    pub fn change_feed(&mut self, change: FeedChange) -> SqlResult<LogIndex> {
+        let now = self.now;
+        self.serving_shard()?.change_feed(now, change).map_err(|_| transaction_lost())
+    }
+
+    fn advance_stamp(&mut self, stamp: Timestamp) -> SqlResult<()> {
+        let now = self.now;
+        self.serving_shard()?.advance_stamp(now, stamp).map_err(|_| transaction_lost())
+    }
+
+    /// Prepares the feed for buckets whose previous owner has `clock` and `retention`.
+    ///
+    /// # Errors
+    /// `40001` unless this instance is the leader.
+    pub fn inherit_feed(
+        &mut self,
+        clock: Timestamp,
+        retention: Option<FeedRetention>,
+    ) -> SqlResult<()> {
+        let Some(retention) = retention else { return Ok(()) };
+        self.change_feed(FeedChange::Retain(retention))?;
+        if basalt_runtime::canary!(ClockIgnoresHandover) {
+            return Ok(());
+        }
+        self.advance_stamp(clock)
+    }
+}
