@@ -188,6 +188,7 @@ impl Instance {
             readiness::advance(&self.state);
             crate::rpc::notifications::advance(&self.state);
             plugin::supervisor::advance(&self.state);
+            crate::logical::supervisor::advance(&self.state);
         }
         let mut has_more_work = true;
         let rounds =

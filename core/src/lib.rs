@@ -18,6 +18,7 @@
 //! | `ddl` | catalog changes, table rewrites and constraint validation |
 //! | `routine` | `CALL`, and SQL execution for procedural code |
 //! | [`plugin`] | the lifecycle of plugins, and their services |
+//! | `logical` | PostgreSQL's logical replication protocol, as a publisher and as a subscriber |
 //! | `advisory` | cluster-wide advisory locks |
 //! | `feed` | replication slots, and the merged feed of committed changes |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
@@ -29,7 +30,7 @@
 //! | [`rpc`] | messages, requests and relaying between instances |
 //! | [`monitor`] | status, metrics, session activity and the simulator's view |
 //! | `instance`, `turn`, `state` | the entry points, the end of a turn and the shared state |
-//! | `timers`, `housekeeping`, `wait` | timers and async waits |
+//! | `timers`, `housekeeping`, `wait`, `outbound` | timers, async waits and outbound network operations |
 //! | [`config`], `memory`, `errors` | configuration, memory admission control and common errors |
 //! | [`replay`] | deterministic replay of a recording |
 //!
@@ -61,9 +62,11 @@ mod follower;
 mod governor;
 mod housekeeping;
 mod instance;
+mod logical;
 mod membership;
 mod memory;
 pub mod monitor;
+mod outbound;
 pub mod plugin;
 mod query;
 mod quorum_loss;

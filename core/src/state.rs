@@ -33,6 +33,7 @@ use crate::feed::state::FeedState;
 use crate::follower::state::FollowerState;
 use crate::governor::state::GovernorState;
 use crate::housekeeping::Deadlines;
+use crate::logical::state::LogicalState;
 use crate::membership::state::MembershipState;
 use crate::monitor::state::MonitorState;
 use crate::monitor::wait_events::SessionWait;
@@ -104,6 +105,7 @@ pub struct State {
     pub advisory: AdvisoryState,
     pub monitor: MonitorState,
     pub plugins: PluginState,
+    pub logical: LogicalState,
     pub transactions: Transactions,
     /// The state of the term in which this instance leads its replica set.
     pub leader: TermScoped<LeaderState>,
@@ -178,6 +180,7 @@ impl State {
             advisory: AdvisoryState::default(),
             monitor: MonitorState::default(),
             plugins: PluginState::default(),
+            logical: LogicalState::default(),
             transactions,
             leader: TermScoped::default(),
             timers: Timers::default(),

@@ -39,6 +39,7 @@ pub mod cold;
 pub mod keys;
 pub mod memory_disk;
 pub mod pgwire;
+pub mod replication;
 pub mod schema;
 pub mod sql_text;
 pub mod sql_tree;
@@ -59,8 +60,9 @@ pub struct Target {
 pub type Seeds = Vec<(String, Vec<u8>)>;
 
 /// All fuzz targets. The corpus of each is in `corpus/<name>`.
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     Target { name: "pgwire", run: pgwire::run, seeds: pgwire::seeds },
+    Target { name: "replication", run: replication::run, seeds: replication::seeds },
     Target { name: "sql_text", run: sql_text::run, seeds: sql_text::seeds },
     Target { name: "sql_tree", run: sql_tree::run, seeds: sql_tree::seeds },
     Target { name: "wal", run: wal::run, seeds: wal::seeds },

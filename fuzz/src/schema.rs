@@ -65,6 +65,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
             tier: basalt_core::types::schema::TierRef::default_tier(3_000),
         },
         has_default_distribution_key: true,
+        replica_identity: Default::default(),
         global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use basalt_core::base::OpId;
+use basalt_core::plugin::abi::network::ClientTls;
 use basalt_core::runtime::{DiskOp, DiskResult, Now};
 use bytes::{Buf, Bytes};
 
@@ -53,6 +54,15 @@ pub trait Platform: Clone + 'static {
 
     /// Connects to a peer at `host:port`, timing out after a few seconds.
     async fn connect(&self, address: &str) -> io::Result<(Self::Reader, Self::Writer)>;
+
+    /// Connects to a PostgreSQL server at `host:port`, and negotiates TLS as `tls` specifies.
+    async fn connect_postgres(
+        &self,
+        _address: &str,
+        _tls: Option<ClientTls>,
+    ) -> io::Result<(Self::Reader, Self::Writer)> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Returns whether TLS is configured, so that [`Platform::negotiate_tls`] may encrypt
     /// connections.

@@ -1,4 +1,5 @@
 //! The network operations of plugins: outbound HTTP requests, and TCP connections to their ports.
+//! Subscriptions use the same operations on their connections to publishers.
 //!
 //! Nothing is accepted or read until a plugin asks for it, so the kernel's queues provide the
 //! backpressure.
@@ -93,6 +94,13 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
                 Some(listener) => Ok(self.accept(listener).await),
                 None => Err(io::ErrorKind::AddrNotAvailable.into()),
             },
+            NetworkRequest::ConnectPostgres { address, tls, timeout_ms } => {
+                let connecting = self.platform.connect_postgres(&address, tls);
+                let connected =
+                    with_timeout(&self.platform, Duration::from_millis(timeout_ms), connecting);
+                let (reader, writer) = connected.await.ok_or(io::ErrorKind::TimedOut)??;
+                Ok(self.register(reader, writer, address))
+            }
             NetworkRequest::Receive { connection } => {
                 let read = self.when_ready(connection, Direction::Receive, |open, context| {
                     self.inbox.poll_read(&mut open.reader, context, <[u8]>::to_vec)
@@ -121,14 +129,19 @@ impl<P: Platform, M: 'static> PluginNetwork<P, M> {
         loop {
             let has_room = self.connections.borrow().len() < self.connections_max;
             if has_room && let Ok((reader, writer, peer)) = listener.accept().await {
-                let connection = self.last_connection.get() + 1;
-                self.last_connection.set(connection);
-                let open = Connection { reader, writer, waiters: [None, None] };
-                self.connections.borrow_mut().insert(connection, open);
-                return Reply::Accepted { connection, peer };
+                return self.register(reader, writer, peer);
             }
             self.platform.sleep(ACCEPT_RETRY_DELAY).await;
         }
+    }
+
+    /// Gives a new connection its number.
+    fn register(&self, reader: P::Reader, writer: P::Writer, peer: String) -> Reply {
+        let connection = self.last_connection.get() + 1;
+        self.last_connection.set(connection);
+        let open = Connection { reader, writer, waiters: [None, None] };
+        self.connections.borrow_mut().insert(connection, open);
+        Reply::Accepted { connection, peer }
     }
 
     async fn send(&self, connection: u64, mut bytes: &[u8]) -> io::Result<()> {

@@ -19,12 +19,14 @@ use basalt_base::{
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
-    Comments, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_TYPE, PUBLIC_SCHEMA, Relation, SchemaOp,
+    Comments, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
+    PUBLIC_SCHEMA, Relation, SchemaOp,
 };
 pub use crate::access::Access;
 use crate::access::Acls;
 use crate::databases::{self, DatabaseDef, DatabaseObjects, Databases};
 use crate::plugins::{PluginDef, Plugins};
+use crate::replication::ReplicationChange;
 use crate::roles::{ADMIN, User, Users, role_denied};
 
 /// All databases with their objects, and all roles and privileges, at one catalog version.
@@ -170,11 +172,13 @@ impl Catalog {
                     if let Some(table) = self.tables.get(*id).cloned() {
                         self.comments.remove_obsolete(&table, None);
                         self.tables.remove(*id);
+                        self.replication.forget_table(*id);
                     }
                 }
                 SchemaOp::PutNamespace(namespace) => self.namespaces.put(namespace.clone()),
                 SchemaOp::DropNamespace(id) => {
                     self.namespaces.remove(*id);
+                    self.replication.forget_schema(*id);
                     self.comments.remove(PG_NAMESPACE, id.0);
                 }
                 SchemaOp::PutType(def) => self.types.put(def.clone()),
@@ -195,9 +199,19 @@ impl Catalog {
                     self.set_scope(self.scope);
                 }
                 SchemaOp::DropDatabase(id) => self.drop_database(*id),
+                SchemaOp::ChangeReplication(change) => self.change_replication(change),
                 SchemaOp::Batch(_) => {}
             }
         }
+    }
+
+    fn change_replication(&mut self, change: &ReplicationChange) {
+        match change {
+            ReplicationChange::DropPublication(oid) => self.comments.remove(PG_PUBLICATION, *oid),
+            ReplicationChange::DropSubscription(oid) => self.comments.remove(PG_SUBSCRIPTION, *oid),
+            _ => {}
+        }
+        self.replication.apply(change);
     }
 
     fn put_table(&mut self, table: &TableRef) {

@@ -12,6 +12,7 @@ use basalt_types::schema::TableRef;
 
 use crate::access::Acls;
 use crate::ddl::{Comment, Comments, Functions, Namespaces, PG_DATABASE, SchemaOp, Tables, Types};
+use crate::replication::{Replication, SubscriptionDef};
 use crate::roles::ADMIN;
 
 /// The name of [`DatabaseId::DEFAULT`] in a new cluster.
@@ -34,9 +35,10 @@ pub struct DatabaseObjects {
     pub functions: Functions,
     pub comments: Comments,
     pub acls: Acls,
+    pub replication: Replication,
 }
 
-wire_struct!(DatabaseObjects { namespaces, tables, types, functions, comments, acls });
+wire_struct!(DatabaseObjects { namespaces, tables, types, functions, comments, acls, replication });
 
 /// The properties of a database, as in `pg_database`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,6 +177,11 @@ impl Databases {
     /// Iterates over the relations of all databases that replica sets store, including index tables.
     pub fn stored_tables(&self) -> impl Iterator<Item = &TableRef> {
         self.by_id.values().flat_map(|database| database.objects.tables.stored())
+    }
+
+    /// Iterates over the subscriptions of all databases.
+    pub fn subscriptions(&self) -> impl Iterator<Item = &Arc<SubscriptionDef>> {
+        self.by_id.values().flat_map(|database| database.objects.replication.subscriptions.values())
     }
 
     pub(crate) fn create(&mut self, def: &DatabaseDef, objects: &Arc<DatabaseObjects>) {

@@ -32,5 +32,7 @@ pub mod databases;
 pub mod ddl;
 pub mod index_deparse;
 pub mod plugins;
+pub mod published_tables;
+pub mod replication;
 pub mod roles;
 pub mod tier;

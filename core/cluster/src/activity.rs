@@ -20,6 +20,8 @@ use basalt_base::{
 use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
+use crate::replication_activity::ReplicationActivity;
+
 /// The activity report of one instance, or the merged reports of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
@@ -43,6 +45,7 @@ pub struct Activity {
     pub migrations: Vec<MigrationProgress>,
     /// The cold storage of each instance that has cold tables.
     pub cold: BTreeMap<InstanceId, ColdStatistics>,
+    pub replication: ReplicationActivity,
 }
 
 /// The disk and memory use of one instance's cold tables, and its counters since it started.
@@ -179,6 +182,7 @@ pub static EMPTY: Activity = Activity {
     migrations: Vec::new(),
     routing: BTreeMap::new(),
     cold: BTreeMap::new(),
+    replication: ReplicationActivity::EMPTY,
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -349,6 +353,7 @@ wire_struct!(Activity {
     routing,
     migrations,
     cold,
+    replication,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -438,6 +443,7 @@ impl Activity {
         self.migrations.extend(other.migrations);
         self.routing.extend(other.routing);
         self.cold.extend(other.cold);
+        self.replication.merge(other.replication);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::draft_registry::{DraftCommit, OpenDraft, ResolvedChange};
+use crate::parameters::{READ_ONLY, read_only_error};
 use crate::ring::RingState;
 
 /// The bit that marks the version of a draft's catalog, so that it equals no committed version.
@@ -71,6 +72,11 @@ impl Resolution {
 }
 
 impl RingState {
+    /// Returns whether the parameter `read_only` is set.
+    pub fn is_read_only(&self) -> bool {
+        self.config.iter().any(|((key, _), value)| key == READ_ONLY && value == "true")
+    }
+
     /// Resolves `change` without applying it. New objects get OIDs from `first_oid` on, and changed
     /// definitions get `version`.
     pub fn resolve(
@@ -177,6 +183,7 @@ pub struct CommitRequest {
     pub clock: Timestamp,
     database: DatabaseId,
     steps: Vec<Step>,
+    needs_writable_cluster: bool,
 }
 
 impl CommitRequest {
@@ -191,7 +198,13 @@ impl CommitRequest {
             clock: self.clock,
             changes: Vec::new(),
         };
-        Replay { state: ring.in_database(self.database), steps: self.steps.iter(), commit }
+        let is_refused = self.needs_writable_cluster && ring.is_read_only();
+        Replay {
+            state: ring.in_database(self.database),
+            steps: self.steps.iter(),
+            is_refused,
+            commit,
+        }
     }
 }
 
@@ -199,6 +212,7 @@ impl CommitRequest {
 pub struct Replay<'a> {
     state: RingState,
     steps: std::slice::Iter<'a, Step>,
+    is_refused: bool,
     /// The decision, which is complete once [`Replay::advance`] has returned `true`.
     pub commit: DraftCommit,
 }
@@ -207,8 +221,11 @@ impl Replay<'_> {
     /// Resolves up to `count` more steps, and returns whether none are left.
     ///
     /// # Errors
-    /// `40001` if the draft conflicts with the catalog.
+    /// `40001` if the draft conflicts with the catalog, and `25006` if the cluster is read-only.
     pub fn advance(&mut self, count: usize) -> SqlResult<bool> {
+        if self.is_refused {
+            return Err(read_only_error("a schema change"));
+        }
         self.commit.changes.extend(self.state.replay(self.steps.by_ref().take(count))?);
         Ok(self.steps.len() == 0)
     }
@@ -255,6 +272,8 @@ pub struct Draft {
     pub installed: BTreeMap<TableId, Option<CatalogVersion>>,
     /// The replica sets that hold locks or storage for the draft.
     pub groups: BTreeSet<GroupId>,
+    /// Whether the draft has had a change that the parameter `read_only` forbids.
+    pub needs_writable_cluster: bool,
 }
 
 impl Draft {
@@ -274,6 +293,7 @@ impl Draft {
             relations: BTreeMap::new(),
             installed: BTreeMap::new(),
             groups: BTreeSet::new(),
+            needs_writable_cluster: false,
         }
     }
 
@@ -409,6 +429,7 @@ impl Draft {
         clock: Timestamp,
     ) -> CommitRequest {
         let steps = self.steps.iter().map(|applied| applied.step.clone()).collect();
+        let needs_writable_cluster = self.needs_writable_cluster;
         let database = self.base.catalog.database_id();
         CommitRequest {
             transaction,
@@ -417,6 +438,7 @@ impl Draft {
             clock,
             database,
             steps,
+            needs_writable_cluster,
         }
     }
 }
@@ -426,4 +448,12 @@ wire_enum!(Change {
     1 = Access(entries),
 });
 wire_struct!(Step { change, first_oid, version, digest });
-wire_struct!(CommitRequest { transaction, opened_at, participants, clock, database, steps });
+wire_struct!(CommitRequest {
+    transaction,
+    opened_at,
+    participants,
+    clock,
+    database,
+    steps,
+    needs_writable_cluster
+});

@@ -49,6 +49,7 @@ pub mod governor;
 pub mod parameters;
 pub mod password;
 pub mod placement;
+pub mod replication_activity;
 pub mod ring;
 pub mod ring_entry;
 pub mod slots;

@@ -41,6 +41,8 @@ pub const DEGRADED_WRITES: &str = "degraded_writes";
 /// The megabytes of changes that a replica set keeps for replication slots before it invalidates
 /// the slowest.
 pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
+/// Whether clients are prevented from writing, so that only subscriptions do.
+pub const READ_ONLY: &str = "read_only";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
 pub const PASSWORD_LOWERCASE: &str = "auth_password_enforce_lowercase";
@@ -57,7 +59,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 13] = [
+pub static PARAMETERS: [Parameter; 14] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
@@ -136,7 +138,20 @@ pub static PARAMETERS: [Parameter; 13] = [
         "10240",
         "Megabytes of changes, before compression, that a replica set keeps for replication slots before it invalidates the slowest.",
     ),
+    parameter(
+        READ_ONLY,
+        ValueKind::Bool,
+        "false",
+        "Rejects the writes and schema changes of clients. Subscriptions still apply changes.",
+    ),
 ];
+
+/// Returns the `25006` error for `command` while [`READ_ONLY`] is set.
+pub fn read_only_error(command: &str) -> SqlError {
+    let message = format!("cannot execute {command} in a read-only cluster");
+    SqlError::new(SqlState::ReadOnlySqlTransaction, message)
+        .with_hint("Use ALTER SYSTEM SET read_only = off to allow writes.")
+}
 
 /// Returns the parameter `name`, or fails with 42704 if it is unknown.
 pub fn find(name: &str) -> SqlResult<&'static Parameter> {

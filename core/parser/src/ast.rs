@@ -75,6 +75,7 @@ pub enum Definition {
     Trigger(crate::trigger_ast::TriggerStmt),
     Policy(crate::policy_ast::PolicyStmt),
     Database(crate::database_ast::DatabaseStmt),
+    Replication(crate::replication_ast::ReplicationStmt),
     Schema(SchemaDefinition),
     /// `ALTER TABLE … SET SCHEMA`.
     SetSchema {

@@ -15,6 +15,7 @@ mod function;
 mod plugin;
 mod policy;
 mod prepare_cursor;
+mod replication;
 mod role;
 mod schema;
 mod sequence;
@@ -63,6 +64,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         view::parse,
         create_table_as::parse,
         user_type::parse,
+        replication::parse,
         comment::parse,
         trigger::parse,
         policy::parse,

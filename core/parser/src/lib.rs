@@ -60,6 +60,7 @@ mod nested_inserts;
 mod parameterize;
 mod plugin_ast;
 mod policy_ast;
+pub mod replication_ast;
 mod select_into;
 pub mod sentinels;
 pub mod span;

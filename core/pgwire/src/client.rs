@@ -19,9 +19,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use bytes::{Bytes, BytesMut};
+use md5::{Digest, Md5};
 use pgwire::messages::cancel::CancelRequest;
 use pgwire::messages::copy::{CopyData, CopyDone, CopyFail};
-use pgwire::messages::startup::{SASLInitialResponse, SASLResponse, SecretKey, SslRequest};
+use pgwire::messages::startup::{
+    Password, SASLInitialResponse, SASLResponse, SecretKey, SslRequest,
+};
 use pgwire::messages::{Message, extendedquery, simplequery, startup, terminate};
 
 use super::connection::CancelKey;
@@ -133,6 +136,17 @@ impl ServerError {
     }
 }
 
+impl From<&ServerError> for SqlError {
+    /// Keeps the message, detail and hint. An SQLSTATE that Basalt lacks becomes 08006.
+    fn from(error: &ServerError) -> SqlError {
+        let state = error.state().unwrap_or(SqlState::ConnectionFailure);
+        let mut converted = SqlError::new(state, error.message());
+        converted.fields.detail = error.fields.get(&b'D').cloned();
+        converted.fields.hint = error.fields.get(&b'H').cloned();
+        converted
+    }
+}
+
 impl std::fmt::Display for ServerError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}: {}", self.severity(), self.code(), self.message())
@@ -179,12 +193,36 @@ enum Phase {
     Closed,
 }
 
+/// A password, which `Debug` does not show.
+struct Secret(String);
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret(…)")
+    }
+}
+
+/// A step of a copy from the server, for a client that [streams](Client::streaming_copies) them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CopyEvent {
+    /// `CopyOutResponse` or `CopyBothResponse`.
+    Started,
+    Data(Bytes),
+    /// `CopyDone`. A copy that fails ends with a [`Reply`] instead.
+    Done,
+    /// A notice or warning that the server sent at this point.
+    Notice(ServerError),
+}
+
 /// The client-side protocol state of one connection.
 #[derive(Debug)]
 pub struct Client {
     user: String,
     database: String,
     scram: Option<scram::Client>,
+    password: Option<Secret>,
+    /// The unread steps of copies, or `None` if their data is collected in replies.
+    copy_events: Option<VecDeque<CopyEvent>>,
     phase: Phase,
     input: FrameBuffer,
     reply: Reply,
@@ -203,6 +241,8 @@ impl Client {
             user: login.user.to_owned(),
             database: login.database.to_owned(),
             scram: login.password.map(|p| scram::Client::new(p, login.nonce)),
+            password: login.password.map(|password| Secret(password.to_owned())),
+            copy_events: None,
             phase: Phase::LoggingIn,
             input: FrameBuffer::default(),
             reply: Reply::default(),
@@ -213,6 +253,17 @@ impl Client {
             copy_in_requested: false,
             awaits_server_proof: false,
         }
+    }
+
+    /// Makes copies and notices available from [`Client::copy_event`] as they arrive. A copy's
+    /// events precede the [`Reply`] that ends it.
+    pub fn streaming_copies(self) -> Client {
+        Client { copy_events: Some(VecDeque::new()), ..self }
+    }
+
+    /// Removes and returns the next step of a copy, or `None` if there is none yet.
+    pub fn copy_event(&mut self) -> Option<CopyEvent> {
+        self.copy_events.as_mut()?.pop_front()
     }
 
     /// Appends to `out` the `StartupMessage` with this client's user and database, which must be
@@ -261,6 +312,17 @@ impl Client {
 
     fn message(&mut self, frame: &Frame, out: &mut BytesMut) -> SqlResult<()> {
         let mut body = Cursor { rest: &frame.body };
+        if let Some(events) = &mut self.copy_events
+            && b"HWdcN".contains(&frame.tag)
+        {
+            events.push_back(match frame.tag {
+                b'd' => CopyEvent::Data(frame.body.clone()),
+                b'c' => CopyEvent::Done,
+                b'N' => CopyEvent::Notice(read_error(&mut body)?),
+                _ => CopyEvent::Started,
+            });
+            return Ok(());
+        }
         match frame.tag {
             b'R' => self.authentication(&mut body, out)?,
             b'S' => {
@@ -339,10 +401,16 @@ impl Client {
             }
             return Ok(());
         }
-        let Some(scram) = &mut self.scram else {
+        let (Some(scram), Some(Secret(password))) = (&mut self.scram, &self.password) else {
             return Err(SqlError::new(SqlState::InvalidPassword, "the server requires a password"));
         };
         match step {
+            3 => append(out, &Password::new(password.clone())),
+            5 => {
+                let stored = md5_hex(&[password.as_bytes(), self.user.as_bytes()]);
+                let salted = md5_hex(&[stored.as_bytes(), body.raw(4)?]);
+                append(out, &Password::new(format!("md5{salted}")));
+            }
             10 => {
                 self.awaits_server_proof = true;
                 let first = Bytes::from(scram.client_first());
@@ -364,6 +432,11 @@ impl Client {
         }
         Ok(())
     }
+}
+
+/// Returns the MD5 hash of the concatenation of `parts`, in hexadecimal.
+fn md5_hex(parts: &[&[u8]]) -> String {
+    Md5::digest(parts.concat()).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn read_error(body: &mut Cursor<'_>) -> SqlResult<ServerError> {

@@ -52,6 +52,8 @@ pub struct Startup {
     /// Run-time parameters in the order given: first the ones in `options`, then the ones sent as
     /// separate startup parameters.
     pub settings: Vec<(String, String)>,
+    /// Whether the client has asked for logical replication, with `replication=database`.
+    pub is_replication: bool,
 }
 
 /// The next event for the session to handle.
@@ -297,7 +299,7 @@ fn startup(version: i32, body: &[u8], out: &mut Vec<u8>) -> SqlResult<Startup> {
         None => Vec::new(),
     };
     settings.append(&mut parameters.settings);
-    Ok(Startup { user, database, minor, settings })
+    Ok(Startup { user, database, minor, settings, is_replication: parameters.is_replication })
 }
 
 /// The name-value pairs of a startup packet, grouped by purpose.
@@ -306,6 +308,7 @@ struct StartupParameters {
     user: Option<String>,
     database: Option<String>,
     options: Option<String>,
+    is_replication: bool,
     settings: Vec<(String, String)>,
     /// The names of protocol options (`_pq_.…`). The server recognizes none of them.
     unknown: Vec<String>,
@@ -336,7 +339,8 @@ impl StartupParameters {
             "database" => self.database = Some(value),
             "options" => self.options = Some(value),
             "replication" if matches!(value.as_str(), "false" | "off" | "no" | "0") => {}
-            "replication" => return Err(SqlError::unsupported("the replication protocol")),
+            "replication" if value == "database" => self.is_replication = true,
+            "replication" => return Err(crate::replication_command::physical()),
             _ if name.starts_with("_pq_.") => self.unknown.push(name.to_owned()),
             _ => self.settings.push((name.to_owned(), value)),
         }
@@ -468,6 +472,7 @@ mod tests {
                 setting("x", "1"),
                 setting("DateStyle", "ISO"),
             ],
+            is_replication: false,
         };
         assert_eq!(item, ConnectionEvent::Startup(expected));
         assert!(out.is_empty());
@@ -520,8 +525,8 @@ mod tests {
                 "invalid startup packet layout: expected terminator as last byte (SQLSTATE 08P01)",
             ),
             (
-                b"user\0bob\0replication\0database\0\0",
-                "the replication protocol is not supported (SQLSTATE 0A000)",
+                b"user\0bob\0replication\0true\0\0",
+                "physical replication is not supported (SQLSTATE 0A000)",
             ),
             (
                 b"user\0bob\0options\0-x\0\0",

@@ -212,6 +212,27 @@ impl<'a> Cursor<'a> {
         Ok(u16::from_be_bytes([b[0], b[1]]))
     }
 
+    pub(super) fn u32(&mut self) -> SqlResult<u32> {
+        self.i32().map(i32::cast_unsigned)
+    }
+
+    pub(super) fn u64(&mut self) -> SqlResult<u64> {
+        Ok((u64::from(self.u32()?) << 32) | u64::from(self.u32()?))
+    }
+
+    pub(super) fn i64(&mut self) -> SqlResult<i64> {
+        self.u64().map(u64::cast_signed)
+    }
+
+    /// Fails with SQLSTATE 08P01 unless the whole message has been read.
+    pub(super) fn finish(&self) -> SqlResult<()> {
+        if self.rest.is_empty() {
+            Ok(())
+        } else {
+            Err(protocol_violation("invalid message format"))
+        }
+    }
+
     pub(super) fn i32(&mut self) -> SqlResult<i32> {
         let b = self.raw(4)?;
         Ok(i32::from_be_bytes([b[0], b[1], b[2], b[3]]))

@@ -24,7 +24,9 @@
 //! | [`frontend`], [`backend`] | parsing of client messages and encoding of server messages |
 //! | [`scram`] | both sides of SCRAM-SHA-256, and the stored password verifier |
 //! | `encoding` | client encodings |
-//! | [`client`], [`transcript`] | a client and readable transcripts, for the simulator and tests |
+//! | [`replication_command`], [`replication`], [`pgoutput`] | logical replication: commands, streams and changes |
+//! | [`client`], [`connection_string`] | the client side, for subscriptions, the simulator and tests |
+//! | [`transcript`] | readable transcripts, for tests |
 //!
 //! # Invariants
 //!
@@ -38,9 +40,13 @@
 pub mod backend;
 pub mod client;
 pub mod connection;
+pub mod connection_string;
 mod encoding;
 pub mod framing;
 pub mod frontend;
+pub mod pgoutput;
+pub mod replication;
+pub mod replication_command;
 pub mod scram;
 pub mod transcript;
 

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, IndexId, TableId, UserId};
+use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
+use basalt_catalog::published_tables::RowChange;
 use basalt_types::SqlType;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
@@ -139,6 +140,11 @@ pub trait Catalog {
     fn may_use_schema(&self, user: UserId, schema: &str) -> bool {
         let _ = (user, schema);
         true
+    }
+    /// Checks that the publications of `table` allow a `change` of its rows.
+    fn check_replica_identity(&self, table: &TableRef, change: RowChange) -> SqlResult<()> {
+        let _ = (table, change);
+        Ok(())
     }
     /// Returns the size in bytes of a table's rows and indexes, or `None` if this instance does not
     /// store the table.

@@ -2,6 +2,7 @@
 //! statement runs.
 
 use basalt_base::UserId;
+use basalt_catalog::ddl::replication_request::{ReplicationRequest, SubscriptionRequest};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 
 /// The plan of one DDL statement.
@@ -51,6 +52,22 @@ impl Ddl {
     /// Returns whether generated statements follow the schema change.
     pub fn is_compound(&self) -> bool {
         self.populate.is_some() || self.revoke.is_some()
+    }
+
+    /// Returns the request of a statement that administers replication.
+    pub fn replication(&self) -> Option<&ReplicationRequest> {
+        match &self.request {
+            Some(DdlRequest::Replication(request)) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Returns the request of a subscription statement that may connect to its publisher.
+    pub fn publisher_request(&self) -> Option<&SubscriptionRequest> {
+        match self.replication()? {
+            ReplicationRequest::Subscription(request) if request.needs_publisher() => Some(request),
+            _ => None,
+        }
     }
 
     pub fn new(tag: &'static str, request: DdlRequest) -> Ddl {

@@ -140,6 +140,7 @@ fn plan_statement(
     let subqueries = std::mem::take(&mut binder.subqueries);
     let mut planner = Planner::new(params.len(), subqueries, binder.outer_params, context.catalog);
     if !matches!(bound, BoundStatement::Explain { analyze: None, .. }) {
+        binder.check_replica_identities()?;
         planner.changed_tables = binder.changed_tables(foreign_keys.as_deref())?;
     }
     let run_before = planner.subqueries.iter().filter(|subquery| subquery.is_shared);

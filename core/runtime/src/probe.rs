@@ -292,6 +292,12 @@ canaries! {
     BroadcastPreservedSide => "sql",
     /// The reads of a fragment are not added to the transaction's read set.
     ForgetFragmentReads => "serializability invariants linearizability",
+    /// A subscription records its position after the changes have committed.
+    ProgressAfterCommit => "feed",
+    /// A subscription confirms a position before its changes have committed.
+    ConfirmBeforeCommit => "feed",
+    /// A subscription applies the changes that its initial copy has included.
+    ApplyCopiedChanges => "feed",
     /// A stream that is not read to its end is never discarded.
     KeepStreams => "resources",
     /// Read validation succeeds even though the bucket has since migrated in or out.

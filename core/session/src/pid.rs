@@ -22,6 +22,11 @@ pub fn pid(instance: InstanceId, number: u32) -> u32 {
     ((instance.0 % INSTANCES) as u32) << SESSION_BITS | number
 }
 
+/// Returns the process ID of the work on `instance` that belongs to no session.
+pub fn without_session(instance: InstanceId) -> u32 {
+    pid(instance, 1) - 1
+}
+
 /// Returns whether `pid` can belong to a session on `instance`.
 pub fn belongs_to(pid: u32, instance: InstanceId) -> bool {
     u64::from(pid >> SESSION_BITS) == instance.0 % INSTANCES && pid & SESSIONS_MAX != 0

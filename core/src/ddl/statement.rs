@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_catalog::ddl::{DdlRequest, SchemaOp, TableAlteration};
 use basalt_cluster::RingEntry;
 use basalt_cluster::draft::{Change, Draft, Resolution};
 use basalt_cluster::draft_registry::DraftEntry;
+use basalt_cluster::parameters::READ_ONLY;
 use basalt_exec::Slice;
 use basalt_expr::Expr;
 use basalt_expr::context::NoRow;
@@ -31,6 +33,7 @@ use super::ring_view::RingView;
 use super::roles_and_parameters::{AccessInputs, access_entries};
 use super::{backfill, commit, databases, deferred_keys, roles_and_parameters};
 use crate::errors::{no_leader, starting};
+use crate::logical::read_only;
 use crate::membership::readiness;
 use crate::query::call_context::{CallContext, CallMode};
 use crate::query::side_effects::SideEffects;
@@ -57,11 +60,38 @@ pub async fn alter_system(
             roles_and_parameters::alter_system_entries(&ring.state, call.context.user, stmt)?;
         (entries, state.leader_wait_deadline())
     };
+    let sets_read_only = entries
+        .iter()
+        .any(|entry| matches!(entry, RingEntry::SetConfig { key, .. } if key == READ_ONLY));
     for entry in entries {
         propose(instance, call.interrupt, &entry, deadline).await?;
     }
     broadcast::wait_for_propagation(instance, commit::propagation_deadline(instance)).await;
+    if sets_read_only {
+        Box::pin(fence_writes(instance, call)).await?;
+    }
     Ok(CommandCompletion { tag: Tag { command: "ALTER SYSTEM", rows: None }, notices: Vec::new() })
+}
+
+/// If the cluster is [read-only](read_only), waits until no client's write can commit any more.
+async fn fence_writes(instance: &InstanceHandle, call: &Call<'_>) -> SqlResult<()> {
+    if !instance.borrow().is_read_only_for(call.context) {
+        return Ok(());
+    }
+    let request = DdlRequest::Replication(Box::new(ReplicationRequest::FenceWrites));
+    let plan = Plan::Ddl(Ddl::new("ALTER SYSTEM", request), Default::default());
+    let prepared = &Arc::new(Prepared { plan, ..Prepared::clone(call.prepared) });
+    let databases =
+        instance.borrow().ring.as_ref().ok_or_else(starting)?.state.catalog.databases.clone();
+    for def in databases.iter().filter(|def| !databases.objects(def.id).tables.is_empty()) {
+        let context = &SessionContext { database: def.id, ..call.context.clone() };
+        execute(instance, &Call { prepared, context, ..*call }).await.map_err(|error| {
+            error.with_hint(
+                "The parameter is set, but earlier writes may still commit. Repeat the statement.",
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Executes a statement that changes the schema, roles or privileges. Outside a transaction block,
@@ -216,8 +246,16 @@ async fn apply(
             vacated = unused;
             continue;
         }
-        let locks =
-            owners.with_draft(|draft, ring| required_locks(draft, &ring.catalog, &resolution))?;
+        let mut locks = owners.with_draft(|draft, ring| {
+            draft.needs_writable_cluster |=
+                !read_only::is_worker(call.context) && !read_only::is_allowed(call.prepared);
+            required_locks(draft, &ring.catalog, &resolution)
+        })?;
+        if let Plan::Ddl(ddl, _) = &call.prepared.plan
+            && ddl.replication() == Some(&ReplicationRequest::FenceWrites)
+        {
+            locks.iter_mut().for_each(|(_, mode)| *mode = TableLockMode::Redefine);
+        }
         let is_missing = |(table, mode): &(TableRef, _)| held.get(&table.id) < Some(mode);
         let missing: Vec<_> = locks.into_iter().filter(is_missing).collect();
         if missing.is_empty() {

@@ -7,25 +7,14 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plugin_abi::network::{NetworkRequest, NetworkResult};
-use basalt_plugin_abi::protocol::{HttpFetch, Reply, decode, encode};
-use basalt_runtime::{Completion, Effect, PluginExchange};
+use basalt_plugin_abi::protocol::{HttpFetch, Reply, decode};
 
 use super::host_calls::timeout;
 use super::state::{Connection, Service, ServicePhase};
+use crate::outbound::start;
 use crate::routine::host::SqlHost;
 use crate::state::State;
 use crate::wait::with_timeout;
-
-/// Passes `request` to the process. Returns its number and the completion for its result.
-fn start(state: &mut State, request: &NetworkRequest) -> (u64, Completion<NetworkResult>) {
-    let (network, (result, resolver)) = (&mut state.plugins.network, state.spawner.completion());
-    network.last_request += 1;
-    let number = network.last_request;
-    network.pending.insert(number, resolver);
-    let (exchange, message) = (PluginExchange::Outbound(number), encode(request).into());
-    state.effects.push(Effect::Plugin { exchange, message });
-    (number, result)
-}
 
 /// Completes the request `number` with the encoded result `message`.
 pub fn on_result(state: &mut State, number: u64, message: &[u8]) {

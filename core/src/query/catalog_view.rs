@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, IndexId, TableId, UserId};
+use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
 use basalt_catalog::access::Access;
 use basalt_catalog::ddl::namespaces;
+use basalt_catalog::published_tables::RowChange;
 use basalt_cluster::RingState;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_storage::Store;
@@ -113,6 +114,10 @@ impl Catalog for CatalogView<'_> {
         let catalog = &self.ring.catalog;
         let schema = catalog.namespaces.get(schema);
         schema.is_none_or(|schema| catalog.rights(user).allows(Access::UseSchema(schema)))
+    }
+
+    fn check_replica_identity(&self, table: &TableRef, change: RowChange) -> SqlResult<()> {
+        self.ring.catalog.check_replica_identity(table, change)
     }
 
     fn table_bytes(&self, id: TableId) -> Option<u64> {

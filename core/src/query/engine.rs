@@ -155,6 +155,9 @@ impl Engine for InstanceEngine {
         }
         let state = &mut *self.instance.borrow_mut();
         let effects = SideEffects::default();
+        if let Err(error) = state.check_cluster_writable(call.prepared, call.context) {
+            return FastPathResult::Done(failed(error));
+        }
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
             Some(Poll::Ready(result)) => {
                 let began = state.now.mono;
@@ -436,6 +439,9 @@ async fn execute_any_size(
 /// Executes a statement on the asynchronous path, which may wait for locks, leaders or other
 /// instances.
 async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowSink) -> Outcome {
+    if let Err(error) = instance.borrow().check_cluster_writable(call.prepared, call.context) {
+        return failed(error);
+    }
     if needs_host(call.prepared) {
         let handler = instance.borrow().routine_handler;
         return handler(instance, call, rows).await;

@@ -120,6 +120,7 @@ impl State {
 /// only to have deferred triggers fired.
 pub fn needs_host(prepared: &Prepared) -> bool {
     prepared.hosted.is_some()
+        || matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.publisher_request().is_some())
         || matches!(
             prepared.plan,
             Plan::Call(_) | Plan::Plugin(_) | Plan::Session(SessionStmt::Commit { .. })

@@ -125,6 +125,11 @@ impl CallContext<'_> {
             let ring = state.ring_for(context).ok()?;
             Some(is_temporary(&ring.catalog.by_id(sequence)?.schema))
         };
+        if self.with_state(|state| {
+            state.is_read_only_for(context) && is_in_temporary_schema(state) != Some(true)
+        }) {
+            return Err(basalt_cluster::parameters::read_only_error(&format!("{function}()")));
+        }
         let settings = context.settings.borrow();
         if !settings.read_only()
             || !settings.forbids_write(self.with_state(is_in_temporary_schema) == Some(true))

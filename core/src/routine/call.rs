@@ -45,6 +45,12 @@ pub fn execute<'a>(
         }
         Err(error) => failed(error),
     };
+    if let Plan::Ddl(ddl, _) = &call.prepared.plan
+        && let Some(request) = ddl.publisher_request()
+    {
+        let executed = crate::logical::subscription_statement::execute(instance, call, request);
+        return Box::pin(async { Outcome { result: executed.await, barrier: None } });
+    }
     match &call.prepared.plan {
         Plan::Call(plan) => Box::pin(async move {
             let Called { output, notices, barrier } = match run(instance, call, plan).await {

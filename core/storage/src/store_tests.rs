@@ -60,6 +60,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
             tier: basalt_types::schema::TierRef::default_tier(3_000),
         },
         has_default_distribution_key: true,
+        replica_identity: Default::default(),
         global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,

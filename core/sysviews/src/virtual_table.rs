@@ -62,7 +62,9 @@ impl<'a> VirtualTableContext<'a> {
 }
 
 /// The OIDs of the tables that need activity reports from all instances.
-pub const ACTIVITY_TABLE_OIDS: [u32; 12] = [
+pub const ACTIVITY_TABLE_OIDS: &[u32] = &[
+    PG_STAT_SUBSCRIPTION,
+    PG_STAT_SUBSCRIPTION_STATS,
     PG_STAT_ACTIVITY,
     PG_STAT_PROGRESS_REBALANCE,
     PG_STAT_PROGRESS_COPY,
@@ -79,6 +81,8 @@ pub const ACTIVITY_TABLE_OIDS: [u32; 12] = [
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
 pub const PG_STAT_PROGRESS_REBALANCE: u32 = 12_390;
+pub const PG_STAT_SUBSCRIPTION: u32 = 12_244;
+pub const PG_STAT_SUBSCRIPTION_STATS: u32 = 12_336;
 pub const PG_STAT_SSL: u32 = 12_249;
 pub const PG_STAT_GSSAPI: u32 = 12_253;
 pub const PG_LOCKS: u32 = 12_073;

@@ -521,6 +521,7 @@ impl TestDb {
             primary_key_id: IndexId(self.next_id + 1),
             distribution,
             has_default_distribution_key: create.distribution.has_default_key(),
+            replica_identity: Default::default(),
             global_indexes: Vec::new(),
             engine: create.engine.unwrap_or(basalt_types::schema::Engine::Memtx),
             unlogged: create.unlogged,

@@ -113,6 +113,7 @@ impl GlobalIndex {
             primary_key_id: source.index,
             distribution: Distribution::Sharded { columns: key, tier: source.tier.clone() },
             has_default_distribution_key: false,
+            replica_identity: Default::default(),
             engine: source.engine,
             unlogged: false,
             indexes: Vec::new(),

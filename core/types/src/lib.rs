@@ -60,6 +60,7 @@ pub mod object_kind;
 pub mod policy;
 pub mod privilege;
 pub mod range;
+pub mod replica_identity;
 pub mod row;
 pub mod row_write;
 pub mod schema;

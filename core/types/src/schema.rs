@@ -429,6 +429,7 @@ pub struct TableDef {
     pub has_default_distribution_key: bool,
     pub engine: Engine,
     pub unlogged: bool,
+    pub replica_identity: crate::replica_identity::ReplicaIdentity,
     pub indexes: Vec<IndexDef>,
     /// The index tables of the unique indexes that lack a distribution column. The resolver derives
     /// them again at the end of every schema change.

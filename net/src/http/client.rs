@@ -21,7 +21,7 @@ const REQUESTS_MAX: usize = 64;
 /// The longest timeout of a request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
 /// The files in which operating systems keep their trusted certificates.
-const ROOT_FILES: [&str; 3] =
+pub const ROOT_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The TLS configuration, which trusts the certificates in `SSL_CERT_FILE` or else the system's.

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::clients::accept_each;
 use crate::inbox::{Inbox, ReactorInput};
 use crate::platform::{Platform, TlsNegotiation, Writer, with_timeout, write_all};
-pub use client::Client;
+pub use client::{Client, ROOT_FILES};
 use message::{RequestHead, encode_response, parse_request};
 
 /// The maximum number of concurrent connections. Further ones are closed.

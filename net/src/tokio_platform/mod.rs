@@ -1,5 +1,6 @@
 //! The production [`Platform`]: a current-thread tokio runtime and disk threads for each instance.
 
+mod postgres_client;
 mod socket;
 mod tls;
 
@@ -10,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use basalt_core::plugin::abi::network::ClientTls;
 use basalt_core::runtime::{Mono, Now, Wall};
 
 use crate::affinity::CpuAffinity;
@@ -104,6 +106,14 @@ impl Platform for TokioPlatform {
             Ok(outcome) => outcome,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
+    }
+
+    async fn connect_postgres(
+        &self,
+        address: &str,
+        tls: Option<ClientTls>,
+    ) -> io::Result<(ReadHalf, WriteHalf)> {
+        postgres_client::connect(address, tls).await.map(socket::halves)
     }
 
     fn has_tls(&self) -> bool {

@@ -29,7 +29,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use crate::platform::TlsNegotiation;
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+pub(super) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
 /// The initial delay between peeks at a partially received request. It doubles on each retry.
 const PEEK_DELAY: Duration = Duration::from_millis(2);
@@ -195,7 +195,7 @@ pub enum MaybeTlsStream {
 pub struct SharedTlsStream(Rc<RefCell<TlsStream<TcpStream>>>);
 
 impl SharedTlsStream {
-    fn new(stream: TlsStream<TcpStream>) -> SharedTlsStream {
+    pub(super) fn new(stream: TlsStream<TcpStream>) -> SharedTlsStream {
         SharedTlsStream(Rc::new(RefCell::new(stream)))
     }
 

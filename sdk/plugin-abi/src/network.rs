@@ -1,4 +1,4 @@
-//! The network operations that an instance's process performs for plugins.
+//! The network operations that an instance's process performs for plugins and subscriptions.
 //!
 //! An instance is a state machine without sockets, so it passes these requests to the server or the
 //! simulator. They never reach a plugin, and may change between versions.
@@ -32,6 +32,36 @@ pub enum NetworkRequest {
     Close {
         connection: u64,
     },
+    /// Connects to the PostgreSQL server at `address`, given as `host:port`, and negotiates TLS as
+    /// `tls` specifies. The reply is `Accepted`.
+    ConnectPostgres {
+        address: String,
+        tls: Option<ClientTls>,
+        timeout_ms: u64,
+    },
+}
+
+/// The TLS options of a connection to a PostgreSQL server. Files are in PEM format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientTls {
+    /// Whether the connection fails if the server does not offer TLS.
+    pub is_required: bool,
+    pub server_name: String,
+    pub verification: Verification,
+    /// The file of trusted certificates, or `None` for the system's.
+    pub root_file: Option<String>,
+    /// The files of the client's certificate and of its private key.
+    pub identity_files: Option<(String, String)>,
+}
+
+/// The checks of a server's certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verification {
+    None,
+    /// A trusted authority has signed it.
+    Authority,
+    /// It is also issued for the server's name.
+    Full,
 }
 
 /// The reply to a [`NetworkRequest`], or the reason why it has failed.

@@ -59,6 +59,7 @@ impl Sockets {
         let mut events = Vec::new();
         let result = match request {
             NetworkRequest::Fetch(_) => Err("not a socket operation".to_owned()),
+            NetworkRequest::ConnectPostgres { .. } => Err("connection refused".to_owned()),
             NetworkRequest::Listen { .. } => Ok(Reply::Address("192.0.2.1:7000".to_owned())),
             NetworkRequest::Accept { port } => {
                 let earlier = self.accepts.insert(port.clone(), number);

@@ -167,6 +167,10 @@ impl Catalog {
             format!("{relationship} {}", self.describe(*object).unwrap_or_default())
         };
         let mut lines: Vec<String> = dependents.iter().map(line).collect();
+        let publications = self.replication.publications.values().filter(|def| def.owner == role);
+        lines.extend(publications.map(|def| format!("owner of publication {}", def.name)));
+        let subscriptions = self.replication.subscriptions.values().filter(|def| def.owner == role);
+        lines.extend(subscriptions.map(|def| format!("owner of subscription {}", def.name)));
         for table in self.tables.iter() {
             let policies = table.security.policies.iter().filter(|of| of.roles.contains(&role));
             lines.extend(policies.map(|of| format!("target of {}", describe_policy(table, of))));

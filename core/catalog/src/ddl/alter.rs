@@ -139,6 +139,7 @@ impl Resolver<'_> {
             TableAlteration::SetViewOptions { options, is_reset } => {
                 super::views::set_options(table, *options, *is_reset);
             }
+            TableAlteration::SetReplicaIdentity(to) => self.set_replica_identity(table, to)?,
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),
             TableAlteration::OwnerTo(owner) => {
                 self.set_table_owner(table, *owner)?;
@@ -254,6 +255,7 @@ impl Resolver<'_> {
     ) -> SqlResult<()> {
         let name = &builder.table.columns[usize::from(position)].name.clone();
         self.drop_triggers_of_column(&mut builder.table, name, cascade)?;
+        self.unpublish_column(builder, position, cascade)?;
         let dropped = self.drop_dependent_views(builder, name, cascade)?;
         self.drop_policies_of_column(builder, name, cascade)?;
         self.drop_policies_of_views(builder, &dropped);
@@ -417,6 +419,7 @@ impl Resolver<'_> {
         }
         let table = &mut builder.table;
         let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
+        self.check_unpublished_column(table, position)?;
         let def = &mut table.columns[usize::from(position)];
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
         self.refresh_column_type(def)?;
@@ -658,6 +661,7 @@ fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
         let message = format!("column \"{column}\" is in a {key} key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }
+    super::replica_identity::check_may_be_null(table, position)?;
     if table.columns[usize::from(position)].identity.is_some() {
         let message =
             format!("column \"{column}\" of relation \"{}\" is an identity column", table.name);

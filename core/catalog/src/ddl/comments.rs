@@ -27,6 +27,8 @@ pub const PG_TYPE: u32 = 1_247;
 pub const PG_TRIGGER: u32 = 2_620;
 pub const PG_POLICY: u32 = 3_256;
 pub const PG_PROC: u32 = 1_255;
+pub const PG_PUBLICATION: u32 = 6_104;
+pub const PG_SUBSCRIPTION: u32 = 6_100;
 pub const PG_EXTENSION: u32 = 3_079;
 /// The OID of `pg_authid`. It and `pg_database` are shared catalogs, so comments on their objects
 /// appear in `pg_shdescription`.

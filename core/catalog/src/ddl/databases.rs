@@ -196,6 +196,11 @@ impl<'a> Resolver<'a> {
             return Err(SqlError::new(SqlState::ObjectInUse, message)
                 .with_hint("Connect to the database and drop the plugin first."));
         }
+        if !catalog.databases.objects(def.id).replication.subscriptions.is_empty() {
+            let message =
+                format!("database \"{name}\" is being used by logical replication subscription");
+            return Err(SqlError::new(SqlState::ObjectInUse, message));
+        }
         let tables = catalog.databases.objects(def.id).tables.stored();
         let tables = tables.map(|table| SchemaOp::DropTable(table.id));
         Ok(tables.chain([SchemaOp::DropDatabase(def.id)]).collect())

@@ -517,6 +517,7 @@ impl<'a> Resolver<'a> {
         }));
         let mut ops = self.drop_with_dependents(gone, SEVERAL_OBJECTS, cascade, named)?;
         self.remove_roles_from_policies(roles, &mut ops);
+        ops.extend(self.drop_owned_publications(roles));
         ops.extend(schemas.iter().map(|schema| SchemaOp::DropNamespace(schema.id)));
         Ok(SchemaOp::batch(ops))
     }

@@ -19,10 +19,14 @@ pub mod namespaces;
 mod ownership;
 mod policies;
 mod policy_request;
+mod publications;
 mod relation_names;
+mod replica_identity;
+pub mod replication_request;
 mod request;
 mod resolve;
 pub mod sequences;
+mod subscriptions;
 mod table_builder;
 mod tables;
 mod template;
@@ -44,9 +48,10 @@ use bytes::Bytes;
 
 use crate::databases::DatabaseDef;
 use crate::plugins::PluginChange;
+use crate::replication::ReplicationChange;
 pub use comments::{
     Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT,
-    PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_TYPE,
+    PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
 };
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr, remap_columns,
@@ -116,6 +121,8 @@ pub enum SchemaOp {
     AlterDatabase(DatabaseDef),
     /// Drops a database with its objects. It follows a `DropTable` for each of its stored tables.
     DropDatabase(DatabaseId),
+    /// Stores or removes a publication or subscription.
+    ChangeReplication(ReplicationChange),
 }
 
 /// The members of a [`SchemaOp::Batch`].
@@ -265,5 +272,6 @@ wire_enum!(SchemaOp {
     90 = CreateDatabase(new),
     91 = AlterDatabase(def),
     92 = DropDatabase(id),
+    190 = ChangeReplication(change),
 });
 wire_struct!(BackfillSpec { table, copy, columns, sequences, converted });

@@ -106,10 +106,15 @@ impl Resolver<'_> {
     /// the schema if it must be created too, as a session's temporary schema is along with its
     /// first table or view.
     pub(super) fn prepare_schema(&mut self, name: &str) -> SqlResult<Option<Namespace>> {
-        if self.catalog.namespaces.get(name).is_some() || !name.starts_with(TEMPORARY_PREFIX) {
+        let access = match name {
+            _ if name.starts_with(TEMPORARY_PREFIX) => Some(Access::CreateTemporary),
+            crate::replication::PROGRESS_SCHEMA => Some(Access::Administer),
+            _ => None,
+        };
+        let Some(access) = access.filter(|_| self.catalog.namespaces.get(name).is_none()) else {
             return self.check_create_in(name).map(|()| None);
-        }
-        self.catalog.check(self.requester, Access::CreateTemporary)?;
+        };
+        self.catalog.check(self.requester, access)?;
         // The schema outlives `SET ROLE`, so it does not belong to the current user.
         Ok(Some(Namespace {
             id: NamespaceId(self.allocate_oid()),

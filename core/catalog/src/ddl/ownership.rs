@@ -134,6 +134,7 @@ impl Resolver<'_> {
             self.check_may_give_database(owner)?;
             ops.push(SchemaOp::AlterDatabase(DatabaseDef { owner, ..def.clone() }));
         }
+        ops.extend(self.reassign_replication(from, owner)?);
         Ok(SchemaOp::batch(ops))
     }
 }

@@ -20,6 +20,7 @@ use crate::plugins::PluginChange;
 
 use super::CommentRequest;
 use super::policy_request::{DependentPolicy, PolicyChange};
+use super::replication_request::{IdentityRequest, ReplicationRequest};
 
 /// The `IF EXISTS` and `CASCADE` options of a `DROP` action.
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +129,7 @@ pub enum DdlRequest {
     /// The catalog change of `CREATE`, `ALTER` or `DROP PLUGIN`.
     Plugin(PluginChange),
     Database(super::DatabaseRequest),
+    Replication(Box<ReplicationRequest>),
 }
 
 /// A schema-qualified object name.
@@ -472,6 +474,7 @@ pub enum TableAlteration {
         options: ViewOptions,
         is_reset: bool,
     },
+    SetReplicaIdentity(IdentityRequest),
 }
 
 impl AlterTableRequest {
@@ -718,6 +721,10 @@ impl Wire for DdlRequest {
                 w.u8(90);
                 request.write(w);
             }
+            DdlRequest::Replication(request) => {
+                w.u8(190);
+                request.write(w);
+            }
             DdlRequest::Comment(request) => {
                 w.u8(15);
                 request.write(w);
@@ -759,6 +766,7 @@ impl Wire for DdlRequest {
             },
             50 => DdlRequest::Plugin(Wire::read(r)?),
             90 => DdlRequest::Database(Wire::read(r)?),
+            190 => DdlRequest::Replication(Wire::read(r)?),
             15 => DdlRequest::Comment(Wire::read(r)?),
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
@@ -870,6 +878,7 @@ wire_enum!(TableAlteration {
     40 = SetEngine(engine),
     72 = SetDeferral { constraint, deferral },
     71 = DropExpression { column, if_exists },
+    190 = SetReplicaIdentity(identity),
     70 = SetTriggerFiring { name, firing },
     130 = EnableRowSecurity(is_enabled),
     131 = ForceRowSecurity(is_forced),

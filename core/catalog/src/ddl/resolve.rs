@@ -84,6 +84,7 @@ impl Resolver<'_> {
             }
             DdlRequest::Comment(request) => self.comment(request),
             DdlRequest::Database(request) => self.change_database(request),
+            DdlRequest::Replication(request) => self.change_replication(request),
             DdlRequest::Plugin(change) => {
                 self.catalog.check(self.requester, Access::Administer)?;
                 let change = change.resolve(&self.catalog.plugins, self.version.0)?;
@@ -162,6 +163,7 @@ impl Resolver<'_> {
             primary_key_id,
             distribution,
             has_default_distribution_key: request.distribution.has_default_key(),
+            replica_identity: Default::default(),
             global_indexes: Vec::new(),
             engine: request.engine.unwrap_or(Engine::Memtx),
             unlogged: request.unlogged,

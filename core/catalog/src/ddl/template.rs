@@ -22,6 +22,7 @@ use super::namespaces::TEMPORARY_PREFIX;
 use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, Resolver};
 use crate::catalog::Catalog;
 use crate::databases::{DatabaseDef, DatabaseObjects};
+use crate::replication::PROGRESS_SCHEMA;
 use crate::roles::ADMIN;
 
 /// The maximum encoded size of a template's objects, which must fit in one log entry.
@@ -76,11 +77,13 @@ impl Resolver<'_> {
         Ok(NewDatabase { def, objects: Arc::new(objects), sources })
     }
 
-    /// Returns the view of `database` after its temporary schemas have been dropped.
+    /// Returns the view of `database` after its temporary schemas and the progress tables of its
+    /// subscriptions have been dropped.
     fn without_temporary_schemas(&self, database: DatabaseId) -> SqlResult<Catalog> {
         let mut view = self.catalog.in_database(database);
         let names = view.namespaces.iter().map(|schema| &schema.name);
-        let names = names.filter(|name| name.starts_with(TEMPORARY_PREFIX));
+        let names =
+            names.filter(|name| name.starts_with(TEMPORARY_PREFIX) || *name == PROGRESS_SCHEMA);
         let names = names.map(|name| ObjectName { schema: String::new(), name: name.clone() });
         let (kind, names) = (ObjectKind::Schema, names.collect());
         let request =
@@ -113,8 +116,16 @@ impl Copier {
         let mut copy = DatabaseObjects::read(&mut self.reader(encoded))?;
         // The pattern is exhaustive, so that each new kind of object is considered. A kind needs
         // work here only if it must not be copied, or if it has encoded expressions.
-        let DatabaseObjects { tables, types, namespaces: _, functions: _, comments: _, acls: _ } =
-            &mut copy;
+        let DatabaseObjects {
+            tables,
+            types,
+            namespaces: _,
+            functions: _,
+            comments: _,
+            acls: _,
+            replication,
+        } = &mut copy;
+        replication.subscriptions.clear();
         for mut table in Vec::from_iter(tables.iter().map(|table| TableDef::clone(table))) {
             self.table(&mut table)?;
             tables.put(Arc::new(table));

@@ -63,6 +63,7 @@ impl Resolver<'_> {
             primary_key_id: IndexId(self.allocate_oid()),
             distribution: Distribution::Sharded { columns: primary_key, tier: self.tier(None)? },
             has_default_distribution_key: true,
+            replica_identity: Default::default(),
             global_indexes: Vec::new(),
             engine: Engine::Memtx,
             unlogged: false,

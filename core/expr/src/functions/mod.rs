@@ -17,6 +17,7 @@ mod privileges;
 pub mod range;
 pub mod record;
 mod regexp;
+mod replication;
 mod series;
 mod session;
 mod size_functions;
@@ -61,6 +62,7 @@ pub(super) static TABLES: &[&[Function]] = &[
     catalog::ROWS,
     privileges::ROWS,
     introspection::ROWS,
+    replication::ROWS,
     domain::ROWS,
     record::ROWS,
     inet::ROWS,

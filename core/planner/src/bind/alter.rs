@@ -163,6 +163,9 @@ impl Binder<'_> {
             AlterTableOperation::ValidateConstraint { name } => {
                 TableAlteration::ValidateConstraint(fold(name))
             }
+            AlterTableOperation::ReplicaIdentity { identity } => {
+                super::publication::set_replica_identity(identity)
+            }
             AlterTableOperation::EnableTrigger { name } => set_firing(name, TriggerFiring::Origin),
             AlterTableOperation::DisableTrigger { name } => {
                 set_firing(name, TriggerFiring::Disabled)

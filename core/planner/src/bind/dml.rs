@@ -101,7 +101,10 @@ impl Binder<'_> {
                 }
                 let column = &table.columns[usize::from(index)];
                 if !matches!(value, AssignedValue::Unbound(value) if is_default(value)) {
-                    check_updatable(column)?;
+                    // A replica takes over the identity values of its source.
+                    if column.identity.is_none() || !self.context.catalog.is_replica_session() {
+                        check_updatable(column)?;
+                    }
                 }
                 let Some(part) = part else {
                     let value = match value {

@@ -66,6 +66,7 @@ pub(super) fn output_names(name: &str) -> &'static [&'static str] {
 
 pub(super) fn returns_set(name: &str) -> bool {
     SET_RETURNING_FUNCTIONS.iter().any(|(existing, _)| *existing == name)
+        || super::record_functions::record_fields(name).is_some()
 }
 
 /// Returns whether the set-returning function `name` has more than one output column.
@@ -317,6 +318,10 @@ impl Binder<'_> {
                 keeps_empty: is_left_join,
             })
         });
+        let plan = match super::record_functions::record_fields(&call.name) {
+            Some(fields) => self.expand_record(plan, fields, &mut columns)?,
+            None => plan,
+        };
         Ok((plan, function_scope(columns, call)?))
     }
 

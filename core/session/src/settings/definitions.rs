@@ -427,7 +427,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Only { accepted: &["off", "false", "0", "no"], canonical: "off" },
         "x = NULL is never true.",
     ),
-    row("wal_level", "replica", SettingKind::Fixed, "Provided for compatibility."),
+    row("wal_level", "logical", SettingKind::Fixed, "Logical replication is always available."),
     row("work_mem", "4096", KILOBYTES, "Not used: statements are bounded by the server's memory."),
     row(
         "xmloption",

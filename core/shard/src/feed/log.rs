@@ -100,6 +100,7 @@ fn segment_table(number: u64) -> TableRef {
         primary_key_id: IndexId(0),
         distribution: Distribution::Global,
         has_default_distribution_key: false,
+        replica_identity: Default::default(),
         engine: Engine::Vinyl,
         unlogged: false,
         indexes: Vec::new(),

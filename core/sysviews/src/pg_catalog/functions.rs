@@ -19,6 +19,7 @@ mod type_sizes;
 use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::namespaces;
+use basalt_catalog::replication::is_publishable;
 use basalt_catalog::roles::READ_ALL_STATS;
 use basalt_cluster::ring::RingState;
 use basalt_expr::CatalogFunctions;
@@ -157,7 +158,16 @@ impl RingFunctions<'_> {
             ("row_security_active", [Datum::Text(name)]) => {
                 self.find_relation(name).map(|oid| self.is_secured(oid))
             }
-            ("pg_relation_is_publishable", [_]) => Ok(Datum::Bool(false)),
+            ("pg_relation_is_publishable", [Datum::Oid(oid)]) => {
+                let table = self.ring.catalog.by_id(TableId(*oid));
+                Ok(Datum::Bool(table.is_some_and(|table| is_publishable(table))))
+            }
+            ("pg_get_publication_tables", [Datum::Text(name)]) => {
+                super::publications::publication_tables(&self.ring.catalog, name)
+            }
+            ("pg_get_replica_identity_index", [Datum::Oid(oid)]) => {
+                Ok(super::publications::identity_index(&self.ring.catalog, *oid))
+            }
             // The result is a bitmask of the supported commands: INSERT, UPDATE and DELETE.
             ("pg_relation_is_updatable", [Datum::Oid(oid), _]) => {
                 Ok(Datum::Int4(if self.is_updatable(*oid) { 8 | 4 | 16 } else { 0 }))

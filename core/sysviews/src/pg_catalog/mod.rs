@@ -16,6 +16,7 @@
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
+//! - [`publications`], [`subscriptions`]: the catalogs and statistics of logical replication
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
@@ -35,12 +36,14 @@ mod operator_classes;
 mod operators;
 mod policies;
 mod privilege_views;
+mod publications;
 mod rebalance_progress;
 mod relations;
 mod sequences;
 mod server_objects;
 mod sessions;
 mod stubs;
+mod subscriptions;
 mod triggers;
 mod types_and_functions;
 
@@ -52,6 +55,8 @@ use basalt_types::schema::{ColumnIndex, IndexColumn, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
 
 use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
+
+pub use publications::record_text;
 
 /// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
@@ -79,6 +84,8 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&sequences::TABLES)
         .chain([&triggers::TABLE])
         .chain(&policies::TABLES)
+        .chain(&publications::TABLES)
+        .chain(&subscriptions::TABLES)
         .chain(stubs::tables())
         .chain(&information_schema::TABLES)
 }

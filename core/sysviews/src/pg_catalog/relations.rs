@@ -1,7 +1,7 @@
 //! The system catalogs that describe relations: `pg_class`, `pg_attribute`, `pg_index` and related
 //! tables and views.
 
-use basalt_base::TableId;
+use basalt_base::IndexId;
 use basalt_catalog::access::AclObject;
 use basalt_catalog::ddl::namespaces::{PG_CATALOG, PUBLIC_NAMESPACE, TEMPORARY_PREFIX};
 use basalt_catalog::ddl::{PG_CLASS, PG_NAMESPACE};
@@ -13,6 +13,7 @@ use basalt_types::SqlType::{
     TextArray,
 };
 use basalt_types::composite::CompositeDef;
+use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{ColumnIndex, Distribution, Identity, RelationKind, TableDef};
 use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{Datum, SqlType, quote_identifier};
@@ -241,6 +242,7 @@ struct ClassRow<'a> {
     has_triggers: bool,
     has_index: bool,
     is_populated: bool,
+    replica_identity: char,
     persistence: char,
     acl: Datum,
     options: Datum,
@@ -279,6 +281,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 || !table.constraints.referenced_by.is_empty(),
             has_index: !indexes.is_empty(),
             is_populated: table.is_populated(),
+            replica_identity: if table.has_rows() { table.replica_identity.code() } else { 'n' },
             persistence,
             acl: stored_acl(&view.ring.catalog, AclObject::Relation(table.id)),
             options: storage_parameters(view, table),
@@ -297,6 +300,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 has_triggers: false,
                 has_index: false,
                 is_populated: true,
+                replica_identity: 'n',
                 persistence,
                 acl: Datum::Null,
                 options: Datum::Null,
@@ -317,6 +321,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             has_triggers: false,
             has_index: false,
             is_populated: true,
+            replica_identity: 'n',
             persistence: 'p',
             acl: Datum::Null,
             options: Datum::Null,
@@ -336,6 +341,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             has_triggers: false,
             has_index: false,
             is_populated: true,
+            replica_identity: 'n',
             persistence: 'p',
             acl: Datum::Null,
             options: Datum::Null,
@@ -417,11 +423,7 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         Datum::Bool(c.table.is_some_and(|table| table.security.is_enabled)),
         Datum::Bool(c.table.is_some_and(|table| table.security.is_forced)),
         Datum::Bool(c.is_populated),
-        letter(if matches!(c.kind, 'r' | 'm') && c.oid >= TableId::FIRST_USER.0 {
-            'd'
-        } else {
-            'n'
-        }),
+        letter(c.replica_identity),
         no,
         Datum::Oid(0),
         Datum::Int4(0),
@@ -685,7 +687,7 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 no.clone(),
                 yes.clone(),
                 yes.clone(),
-                no.clone(),
+                Datum::Bool(table.replica_identity == ReplicaIdentity::Index(IndexId(index.oid))),
                 array(columns.map(number)),
                 array(collations),
                 array(

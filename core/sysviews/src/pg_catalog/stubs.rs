@@ -3,7 +3,7 @@
 //!
 //! `listed.txt` defines their columns, which match PostgreSQL 15. The relations in [`ROWS`] and
 //! [`FULL_ROWS`] have rows, in which any column that is not set is NULL. Relations for features that
-//! Basalt lacks, such as policies, publications and foreign tables, are empty.
+//! Basalt lacks, such as policies and foreign tables, are empty.
 
 use std::sync::{Arc, LazyLock};
 

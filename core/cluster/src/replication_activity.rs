@@ -1,0 +1,56 @@
+//! The activity of logical replication, the data source of `pg_stat_subscription` and related views.
+//!
+//! Times are in microseconds since 2000-01-01 UTC. A time or position of 0 is unknown.
+
+use basalt_base::{TableId, wire_struct};
+
+/// The report of one instance, or the merged reports of several.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplicationActivity {
+    pub workers: Vec<WorkerActivity>,
+}
+
+/// The state of a subscription's worker on one instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerActivity {
+    pub subscription: u32,
+    /// A process ID that identifies the instance, while the worker is connected to the publisher.
+    pub pid: Option<i32>,
+    /// The table whose rows are being copied.
+    pub copied_table: Option<TableId>,
+    pub received_lsn: u64,
+    /// The times at which the last message was sent and received.
+    pub sent_at: i64,
+    pub received_at: i64,
+    /// The position up to which all transactions have been applied, and the time when it was
+    /// reported to the publisher.
+    pub applied_lsn: u64,
+    pub applied_at: i64,
+    pub apply_errors: u64,
+    pub copy_errors: u64,
+    /// The last error, unless the worker has advanced since.
+    pub last_error: Option<String>,
+}
+
+impl ReplicationActivity {
+    pub const EMPTY: ReplicationActivity = ReplicationActivity { workers: Vec::new() };
+
+    pub fn merge(&mut self, other: ReplicationActivity) {
+        self.workers.extend(other.workers);
+    }
+}
+
+wire_struct!(ReplicationActivity { workers });
+wire_struct!(WorkerActivity {
+    subscription,
+    pid,
+    copied_table,
+    received_lsn,
+    sent_at,
+    received_at,
+    applied_lsn,
+    applied_at,
+    apply_errors,
+    copy_errors,
+    last_error,
+});

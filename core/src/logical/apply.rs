@@ -1,0 +1,367 @@
+//! Applies the stream of a publisher's transactions.
+//!
+//! Consecutive transactions form a *batch*, which commits as one local transaction when no further
+//! input has arrived or it is full. Batches thus grow with the load, and no transaction is split. A
+//! position is confirmed to the publisher only after its batch is durable.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::replication_request::WorkerReport;
+use basalt_catalog::replication::SubscriptionDef;
+use basalt_exec::Host;
+use basalt_pgwire::client::CopyEvent;
+use basalt_pgwire::pgoutput::{Message, Relation};
+use basalt_pgwire::protocol_violation;
+use basalt_pgwire::replication::{Feedback, StreamMessage};
+use basalt_runtime::Mono;
+use basalt_types::lsn;
+
+use super::state::Worker;
+use super::table_copy::within;
+use super::target_table::Target;
+use super::upstream::Upstream;
+use super::worker_session::{
+    self, Progress, ensure_transaction, is_transient, literal, quoted, quoted_name,
+};
+use crate::routine::host::SqlHost;
+
+/// The size of the messages at which the collected changes are written, and the batch is committed
+/// at the end of the current transaction.
+const BATCH_BYTES: usize = 1 << 20;
+/// The longest time between two reports to the publisher.
+const FEEDBACK_INTERVAL: Duration = Duration::from_secs(5);
+/// The silence after which the connection is considered lost (PostgreSQL's `wal_receiver_timeout`).
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Applier<'a> {
+    worker: &'a Worker,
+    upstream: Upstream,
+    progress: Progress,
+    /// The subscription and the catalog version from which `targets` was derived.
+    def: Arc<SubscriptionDef>,
+    catalog_version: CatalogVersion,
+    /// The publisher's tables, by its OIDs.
+    relations: BTreeMap<u32, Relation>,
+    /// The local table for each relation, with the position from which its changes are applied.
+    /// `None` if the table is not subscribed.
+    targets: BTreeMap<u32, Option<(u64, Target)>>,
+    /// The commit position of the last transaction that has begun, and whether it is incomplete.
+    commit_lsn: u64,
+    is_in_transaction: bool,
+    /// The position before which every transaction has been received.
+    received_lsn: u64,
+    /// The position before which every transaction is durable here.
+    confirmed_lsn: u64,
+    /// The size of the batch's changes, and of those among them that have not been written.
+    batch_bytes: usize,
+    unwritten_bytes: usize,
+    last_feedback: Mono,
+    last_input: Mono,
+}
+
+/// Applies transactions from the position in `progress` on. Returns `Ok` if a batch has failed and
+/// must be repeated one change at a time.
+pub fn stream(host: &mut SqlHost<'_>, worker: &Worker, progress: Progress) -> SqlResult<()> {
+    let def = worker_session::current_definition(host, worker)?;
+    let mut upstream = worker_session::connect(host, worker)?;
+    host.wait(upstream.start_copy(&start_command(&def, progress.lsn)))??;
+    let now = host.instance.borrow().now.mono;
+    let mut applier = Applier {
+        worker,
+        upstream,
+        def,
+        catalog_version: CatalogVersion(0),
+        relations: BTreeMap::new(),
+        targets: BTreeMap::new(),
+        commit_lsn: 0,
+        is_in_transaction: false,
+        received_lsn: progress.lsn,
+        confirmed_lsn: progress.lsn,
+        progress,
+        batch_bytes: 0,
+        unwritten_bytes: 0,
+        last_feedback: now,
+        last_input: now,
+    };
+    let error = loop {
+        if let Err(error) = applier.step(host) {
+            break error;
+        }
+    };
+    if is_transient(&error) || applier.batch_bytes == 0 {
+        return Err(error);
+    }
+    if applier.is_batching() {
+        basalt_runtime::sometimes!("subscription: a batch is repeated one change at a time");
+        worker.unbatched_until.set(applier.commit_lsn);
+        drop(host.abort(error));
+        return Ok(());
+    }
+    let lsn = lsn::format(applier.commit_lsn);
+    Err(within(error, format!("processing remote data in the transaction finished at {lsn}")))
+}
+
+fn start_command(def: &SubscriptionDef, start: u64) -> String {
+    let publications: Vec<String> = def.publications.iter().map(|name| quoted(name)).collect();
+    format!(
+        "START_REPLICATION SLOT {} LOGICAL {} (proto_version '1', publication_names {}{})",
+        quoted(def.slot.as_deref().unwrap_or_default()),
+        lsn::format(start),
+        literal(&publications.join(",")),
+        if def.is_binary { ", binary 'true'" } else { "" }
+    )
+}
+
+impl Applier<'_> {
+    /// Handles the next message. Before waiting for one, commits the batch if it is complete.
+    fn step(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+        host.charge()?;
+        let mut event = self.upstream.buffered_copy_event();
+        let is_full = self.batch_bytes >= BATCH_BYTES || !self.is_batching();
+        if !self.is_in_transaction && (event.is_none() || is_full) {
+            self.commit(host)?;
+        }
+        let now = host.instance.borrow().now.mono;
+        if now >= self.last_feedback + FEEDBACK_INTERVAL {
+            self.send_feedback(host, now >= self.last_input + FEEDBACK_INTERVAL)?;
+        }
+        if event.is_none() {
+            event = host
+                .wait(self.upstream.copy_event_before(self.last_feedback + FEEDBACK_INTERVAL))??;
+        }
+        let now = host.instance.borrow().now.mono;
+        let lost = |message: &str| Err(SqlError::new(SqlState::ConnectionFailure, message));
+        match event {
+            Some(CopyEvent::Data(bytes)) => {
+                self.last_input = now;
+                self.receive(host, StreamMessage::decode(&bytes)?)
+            }
+            // PostgreSQL 18 only warns of a missing publication, and leaves out its changes.
+            Some(CopyEvent::Notice(notice))
+                if notice.state() == Some(SqlState::ObjectNotInPrerequisiteState) =>
+            {
+                Err(SqlError::from(&notice))
+            }
+            Some(CopyEvent::Done) => lost("data stream from publisher has ended"),
+            None if now >= self.last_input + RECEIVE_TIMEOUT => {
+                lost("terminating logical replication worker due to timeout")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn is_batching(&self) -> bool {
+        self.commit_lsn > self.worker.unbatched_until.get()
+    }
+
+    fn receive(&mut self, host: &mut SqlHost<'_>, message: StreamMessage) -> SqlResult<()> {
+        let (StreamMessage::Data { lsn, time, .. } | StreamMessage::Keepalive { lsn, time, .. }) =
+            message;
+        {
+            let activity = &mut *self.worker.activity.borrow_mut();
+            activity.received_lsn = activity.received_lsn.max(lsn);
+            (activity.sent_at, activity.received_at) =
+                (time, host.instance.borrow().now.wall.since_2000());
+        }
+        match message {
+            StreamMessage::Data { payload, .. } => {
+                self.apply(host, Message::decode(&payload)?, payload.len())
+            }
+            StreamMessage::Keepalive { wants_reply, .. } => {
+                if !self.is_in_transaction {
+                    self.received_lsn = self.received_lsn.max(lsn);
+                }
+                if wants_reply { self.send_feedback(host, false) } else { Ok(()) }
+            }
+        }
+    }
+
+    /// Handles a `message` of `pgoutput` that was `bytes` long.
+    fn apply(&mut self, host: &mut SqlHost<'_>, message: Message, bytes: usize) -> SqlResult<()> {
+        match message {
+            Message::Type { .. } | Message::Origin { .. } => {}
+            Message::Relation(relation) => {
+                if let Some(Some((_, mut target))) = self.targets.remove(&relation.oid) {
+                    target.flush(host)?;
+                }
+                self.relations.insert(relation.oid, relation);
+            }
+            Message::Begin { commit_lsn, .. } if !self.is_in_transaction => {
+                (self.commit_lsn, self.is_in_transaction) = (commit_lsn, true);
+                self.follow_catalog(host)?;
+            }
+            Message::Commit { commit_lsn, end_lsn, .. }
+                if self.is_in_transaction && commit_lsn == self.commit_lsn =>
+            {
+                (self.received_lsn, self.is_in_transaction) =
+                    (self.received_lsn.max(end_lsn), false);
+            }
+            Message::Begin { .. } | Message::Commit { .. } => return Err(out_of_order()),
+            _ if !self.is_in_transaction => return Err(out_of_order()),
+            // The transaction counts as applied, so that its end is recorded.
+            _ if self.commit_lsn == self.def.skip_lsn => self.batch_bytes += bytes,
+            change => {
+                (self.batch_bytes, self.unwritten_bytes) =
+                    (self.batch_bytes + bytes, self.unwritten_bytes + bytes);
+                self.apply_change(host, &change)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_change(&mut self, host: &mut SqlHost<'_>, change: &Message) -> SqlResult<()> {
+        let relation = match change {
+            Message::Truncate { relations, restart_identity, .. } => {
+                return self.truncate(host, relations, *restart_identity);
+            }
+            Message::Insert { relation, .. }
+            | Message::Update { relation, .. }
+            | Message::Delete { relation, .. } => *relation,
+            _ => return Ok(()),
+        };
+        let Some(has_triggers) = self.target(host, relation)?.map(|target| target.has_triggers())
+        else {
+            return Ok(());
+        };
+        if has_triggers {
+            self.flush(host)?;
+        }
+        match (change, self.target(host, relation)?) {
+            (Message::Insert { new, .. }, Some(target)) => target.insert(host, new)?,
+            (Message::Update { old, new, .. }, Some(target)) => {
+                target.update(host, old.as_ref(), new)?
+            }
+            (Message::Delete { old, .. }, Some(target)) => target.delete(host, old)?,
+            _ => {}
+        }
+        if has_triggers || !self.is_batching() || self.unwritten_bytes >= BATCH_BYTES {
+            self.flush(host)?;
+        }
+        Ok(())
+    }
+
+    /// Truncates the local tables of `relations`. As in PostgreSQL, the truncation does not cascade
+    /// to tables that the publisher has not named.
+    fn truncate(
+        &mut self,
+        host: &mut SqlHost<'_>,
+        relations: &[u32],
+        restart: bool,
+    ) -> SqlResult<()> {
+        let mut names = Vec::new();
+        for relation in relations {
+            names.extend(self.target(host, *relation)?.map(|target| quoted_name(&target.table)));
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.flush(host)?;
+        ensure_transaction(host);
+        let option = if restart { " RESTART IDENTITY" } else { "" };
+        host.execute_text(&format!("TRUNCATE {}{option}", names.join(", ")))
+    }
+
+    /// Discards the mappings to local tables if the catalog has changed.
+    fn follow_catalog(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+        let version = host.instance.borrow().catalog_version();
+        if std::mem::replace(&mut self.catalog_version, version) != version {
+            self.flush(host)?;
+            self.targets.clear();
+            self.def = worker_session::current_definition(host, self.worker)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the local table to which the current transaction's changes of `relation` apply, or
+    /// `None` if it is not subscribed or its copy has included them.
+    fn target(&mut self, host: &SqlHost<'_>, relation: u32) -> SqlResult<Option<&mut Target>> {
+        if !self.targets.contains_key(&relation) {
+            let described = self.relations.get(&relation).ok_or_else(|| {
+                protocol_violation(format!(
+                    "no relation map entry for remote relation ID {relation}"
+                ))
+            })?;
+            self.targets.insert(relation, map_relation(host, &self.def, described)?);
+        }
+        let is_due =
+            |start: u64| self.commit_lsn >= start || basalt_runtime::canary!(ApplyCopiedChanges);
+        let found = self.targets.get_mut(&relation).and_then(Option::as_mut);
+        Ok(found.filter(|(start, _)| is_due(*start)).map(|(_, target)| target))
+    }
+
+    fn flush(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+        self.unwritten_bytes = 0;
+        self.targets.values_mut().flatten().try_for_each(|(_, target)| target.flush(host))
+    }
+
+    /// Commits the batch, and confirms everything that has been received.
+    fn commit(&mut self, host: &mut SqlHost<'_>) -> SqlResult<()> {
+        if self.received_lsn == self.confirmed_lsn && self.batch_bytes == 0 {
+            return Ok(());
+        }
+        if basalt_runtime::canary!(ConfirmBeforeCommit) {
+            self.confirmed_lsn = self.received_lsn;
+            self.send_feedback(host, false)?;
+        }
+        self.flush(host)?;
+        let has_skipped = self.def.skip_lsn != 0 && self.received_lsn > self.def.skip_lsn;
+        if has_skipped {
+            ensure_transaction(host);
+            worker_session::report(host, &self.def, WorkerReport::Skipped)?;
+        }
+        if host.context.transaction.is_some() {
+            self.progress.lsn = self.received_lsn;
+            self.progress.commit(host)?;
+            self.worker.activity.borrow_mut().last_error = None;
+        }
+        if has_skipped {
+            Arc::make_mut(&mut self.def).skip_lsn = 0;
+        }
+        (self.confirmed_lsn, self.batch_bytes) = (self.received_lsn, 0);
+        self.send_feedback(host, false)
+    }
+
+    fn send_feedback(&mut self, host: &SqlHost<'_>, wants_reply: bool) -> SqlResult<()> {
+        let (now, lsn) = (host.instance.borrow().now, self.confirmed_lsn);
+        let time = now.wall.since_2000();
+        self.last_feedback = now.mono;
+        {
+            let activity = &mut *self.worker.activity.borrow_mut();
+            (activity.applied_lsn, activity.applied_at) = (activity.applied_lsn.max(lsn), time);
+        }
+        let feedback =
+            Feedback { written: self.received_lsn, flushed: lsn, applied: lsn, time, wants_reply };
+        host.wait(self.upstream.send_copy_data(feedback.encode()))?
+    }
+}
+
+/// Returns the local table with the name of `relation` and the position from which its changes are
+/// applied, or `None` if the subscription does not include that table.
+///
+/// # Errors
+/// `55000` if there is no such table.
+fn map_relation(
+    host: &SqlHost<'_>,
+    def: &SubscriptionDef,
+    relation: &Relation,
+) -> SqlResult<Option<(u64, Target)>> {
+    let (catalog, Relation { schema, name, columns, .. }) =
+        (worker_session::catalog(host)?, relation);
+    let Some(table) = catalog.lookup(Some(schema), name) else {
+        let message =
+            format!("logical replication target relation \"{schema}.{name}\" does not exist");
+        return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+    };
+    let Some(Some(start)) = def.tables.get(&table.id) else { return Ok(None) };
+    let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
+    let is_key = |at: &usize| columns[*at].is_key && relation.replica_identity != b'f';
+    let key: Vec<usize> = (0..columns.len()).filter(is_key).collect();
+    Ok(Some((*start, Target::new(table, &names, &key, def.is_upsert)?)))
+}
+
+fn out_of_order() -> SqlError {
+    protocol_violation("logical replication message is out of order")
+}

@@ -1,0 +1,146 @@
+//! Starts, stops and restarts the workers of subscriptions.
+//!
+//! A subscription's worker runs on the leader of the replica set that owns a bucket derived from its
+//! OID. During a failover or a bucket move, two instances may briefly both run one. That is safe,
+//! because each worker [fences](super::worker_session) its predecessors.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult};
+use basalt_catalog::ddl::replication_request::WorkerReport;
+use basalt_catalog::replication::SubscriptionDef;
+use basalt_cluster::replication_activity::WorkerActivity;
+use basalt_session::{Interrupt, InterruptReason};
+
+use super::state::Worker;
+use super::worker_session::{self, Progress, is_transient};
+use super::{apply, table_copy};
+use crate::routine::host::SqlHost;
+use crate::state::{InstanceHandle, Phase, State};
+use crate::wait::{self, unless_interrupted, with_background};
+
+/// The delay after the first failure. It doubles until the worker advances.
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The longest delay after an error that may go away by itself, such as a lost connection.
+const TRANSIENT_RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The delay after any other error, which is PostgreSQL's `wal_retrieve_retry_interval`.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Starts and stops this instance's workers to match the catalog and the leadership.
+pub fn advance(instance: &InstanceHandle) {
+    let state = &mut *instance.borrow_mut();
+    let assigned = assigned_subscriptions(state);
+    state.logical.statistics.retain(|oid, _| assigned.contains_key(oid));
+    for (oid, (worker, waker)) in &mut state.logical.workers {
+        if assigned.get(oid).is_none_or(|def| def.revision != worker.subscription.revision) {
+            worker.interrupt.raise(InterruptReason::Terminated);
+            waker.take();
+        }
+    }
+    for (oid, subscription) in assigned {
+        if !subscription.is_enabled || state.logical.workers.contains_key(&oid) {
+            continue;
+        }
+        let new =
+            || Rc::new(RefCell::new(WorkerActivity { subscription: oid, ..Default::default() }));
+        let activity = state.logical.statistics.entry(oid).or_insert_with(new).clone();
+        let (interrupt, unbatched_until) = (Interrupt::default(), Cell::new(0));
+        let worker = Rc::new(Worker { subscription, interrupt, activity, unbatched_until });
+        let ((woken, waker), instance) = (state.spawner.completion(), instance.clone());
+        state.logical.workers.insert(oid, (worker.clone(), Some(waker)));
+        state.spawner.spawn(async move {
+            let wake = async {
+                woken.await;
+                std::future::pending().await
+            };
+            with_background(supervise(&instance, &worker), wake).await;
+            instance.borrow_mut().logical.workers.remove(&oid);
+            advance(&instance);
+        });
+    }
+}
+
+/// Returns the subscriptions that this instance is responsible for, by OID.
+fn assigned_subscriptions(state: &State) -> BTreeMap<u32, Arc<SubscriptionDef>> {
+    let may_run = state.phase == Phase::Running && state.membership.caught_up;
+    let Some(ring) = state.ring.as_ref().filter(|_| may_run && state.leads_own_group()) else {
+        return BTreeMap::new();
+    };
+    let catalog = &ring.state.catalog;
+    let is_assigned = |def: &&Arc<SubscriptionDef>| {
+        let buckets = catalog.by_id(def.progress).map(|table| table.buckets());
+        buckets.filter(|buckets| !buckets.is_empty()).is_some_and(|buckets| {
+            // The multiplier spreads consecutive OIDs over the ranges of different replica sets.
+            let number = def.oid.wrapping_mul(2_654_435_761) % u32::from(buckets.count());
+            state.bucket_map.owner(buckets.id(number as u16)) == state.own_group()
+        })
+    };
+    let subscriptions = catalog.databases.subscriptions();
+    subscriptions.filter(is_assigned).map(|def| (def.oid, def.clone())).collect()
+}
+
+/// Runs `worker` again after each error, until it is interrupted.
+async fn supervise(instance: &InstanceHandle, worker: &Worker) {
+    let (def, mut delay) = (&worker.subscription, FIRST_RETRY_DELAY);
+    tracing::info!(subscription = def.name, "logical replication worker started");
+    while worker.interrupt.reason().is_none() {
+        let progress = || (worker.activity.borrow().applied_lsn, worker.unbatched_until.get());
+        let before = progress();
+        let result =
+            worker_session::run(instance, def, &worker.interrupt, |host| replicate(host, worker));
+        let error = result.await.err().filter(|_| worker.interrupt.reason().is_none());
+        record_end(worker, error.as_ref());
+        delay = if progress() == before {
+            TRANSIENT_RETRY_DELAY_MAX.min(delay * 2)
+        } else {
+            FIRST_RETRY_DELAY
+        };
+        let is_lasting = error.is_some_and(|error| !is_transient(&error));
+        if is_lasting && def.disables_on_error {
+            disable(instance, worker).await;
+        }
+        let pause = wait::pause_for(instance, if is_lasting { RETRY_DELAY } else { delay });
+        unless_interrupted(&worker.interrupt, pause).await;
+    }
+    tracing::info!(subscription = def.name, "logical replication worker stopped");
+}
+
+/// Copies the tables that need it, and then applies transactions. Returns `Ok` to be restarted.
+fn replicate(host: &mut SqlHost<'_>, worker: &Worker) -> SqlResult<()> {
+    let mut progress = Progress::claim(host, &worker.subscription)?;
+    table_copy::copy_tables(host, worker, &mut progress)?;
+    apply::stream(host, worker, progress)
+}
+
+/// Updates the statistics after a run of `worker`, and logs its `error`.
+fn record_end(worker: &Worker, error: Option<&SqlError>) {
+    let activity = &mut *worker.activity.borrow_mut();
+    let was_copying = activity.copied_table.take().is_some();
+    activity.pid = None;
+    let Some(error) = error else { return };
+    *(if was_copying { &mut activity.copy_errors } else { &mut activity.apply_errors }) += 1;
+    let fields = &error.fields;
+    let parts = [("DETAIL", &fields.detail), ("HINT", &fields.hint), ("CONTEXT", &fields.context)];
+    let mut text = error.message.clone();
+    text.extend(
+        parts.iter().filter_map(|(label, part)| Some(format!("\n{label}: {}", part.as_ref()?))),
+    );
+    if activity.last_error.as_ref() != Some(&text) {
+        // The detail is not logged, because it may quote rows.
+        let (subscription, context) = (&worker.subscription.name, fields.context.as_deref());
+        tracing::warn!(subscription, %error, context, "logical replication failed; it will be retried");
+    }
+    activity.last_error = Some(text);
+}
+
+async fn disable(instance: &InstanceHandle, worker: &Worker) {
+    let def = &worker.subscription;
+    let report = |host: &mut SqlHost<'_>| worker_session::report(host, def, WorkerReport::Failed);
+    if worker_session::run(instance, def, &worker.interrupt, report).await.is_ok() {
+        tracing::warn!(subscription = def.name, "subscription disabled because of an error");
+    }
+}
