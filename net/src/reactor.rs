@@ -4,7 +4,9 @@
 //! that served one or two callers, which are likely to send again immediately, it polls the sockets
 //! for [`Config::spin`] before sleeping, because waking a sleeping core takes longer than such a
 //! caller's round trip. After a turn with more callers it sleeps at once, because sleeping builds a
-//! larger batch. Spinning backs off exponentially if it keeps finding no work.
+//! larger batch. If only one client is active, it polls for longer, because the client's own core goes
+//! to sleep as well and nobody else needs this one. Spinning backs off exponentially if it keeps
+//! finding no work.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use basalt_core::base::OpId;
+use basalt_core::base::{ConnId, OpId};
 use basalt_core::runtime::{
     ConnKind, DiskResult, Effect, Effects, Event, Mono, Now, PeerAddr, PluginExchange, StopReason,
 };
@@ -43,6 +45,10 @@ pub const PEER_CONNECTIONS_MAX: usize = 8192;
 /// The reactor busy-polls before sleeping only if its last turn had between one and this many
 /// inputs.
 const SPIN_INPUTS_MAX: usize = 2;
+/// The number of consecutive requests from one client at which it counts as the only active one.
+const LONE_CLIENT_REQUESTS: u32 = 32;
+/// The factor by which the reactor polls longer for such a client.
+const LONE_CLIENT_SPIN_FACTOR: u32 = 10;
 
 /// The listen addresses, limits and settings of a reactor.
 #[derive(Clone, Debug)]
@@ -261,7 +267,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             http_replies: BTreeMap::new(),
             plugin_network,
             timer: Timer { at: Mono::NEVER, armed: None },
-            spin: SpinPolicy { limit: config.spin, last_turn_inputs: 0, misses: 0, skip: 0 },
+            spin: SpinPolicy { limit: config.spin, ..SpinPolicy::default() },
             memory: config.memory.clone().map(MemoryShare::new),
             events,
             inputs: Vec::new(),
@@ -300,7 +306,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             return;
         }
         if self.spin.should_spin() {
-            let end = self.platform.now().mono + self.spin.limit;
+            let end = self.platform.now().mono + self.spin.duration();
             while self.platform.now().mono < end {
                 self.platform.yield_now().await;
                 if self.has_work() {
@@ -387,7 +393,10 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             ReactorInput::Accepted { kind, reader, writer, remote } => {
                 self.clients.accept(kind, reader, writer, remote)
             }
-            ReactorInput::Bytes { conn, bytes } => self.clients.on_bytes(conn, bytes),
+            ReactorInput::Bytes { conn, bytes } => {
+                self.spin.note_request(conn);
+                self.clients.on_bytes(conn, bytes)
+            }
             ReactorInput::Disconnected { conn } => self.clients.on_disconnect(conn),
             ReactorInput::Drained { buffer, writer, bytes } => match buffer {
                 WriteBufferId::Client(conn) => self.clients.on_drained(conn, writer, bytes),
@@ -534,6 +543,7 @@ impl Timer {
 }
 
 /// The adaptive policy for polling briefly before sleeping.
+#[derive(Default)]
 struct SpinPolicy {
     limit: Duration,
     /// The number of inputs and disk completions in the last turn. The reactor busy-polls only if
@@ -544,6 +554,9 @@ struct SpinPolicy {
     /// The number of upcoming idle periods in which the reactor sleeps without busy-polling, as a
     /// backoff after polls that found no work.
     skip: u32,
+    /// The client that sent the last request, and the number of its consecutive requests.
+    last_client: Option<ConnId>,
+    streak: u32,
 }
 
 impl SpinPolicy {
@@ -558,6 +571,15 @@ impl SpinPolicy {
             return false;
         }
         true
+    }
+
+    fn note_request(&mut self, conn: ConnId) {
+        let is_same = self.last_client.replace(conn) == Some(conn);
+        self.streak = if is_same { self.streak.saturating_add(1) } else { 1 };
+    }
+
+    fn duration(&self) -> Duration {
+        self.limit * if self.streak < LONE_CLIENT_REQUESTS { 1 } else { LONE_CLIENT_SPIN_FACTOR }
     }
 
     fn hit(&mut self) {
