@@ -136,7 +136,7 @@ canaries! {
     /// A row is written even though its key already exists in a unique index.
     SkipUniqueCheck => "sql",
     /// A bulk insert does not look for stored rows with its primary keys.
-    BulkInsertBlindly => "sql",
+    BulkInsertBlindly => "answers sql",
     /// An index build inserts a queued entry whose row version has been removed since.
     KeepQueuedEntry => "replicas",
     /// A transaction commits without validating its read set against later writes.

@@ -179,7 +179,8 @@ impl StoreAndModel {
         let back = if self.rng.chance(300_000) { self.rng.below(5) } else { 0 };
         let ts = Timestamp(self.clock.saturating_sub(back).max(self.watermark + 1));
         let index = LogIndex(self.applied);
-        let writes: Vec<RowWrite> = (0..self.rng.below(4)).map(|_| self.random_write()).collect();
+        let count = self.rng.below(4);
+        let writes = self.random_writes(count);
         let below = |write: &RowWrite| {
             let versions = self.model.get(&(write.table, write.bucket, write.key.clone()));
             versions.is_some_and(|v| v[0].0 >= ts)
@@ -203,8 +204,8 @@ impl StoreAndModel {
         }
         self.applied += 1;
         let mut large = self.large.take().unwrap_or_default();
-        let mut writes: Vec<RowWrite> = (0..3).map(|_| self.random_write()).collect();
-        writes.sort_by(|a, b| (a.table, &a.key).cmp(&(b.table, &b.key)));
+        let mut writes: Vec<RowWrite> = self.random_writes(3);
+        writes.sort_by(|a, b| (a.table, a.bucket, &a.key).cmp(&(b.table, b.bucket, &b.key)));
         writes.dedup_by(|a, b| (a.table, &a.key) == (b.table, &b.key));
         let is_new = |w: &RowWrite| {
             large.writes.iter().all(|(_, own)| (own.table, &own.key) != (w.table, &w.key))
@@ -234,7 +235,7 @@ impl StoreAndModel {
     }
 
     fn resolve_intents(&mut self) {
-        let budget = self.rng.below(4) as usize;
+        let budget = self.rng.below(4).pow(2) as usize;
         let is_final = self.store.can_resolve_intents();
         let resolved = self.store.resolve_intents(budget);
         assert!(is_final || resolved == 0, "resolved an intent before its decision was committed");
@@ -243,11 +244,21 @@ impl StoreAndModel {
         }
     }
 
-    fn random_write(&mut self) -> RowWrite {
+    /// Returns `count` unrelated writes or, occasionally, a sorted run of writes to one bucket.
+    fn random_writes(&mut self, count: u64) -> Vec<RowWrite> {
+        let mut target = || (self.rng.range(1, 2) as u32, self.rng.below(12) as i64);
+        let mut targets: Vec<_> = (0..count).map(|_| target()).collect();
+        if let [(table, first)] | [(table, first), _, _] = targets[..]
+            && self.rng.chance(200_000)
+        {
+            targets = (first..36).step_by(3).map(|id| (table, id)).collect();
+        }
+        targets.into_iter().map(|(table, id)| self.random_write(table, id)).collect()
+    }
+
+    fn random_write(&mut self, table: u32, id: i64) -> RowWrite {
         // Each primary key always maps to the same bucket.
-        let id = self.rng.below(12) as i64;
         let bucket = (id % 3) as u16;
-        let table = self.rng.range(1, 2) as u32;
         let value = [None, Some(1), Some(2), Some(3)][self.rng.below(4) as usize];
         let pad = ["", "short", "a pad that is rather longer than the others are"];
         let pad = pad[self.rng.below(3) as usize];
@@ -278,7 +289,7 @@ impl StoreAndModel {
 
     fn collect(&mut self) {
         self.watermark = self.rng.range(self.watermark, self.clock);
-        let budget = self.rng.below(6) as usize;
+        let budget = self.rng.below(6).pow(2) as usize;
         self.store.gc(Timestamp(self.watermark), budget);
         let old = Timestamp(self.watermark);
         assert!(self.store.check_readable(old).is_ok());

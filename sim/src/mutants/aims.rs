@@ -113,6 +113,15 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         ordinary("bulk", |plan| is_alone(plan) && plan.has_op(|op| op.rows_added() > 20_000)),
         &["CommitInOneTurn"],
     ),
+    (hot("hot-calm", Bulk, is_alone), &["BulkInsertBlindly"]),
+    (
+        hot("hot-calm", Schema, |plan| {
+            is_alone(plan)
+                && plan.limits.get(SLICE_ROWS) == Some(&2)
+                && repeats(plan, SchemaChange::CreateIndex)
+        }),
+        &["KeepQueuedEntry"],
+    ),
     (ordinary("sql", |_| true), &["SkipGlobalIndexFill"]),
     // Tiers and arbiters.
     (ordinary("hot-tiers", |plan| plan.topology.storage_sets() > 2), &["EverySetFoundsTier"]),

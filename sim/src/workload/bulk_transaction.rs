@@ -1,5 +1,5 @@
 //! A large multi-statement transaction, which updates all of its client's rows twice and then
-//! counts them.
+//! counts them. Before that, it tries to insert some of them again, and rolls that back.
 
 use basalt_core::pgwire::client::Reply;
 
@@ -9,11 +9,17 @@ use super::pg::{Value, rows};
 
 pub const UPDATE: &str = "UPDATE bulk SET n = n + 1 WHERE c = $1";
 pub const READ: &str = "SELECT c, count(*), sum(n) FROM bulk WHERE c = $1 GROUP BY c";
+/// Inserts enough new rows to reach the batch path, and then duplicates if the client has any rows.
+const INSERT_AGAIN: &str = "INSERT INTO bulk (id, c, n) \
+    SELECT -100 * $1::BIGINT - i, $1::BIGINT, 0 FROM generate_series(1, 70) AS i \
+    UNION ALL (SELECT id, c, n FROM bulk WHERE c = $1::BIGINT LIMIT 2)";
 
 /// The script of a bulk transaction on the rows that belong to `client`.
 #[derive(Debug)]
 pub struct BulkScript {
     client: u16,
+    /// Whether `INSERT_AGAIN` has failed with a unique violation.
+    has_duplicates: bool,
     /// The command tag of the first `UPDATE`, which the second must match.
     first_tag: Option<String>,
     /// The result of the final `SELECT`.
@@ -22,7 +28,7 @@ pub struct BulkScript {
 
 impl BulkScript {
     pub fn new(client: u16) -> BulkScript {
-        BulkScript { client, first_tag: None, seen: Rows::new() }
+        BulkScript { client, has_duplicates: false, first_tag: None, seen: Rows::new() }
     }
 }
 
@@ -34,9 +40,13 @@ impl Script for BulkScript {
         };
         match at {
             0 => Some(Statement::plain("BEGIN")),
-            1 | 2 => Some(of_client(UPDATE, false)),
-            3 => Some(of_client(READ, true)),
-            4 => Some(Statement::plain("COMMIT")),
+            1 => Some(Statement::plain("SAVEPOINT again")),
+            2 => Some(of_client(INSERT_AGAIN, false)),
+            3 => Some(Statement::plain("ROLLBACK TO again")),
+            4 => Some(Statement::plain("RELEASE again")),
+            5 | 6 => Some(of_client(UPDATE, false)),
+            7 => Some(of_client(READ, true)),
+            8 => Some(Statement::plain("COMMIT")),
             _ => None,
         }
     }
@@ -44,21 +54,30 @@ impl Script for BulkScript {
     fn on_result(&mut self, at: usize, reply: &Reply) -> Result<(), String> {
         let tag = reply.tag().map(str::to_owned);
         match at {
-            1 => self.first_tag = tag,
-            2 if tag != self.first_tag => {
+            2 => self.has_duplicates = reply.error.is_some(),
+            5 if self.has_duplicates == (reply.tag() == Some("UPDATE 0")) => {
+                let outcome = if self.has_duplicates { "failed" } else { "succeeded" };
+                return Err(format!("inserting rows again {outcome}, but then {tag:?} followed"));
+            }
+            5 => self.first_tag = tag,
+            6 if tag != self.first_tag => {
                 return Err(format!(
                     "two updates of the same rows returned {:?} and {tag:?}",
                     self.first_tag
                 ));
             }
-            3 => self.seen = rows(reply)?,
+            7 => self.seen = rows(reply)?,
             _ => {}
         }
         Ok(())
     }
 
+    fn recovers_from(&self, at: usize, code: &str) -> bool {
+        (at, code) == (2, "23505")
+    }
+
     fn rows_after(&self, statements: usize) -> Option<&Rows> {
-        (statements > 3).then_some(&self.seen)
+        (statements > 7).then_some(&self.seen)
     }
 
     fn take_rows(&mut self) -> Rows {

@@ -94,6 +94,12 @@ pub trait Script: Debug {
         false
     }
 
+    /// Returns whether the script continues, with [`Script::on_result`], after the statement at index
+    /// `at` has failed with the SQLSTATE `code`.
+    fn recovers_from(&self, _at: usize, _code: &str) -> bool {
+        false
+    }
+
     /// Returns whether the statement at index `at` commits the transaction.
     fn commits(&self, at: usize) -> bool {
         self.statement(at).is_some_and(|statement| statement.sql == COMMIT)
@@ -164,7 +170,9 @@ impl<S: Script> MultiStatementOp for ScriptedTransaction<S> {
                 Some(error) => Err(format!("ROLLBACK failed: {error}")),
             };
         }
-        if let Some(error) = &reply.error {
+        if let Some(error) = &reply.error
+            && !self.script.recovers_from(self.at, error.code())
+        {
             return self.on_error(error, reply.status != b'I', tight_limit);
         }
         self.script.on_result(self.at, reply)?;

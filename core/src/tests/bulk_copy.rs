@@ -1,0 +1,129 @@
+//! Tests of `COPY FROM` with packed rows, and of `COPY TO` in pages of buckets.
+
+use super::distributed::replica_sets;
+use super::*;
+
+const A: ConnId = ConnId(1);
+const B: ConnId = ConnId(2);
+const CREATE: &str = "create table t (id int primary key, n int not null, s varchar(9), k serial)";
+
+fn lines(ids: impl IntoIterator<Item = usize>) -> String {
+    ids.into_iter().map(|id| format!("{id}\t{}\ts\\t{id}\n", id % 7)).collect()
+}
+
+/// Sends `data` as the input of a `COPY` that has begun on `A`.
+fn send_data(world: &mut World, data: &str) {
+    let length = (4 + data.len() as u32).to_be_bytes();
+    world.send(0, A, [b"d", &length[..], data.as_bytes()].concat());
+    world.run(Duration::from_secs(2));
+}
+
+/// Ends the input of a `COPY` on `A`, and asserts that its response contains all of `expected`.
+fn finish(world: &mut World, expected: &[&str]) {
+    let early = world.response(0, A).unwrap_or_default().0;
+    world.send(0, A, b"c\0\0\0\x04".to_vec());
+    world.run(Duration::from_secs(2));
+    let response = early + &world.response(0, A).unwrap_or_default().0;
+    assert!(expected.iter().all(|text| response.contains(text)), "{expected:?}: {response}");
+}
+
+fn copy(world: &mut World, data: &str, expected: &[&str]) {
+    world.expect(0, A, &[("copy t (id, n, s) from stdin", "G")]);
+    send_data(world, data);
+    finish(world, expected);
+}
+
+/// Returns the sorted data messages that `A` has received.
+fn copied_lines(world: &World) -> Vec<String> {
+    let (mut rest, mut lines) = (&world.nodes[0].output[&A].0[..], Vec::new());
+    while let Some((&[kind, length @ ..], _)) = rest.split_first_chunk::<5>() {
+        let (message, after) = rest.split_at(1 + u32::from_be_bytes(length) as usize);
+        lines.extend((kind == b'd').then(|| String::from_utf8_lossy(&message[5..]).into_owned()));
+        rest = after;
+    }
+    lines.sort();
+    lines
+}
+
+#[test]
+fn first_offending_line_is_reported_and_nothing_is_kept() {
+    for sets in [1, 3] {
+        let mut world = replica_sets(sets);
+        world.expect(0, A, &[(CREATE, "CREATE"), ("insert into t values (5000, 0)", "INSERT")]);
+        let (start, end, null) = (lines(1..=2_000), lines(2_001..=2_500), "9000\t\\N\ts\n");
+        let duplicate = lines([1_990]);
+        for (middle, expected) in [
+            (lines([5_000]) + null, ["23505", "(id)=(5000)"]),
+            (lines([3]) + &duplicate, ["23505", "(id)=(3)"]),
+            (duplicate.clone() + null, ["23505", "(id)=(1990)"]),
+            (format!("{null}{duplicate}"), ["23502", "column \"n\""]),
+            ("9000\t1\tmuch too long\n".into(), ["22001", "column s"]),
+        ] {
+            let [state, detail] = expected;
+            copy(&mut world, &format!("{start}{middle}{end}"), &[state, detail, "line 2001"]);
+        }
+        world.expect(0, A, &[("select 'n', count(*), 'x' from t", "n1x")]);
+        world.check_stores();
+    }
+}
+
+#[test]
+fn rows_survive_a_round_trip_with_savepoints_and_a_restart() {
+    for (sets, level) in [(1, "serializable"), (3, "serializable"), (3, "read committed")] {
+        let mut world = replica_sets(sets);
+        let begin = format!("begin isolation level {level}");
+        world.expect(0, A, &[(CREATE, "CREATE"), ("create index on t (n)", "CREATE")]);
+        world.expect(0, A, &[(&begin, "BEGIN")]);
+        copy(&mut world, &lines(1..=2_000), &["COPY 2000"]);
+        world.expect(0, A, &[("savepoint s", "SAVEPOINT")]);
+        copy(&mut world, &lines((1_999..=3_000).rev()), &["23505", "line 1001"]);
+        world.expect(0, A, &[("rollback to s", "ROLLBACK")]);
+        copy(&mut world, &lines(2_001..=3_000), &["COPY 1000"]);
+        world.expect(0, A, &[("copy t to stdout", "COPY 3000"), ("commit", "COMMIT")]);
+        world.kill(0);
+        world.start(0);
+        world.run(Duration::from_secs(3));
+        world.connect(0, A);
+        world.expect(0, A, &[("select 'n', count(distinct k) from t where n >= 0", "n3000")]);
+        world.expect(0, A, &[("copy t (id, n, s) to stdout", "COPY 3000")]);
+        let mut expected: Vec<String> = (1..=3_000).map(|id| lines([id])).collect();
+        expected.sort();
+        assert!(copied_lines(&world) == expected, "{sets} sets at {level}");
+        world.check_stores();
+    }
+}
+
+#[test]
+fn concurrent_insert_of_a_copied_key_fails_one_side() {
+    for sets in [1, 3] {
+        let mut world = replica_sets(sets);
+        world.connect(0, B);
+        world.expect(0, A, &[(CREATE, "CREATE"), ("begin", "BEGIN")]);
+        copy(&mut world, &lines(1..=2_000), &["COPY 2000"]);
+        world.query(0, B, "insert into t values (1500, -1)");
+        world.run(Duration::from_millis(100));
+        let is_copied = !world.returns(0, A, "commit", "40001");
+        assert_ne!(is_copied, world.received(0, B, "INSERT 0 1"), "{:?}", world.response(0, B));
+        let count = if is_copied { "n2000x" } else { "n1x" };
+        world.expect(0, A, &[("select 'n', count(*), 'x' from t", count)]);
+    }
+}
+
+#[test]
+fn all_pages_come_from_one_snapshot() {
+    for (sets, level) in [(1, "read committed"), (3, "read committed"), (3, "serializable")] {
+        let mut world = replica_sets(sets);
+        world.connect(0, B);
+        let wide = "create table t (id int primary key, n int, s text); \
+            insert into t select g, 0, repeat('x', 4000) from generate_series(1, 2000) g";
+        let isolate = format!("set default_transaction_isolation = '{level}'");
+        world.expect(0, A, &[(wide, "INSERT 0 2000"), (&isolate, "SET")]);
+        world.nodes[0].unread.insert(A, 0);
+        assert!(!world.returns(0, A, "copy t to stdout", "COPY 2000"), "the client does not read");
+        world.expect(0, B, &[("update t set n = 1", "UPDATE 2000")]);
+        world.resume_reading(0, A);
+        world.run(Duration::from_secs(2));
+        let lines = copied_lines(&world);
+        assert_eq!(lines.iter().filter(|line| line.contains("\t0\t")).count(), 2_000, "{level}");
+    }
+}
