@@ -368,6 +368,7 @@ impl Plan {
             response_timeout_ms: self.limits.get(CLIENT_TIMEOUT_MS).copied(),
             may_be_canceled: self.has_op(|op| matches!(op, Op::Cancel { .. })),
             reads: self.limits.contains_key(FOLLOWER_READS).then(ReadOptions::default),
+            database: None,
         }
     }
 

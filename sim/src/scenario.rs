@@ -275,6 +275,11 @@ pub const SCENARIOS: &[Scenario] = &[
         "concurrent schema changes beside writers, with faults at their steps and bucket migrations",
     ),
     Scenario::hot(
+        "hot-databases",
+        hot::Stress::Databases,
+        "databases that are created, copied and dropped while clients connect to them",
+    ),
+    Scenario::hot(
         "hot-timeouts",
         hot::Stress::Timeouts,
         "contention on one invariant while steps of commits and snapshots outlast all timeouts",

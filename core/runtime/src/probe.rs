@@ -277,9 +277,9 @@ canaries! {
     /// The copy of a template gets no entries in its global unique indexes.
     TemplateSkipsIndexTables => "replicas sql",
     /// A statement uses the cached plan of the same text in another database.
-    PlanCacheIgnoresDatabase => "sql",
+    PlanCacheIgnoresDatabase => "acks sql",
     /// A database is copied, renamed or dropped although other sessions use it.
-    DropUsedDatabase => "sql",
+    DropUsedDatabase => "acks",
     /// A scan of a local secondary index searches only one replica set.
     LocalIndexOnly => "sql serializability",
     /// A replica set serves a read for a bucket that it does not own, routed by a stale bucket map.

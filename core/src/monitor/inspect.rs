@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, GroupId, LogIndex};
+use basalt_base::{CatalogVersion, DatabaseId, GroupId, LogIndex};
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_cluster::admin::metrics::{GroupMetrics, Metrics, TableMetrics, render};
 use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text};
 use basalt_cluster::governor::ObservedGroup;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
+use basalt_types::schema::TableDef;
 
 use super::activity;
 use crate::membership::phase::Phase;
@@ -202,13 +203,22 @@ impl State {
                 let bytes = stored().map(|id| shard.store.table_bytes(id)).sum();
                 let disk_bytes = stored().map(|id| shard.store.table_size(id)).sum::<u64>() - bytes;
                 let rows = shard.store.table_keys(table.id);
-                let name = match &*table.schema {
-                    PUBLIC_SCHEMA => table.name.clone(),
-                    schema => format!("{schema}.{}", table.name),
-                };
-                metrics.tables.insert(name, TableMetrics { rows, bytes, disk_bytes });
+                if let Some(name) = self.table_label(table) {
+                    metrics.tables.insert(name, TableMetrics { rows, bytes, disk_bytes });
+                }
             }
         }
         metrics
+    }
+
+    /// Returns the name of `table`, qualified unless its schema and database are the default ones.
+    /// Returns `None` if the catalog does not have the table.
+    fn table_label(&self, table: &TableDef) -> Option<String> {
+        let databases = &self.ring.as_ref()?.state.catalog.databases;
+        Some(match (databases.database_of(table.id)?, &*table.schema) {
+            (DatabaseId::DEFAULT, PUBLIC_SCHEMA) => table.name.clone(),
+            (DatabaseId::DEFAULT, schema) => format!("{schema}.{}", table.name),
+            (database, schema) => format!("{}.{schema}.{}", databases.name(database), table.name),
+        })
     }
 }

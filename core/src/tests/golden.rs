@@ -7,13 +7,14 @@ use bytes::BytesMut;
 
 use super::*;
 
-const CONN: ConnId = ConnId(7);
+const FIRST_CONN: ConnId = ConnId(7);
 const STEP: Duration = Duration::from_millis(5);
 /// The maximum number of [`STEP`]s to wait for a response.
 const TIMEOUT_STEPS: u32 = 10_000;
 
 pub(super) struct Session {
     pub(super) world: World,
+    conn: ConnId,
     client: Client,
 }
 
@@ -26,22 +27,38 @@ impl Session {
     }
 
     pub(super) fn in_world(world: World) -> Session {
-        let login = Login { user: "admin", database: "basalt", password: None, nonce: "n" };
-        let mut session = Session { world, client: Client::new(login) };
-        let accepted = Event::Accepted { conn: CONN, kind: ConnKind::Admin, remote: "x".into() };
-        session.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
-        let mut startup = BytesMut::new();
-        session.client.startup(&mut startup);
-        assert_eq!(session.exchange(startup), ClientEvent::Ready);
+        let mut session = Session { world, conn: FIRST_CONN, client: admin_client("basalt") };
+        assert_eq!(session.log_in(), ClientEvent::Ready);
         session
+    }
+
+    fn log_in(&mut self) -> ClientEvent {
+        let (conn, kind) = (self.conn, ConnKind::Admin);
+        let accepted = Event::Accepted { conn, kind, remote: "x".into() };
+        self.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+        let mut startup = BytesMut::new();
+        self.client.startup(&mut startup);
+        self.exchange(startup)
+    }
+
+    /// Replaces the connection with one to `database`, unless that is refused.
+    fn reconnect(&mut self, database: &str) -> String {
+        let old_client = std::mem::replace(&mut self.client, admin_client(database));
+        let old_conn = std::mem::replace(&mut self.conn, ConnId(self.world.now));
+        if let ClientEvent::Closed(error) = self.log_in() {
+            (self.client, self.conn) = (old_client, old_conn);
+            return format!("FATAL {}", error.message());
+        }
+        self.world.push(0, 0, NodeInput::Event(Box::new(Event::Closed { conn: old_conn })));
+        "CONNECTED".to_owned()
     }
 
     /// Sends protocol messages and runs the cluster until the client reports an event.
     fn exchange(&mut self, bytes: BytesMut) -> ClientEvent {
-        self.world.send(0, CONN, bytes.to_vec());
+        self.world.send(0, self.conn, bytes.to_vec());
         for _ in 0..TIMEOUT_STEPS {
             self.world.run(STEP);
-            if let Some((output, _)) = self.world.nodes[0].output.remove(&CONN) {
+            if let Some((output, _)) = self.world.nodes[0].output.remove(&self.conn) {
                 let mut more = BytesMut::new();
                 self.client.receive(output.into(), &mut more).unwrap();
                 assert!(more.is_empty(), "unexpected authentication request");
@@ -54,8 +71,12 @@ impl Session {
     }
 
     /// Runs a statement and returns its result in the script format. A statement with `$1` or a
-    /// trailing `\bind a, b` uses the extended protocol; any other uses a simple query.
+    /// trailing `\bind a, b` uses the extended protocol; any other uses a simple query. `\c name`
+    /// connects to another database.
     pub(super) fn run(&mut self, statement: &str) -> String {
+        if let Some(database) = statement.strip_prefix("\\c ") {
+            return self.reconnect(database);
+        }
         let mut message = BytesMut::new();
         match statement.split_once("\\bind") {
             None if statement.contains("$1") => {
@@ -74,6 +95,10 @@ impl Session {
             other => panic!("{statement}: {other:?}"),
         }
     }
+}
+
+fn admin_client(database: &str) -> Client {
+    Client::new(Login { user: "admin", database, password: None, nonce: "n" })
 }
 
 /// Formats a reply as the scripts show it.
@@ -142,6 +167,11 @@ fn short_slices_do_not_change_dml_results() {
     check_in_slices("merge.txt", include_str!("scripts/merge.txt"));
     check_in_slices("change.txt", include_str!("../../testkit/golden/change.txt"));
     check_in_slices("with_change.txt", include_str!("../../testkit/golden/with_change.txt"));
+}
+
+#[test]
+fn databases_script() {
+    check_on_one_and_three_sets("databases.txt", include_str!("scripts/databases.txt"));
 }
 
 #[test]

@@ -21,6 +21,7 @@ mod commit_cost;
 mod concurrent_ddl;
 mod constraints;
 mod copy_header;
+mod databases;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;
@@ -998,7 +999,7 @@ fn metrics_count_activity() {
 }
 
 #[test]
-fn table_metrics_distinguish_schemas() {
+fn table_metrics_distinguish_schemas_and_databases() {
     let mut world = World::new();
     world.add(1);
     world.run(Duration::from_secs(2));
@@ -1012,10 +1013,12 @@ fn table_metrics_distinguish_schemas() {
             ("create table t (id int primary key)", "CREATE TABLE"),
             ("create table s.t (id int primary key)", "CREATE TABLE"),
             ("insert into s.t values (1), (2)", "INSERT 0 2"),
+            ("create database d template basalt", "CREATE DATABASE"),
+            ("insert into s.t values (3)", "INSERT 0 1"),
         ],
     );
     let page = world.state(0, |s| s.inspect(basalt_runtime::Inspect::Metrics));
-    for line in ["table_rows{table=\"t\"} 0", "table_rows{table=\"s.t\"} 2"] {
+    for line in ["rows{table=\"t\"} 0", "rows{table=\"s.t\"} 3", "rows{table=\"d.s.t\"} 2"] {
         assert!(page.contains(line), "no {line} in\n{page}");
     }
 }

@@ -11,6 +11,7 @@
 //! | an earlier fault | the disconnection of a listener |
 //! | a bucket migration that may not wait for transactions | 40001 and 40P01 |
 //! | a schema change | 40001, 40P01 and 55P03 |
+//! | a forced `DROP DATABASE` | the termination of a session in that database |
 //! | a concurrent write to the same table | 40001 and 40P01, if the operation can conflict |
 //! | a concurrent write whose intents may be flushed | 40001 and 40P01, in a transaction block |
 //! | a timeout that the operation outlasted | the errors of that timeout, in plans with faults |
@@ -25,7 +26,9 @@ use basalt_core::base::SqlError;
 use super::disturbances::{Disturbances, Period};
 use super::waivers::Waiver;
 use crate::plan::{COLD_SPILL_BYTES, IMPATIENT_MOVES, Plan, ServerTimeouts};
-use crate::workload::{Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit};
+use crate::workload::{
+    DatabaseAction, Ending, History, Op, Operation, Outcome, Step, TIMED_OUT, TightLimit,
+};
 
 /// The SQLSTATEs of a serialization failure and of a deadlock.
 const CONFLICTS: &[&str] = &["40001", "40P01"];
@@ -175,7 +178,9 @@ impl ErrorCauses {
             Some(Waiver::Migration)
         } else if faults.iter().any(|fault| fault.overlaps(failed.exposure())) {
             Some(Waiver::Fault)
-        } else if self.is_interrupted && INTERRUPTIONS.contains(&code) {
+        } else if (self.is_interrupted || failed.overlaps_forced_drop())
+            && INTERRUPTIONS.contains(&code)
+        {
             Some(Waiver::Interruption)
         } else if is_conflict
             && can_abort
@@ -258,6 +263,13 @@ impl FailedOperation<'_> {
 
     fn overlaps_schema_change(&self) -> bool {
         self.overlaps(|other| other.invocation.op.is_ddl())
+    }
+
+    /// Returns whether the operation's database may have been dropped with `FORCE` meanwhile.
+    fn overlaps_forced_drop(&self) -> bool {
+        let Op::Database { number, action } = self.operation.invocation.op else { return false };
+        let drop = Op::Database { number, action: DatabaseAction::Drop { force: true } };
+        action.is_inside() && self.overlaps(|other| other.invocation.op == drop)
     }
 
     /// Returns whether an operation that `is_selected` accepts may have been in progress on the

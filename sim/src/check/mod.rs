@@ -9,6 +9,7 @@ mod acknowledged_writes;
 mod bucket_ownership;
 mod bulk_statements;
 mod cross_check;
+mod databases;
 mod ddl;
 mod disturbances;
 mod error_causes;
@@ -336,7 +337,7 @@ pub fn check_history(
     waivers: &Waivers,
     causes: Option<&ErrorCauses>,
 ) -> Option<Failure> {
-    let checkers: [(Check, HistoryChecker); 12] = [
+    let checkers: &[(Check, HistoryChecker)] = &[
         (Check::Acks, acknowledged_writes::check),
         (Check::Linearizability, linearizability::check),
         (Check::Staleness, staleness::check),
@@ -348,9 +349,10 @@ pub fn check_history(
         (Check::Sql, bulk_statements::check),
         (Check::Sql, indexes::check),
         (Check::Sql, ddl::check),
+        (Check::Sql, databases::check),
         (Check::Serializability, transactions::check),
     ];
-    let failure = checkers.into_iter().filter(|(check, _)| !waivers.covers(*check)).find_map(
+    let failure = checkers.iter().copied().filter(|(check, _)| !waivers.covers(*check)).find_map(
         |(check, checker)| checker(history).err().map(|error| Failure::new(check, error)),
     );
     let Some(causes) = causes.filter(|_| failure.is_none() && !waivers.covers(Check::Acks)) else {

@@ -12,7 +12,7 @@ use crate::plan::{
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
-use crate::workload::{Op, SchemaChange, Step, TableChange};
+use crate::workload::{DatabaseAction, Op, SchemaChange, Step, TableChange};
 
 /// A subset of the plans of a scenario.
 #[derive(Clone, Copy, Debug)]
@@ -297,6 +297,16 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
             is_sharded(plan) && is_plain(plan) && repeats(plan, SchemaChange::AlterLists)
         }),
         &["RunOldPlan"],
+    ),
+    // Databases.
+    (
+        ordinary("hot-databases", |plan| {
+            let force = DatabaseAction::Drop { force: true };
+            is_sharded(plan)
+                && plan.faults.is_empty()
+                && !plan.has_op(|op| matches!(op, Op::Database { action, .. } if *action == force))
+        }),
+        &["TemplateSkipsIndexTables", "PlanCacheIgnoresDatabase", "DropUsedDatabase"],
     ),
     // Distributed transactions.
     (

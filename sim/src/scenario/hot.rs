@@ -39,6 +39,8 @@ pub(super) enum Stress {
     Moves,
     /// Faults at the steps of schema changes, which the other families meet in few workloads.
     Schema,
+    /// Faults of several families, or none, while databases are created, copied and dropped.
+    Databases,
     /// Faults at the steps of commits and global snapshots that outlast the timeouts around them.
     Timeouts,
     /// A replica set or a minority that is unavailable for most of the run.
@@ -77,6 +79,7 @@ impl Stress {
             Stress::Disk => &[(3, 3), (3, 3), (1, 1), (2, 1)],
             Stress::Commit | Stress::Timeouts => &[(2, 1), (3, 1), (3, 1), (6, 3), (6, 3)],
             Stress::Delays | Stress::Moves | Stress::Schema => &[(2, 1), (3, 1), (3, 1), (6, 3)],
+            Stress::Databases => &[(2, 1), (3, 1), (3, 1), (3, 3), (6, 3)],
             Stress::Recovery => &[(2, 2), (4, 2), (4, 4)],
             Stress::Tiers => &[(2, 1), (4, 1), (5, 1), (5, 1), (6, 3)],
             Stress::Arbiter => &[(3, 2), (3, 2), (5, 2)],
@@ -88,6 +91,7 @@ impl Stress {
         use Contention::{Bank, Bulk, Exports, Items, Lists, Rewrites};
         let workloads: &[Contention] = match self {
             Stress::Schema => &[Contention::Schema, Rewrites, Rewrites],
+            Stress::Databases => &[Contention::Databases],
             Stress::Timeouts => &[Lists, Bank, Exports, Items, Bulk, Rewrites],
             _ => return Contention::of_seed(seed),
         };
@@ -148,6 +152,12 @@ pub(super) fn plan(
         Stress::Delays => delay_faults(&plan, rng),
         Stress::Moves => migration_faults(&plan, rng),
         Stress::Schema => schema_faults(&plan, rng),
+        Stress::Databases => match rng.below(6) {
+            0 => Vec::new(),
+            1 => disk_faults(&plan, rng),
+            2 => vec![outage(&mut plan, rng)],
+            _ => schema_faults(&plan, rng),
+        },
         Stress::Timeouts => timeout_faults(&plan, rng),
         Stress::Outage => vec![outage(&mut plan, rng)],
         Stress::Recovery => recovery_faults(&plan, rng),

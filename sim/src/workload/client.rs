@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use basalt_core::runtime::Rng;
 
 use super::batched_statements::Message;
+use super::databases::{DatabaseAction, UNDEFINED_DATABASE};
 use super::history::{Entry, History, Outcome};
 use super::op::Op;
 use super::protocol::{
@@ -327,7 +328,16 @@ impl<W: ClientProtocol> Client<W> {
         }
     }
 
-    pub fn on_open(&mut self, now_ns: u64, actions: &mut Vec<ClientAction>) {
+    /// Starts the handshake, which is an operation of its own if the plan selects a database.
+    pub fn on_open(&mut self, now_ns: u64, history: &mut History, actions: &mut Vec<ClientAction>) {
+        self.options.database = None;
+        if let Some(request @ Request::Op(op)) = self.requests.get(self.position).copied()
+            && let Op::Database { number, action: DatabaseAction::Connect } = op
+        {
+            self.options.database = Some(number);
+            self.record(now_ns, self.process, op, Outcome::Invoked, history);
+            self.in_flight.push_back(InFlight { request, process: self.process });
+        }
         let mut wire = W::new(&format!("c{}x{}", self.id, self.connections), self.options);
         let mut bytes = Vec::new();
         wire.start_handshake(&mut bytes);
@@ -382,6 +392,15 @@ impl<W: ClientProtocol> Client<W> {
                 ServerEvent::Ready { .. } if self.state == ClientState::Handshake => {
                     self.state = ClientState::Idle;
                     self.connection_failures = 0;
+                    if let Some(login) = self.in_flight.pop_front() {
+                        self.record_outcome(
+                            context.now_ns,
+                            login,
+                            Outcome::Ok(Vec::new()),
+                            history,
+                        );
+                        self.next_request();
+                    }
                     self.pause(context, actions);
                 }
                 ServerEvent::Ready { .. } => {}
@@ -396,6 +415,9 @@ impl<W: ClientProtocol> Client<W> {
                 }
                 ServerEvent::Closed { reason, undone } => {
                     actions.push(ClientAction::Close);
+                    if reason.starts_with(UNDEFINED_DATABASE) {
+                        self.connection_failures = 0;
+                    }
                     // None of the pipelined requests was executed either.
                     while undone && let Some(in_flight) = self.in_flight.pop_front() {
                         self.record_outcome(
@@ -438,12 +460,14 @@ impl<W: ClientProtocol> Client<W> {
             self.finish(actions);
             return;
         };
+        if !self.enter_database_of(request, actions) {
+            return self.set_timer(context.now_ns, 0, actions);
+        }
         let mut bytes = Vec::new();
         self.send(context.now_ns, request, history, &mut bytes);
         self.pipelined = false;
         self.pipeline_left = 0;
-        let is_multi_statement = matches!(request, Request::Op(op) if op.is_multi_statement());
-        let pipelines = W::pipelines(self.id) && !is_multi_statement;
+        let pipelines = W::pipelines(self.id) && may_be_pipelined(request);
         if pipelines && self.role == Role::Worker && self.attempt == 0 {
             self.maybe_pipeline(context.now_ns, history, &mut bytes);
         }
@@ -451,6 +475,26 @@ impl<W: ClientProtocol> Client<W> {
         self.state = ClientState::Waiting;
         self.start_timeout(context.now_ns, context);
         self.wait(context.now_ns, actions);
+    }
+
+    /// Returns whether `request` can be sent on the current connection. Otherwise closes the
+    /// connection, or skips the request if the attempt to connect to its database has failed.
+    fn enter_database_of(&mut self, request: Request, actions: &mut Vec<ClientAction>) -> bool {
+        let (database, connects) = match request {
+            Request::Op(Op::Database { number, action }) if action.is_inside() => {
+                (Some(number), action == DatabaseAction::Connect)
+            }
+            _ => (None, false),
+        };
+        if database == self.options.database && !connects {
+            return true;
+        } else if database.is_none() || connects {
+            actions.push(ClientAction::Close);
+            self.disconnect();
+        } else {
+            self.next_request();
+        }
+        false
     }
 
     /// Starts waiting for a response at `at_ns` and sets the deadline. If `context` reports a
@@ -535,12 +579,10 @@ impl<W: ClientProtocol> Client<W> {
     /// pipeline if that request cannot be pipelined.
     fn send_pipelined(&mut self, now_ns: u64, history: &mut History, bytes: &mut Vec<u8>) {
         let next = self.requests.get(self.position + self.in_flight.len()).copied();
-        let is_one_request =
-            |next: &Request| matches!(next, Request::Op(op) if !op.is_multi_statement());
         let is_free =
             self.in_flight.back().is_none_or(|last| !may_leave_aborted_block(last.request));
         let Some(next) =
-            next.filter(|next| self.pipeline_left > 0 && is_free && is_one_request(next))
+            next.filter(|next| self.pipeline_left > 0 && is_free && may_be_pipelined(*next))
         else {
             self.pipeline_left = 0;
             return;
@@ -739,6 +781,13 @@ fn outcome(op: Op, response: Response) -> Result<Outcome, String> {
         other => Err(format!("unexpected response to {op:?}: {other:?}")),
     }
 }
+
+/// Returns whether `request` is one message that does not depend on the session's database.
+fn may_be_pipelined(request: Request) -> bool {
+    let Request::Op(op) = request else { return false };
+    !op.is_multi_statement() && !matches!(op, Op::Database { .. })
+}
+
 /// Returns whether `request` can leave the session in an aborted transaction block, in which later
 /// statements fail.
 fn may_leave_aborted_block(request: Request) -> bool {

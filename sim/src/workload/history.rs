@@ -268,6 +268,9 @@ fn edn_operation(op: Op, rows: Option<&[(i64, Option<i64>)]>) -> (&'static str, 
         Op::Message { first, message } => ("message", format!("[{first} \"{message:?}\"]")),
         Op::Settings { steps } => ("settings", format!("\"{steps:?}\"")),
         Op::Cancel { part, ends } => ("cancel", format!("[{part} {ends}]")),
+        Op::Database { number, action } => {
+            ("database", format!("[{number} \"{action:?}\" {}]", list()))
+        }
         Op::CatalogRead => ("catalog-read", list()),
         Op::Transaction(transaction) => ("txn", edn_facts(transaction, rows)),
     }

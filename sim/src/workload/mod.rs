@@ -12,6 +12,7 @@ mod batched_statements;
 mod block_ddl;
 mod bulk_transaction;
 mod client;
+mod databases;
 mod ddl;
 mod exported_snapshot;
 mod generate;
@@ -30,6 +31,7 @@ mod transaction;
 pub use batched_statements::{MESSAGE_IDS, Message};
 pub use block_ddl::{BlockDdl, COUNTER_SHIFT, Position, TableChange};
 pub use client::{Client, ClientAction, ClientContext, RESPONSE_NS_MAX, Role, TIMED_OUT};
+pub use databases::{DATABASES, DUPLICATE_DATABASE, DatabaseAction, UNDEFINED_DATABASE};
 pub use generate::contended::{
     Contention, add_schema_changers, generate_contended, generate_probe,
 };

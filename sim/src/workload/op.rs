@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::batched_statements::Message;
+use super::databases::DatabaseAction;
 use super::exported_snapshot::NO_SUCH_SNAPSHOT;
 use super::read_committed::Race;
 use super::settings::SettingSteps;
@@ -198,6 +199,11 @@ pub enum Op {
     },
     /// Reads the ID and schema version of every table from the catalog.
     CatalogRead,
+    /// Creates, drops or uses one of several databases.
+    Database {
+        number: usize,
+        action: DatabaseAction,
+    },
     /// Runs a list-append transaction.
     Transaction(Transaction),
 }
@@ -332,6 +338,9 @@ impl Op {
             Op::ScratchBlock { id, pause_us } => Op::ScratchBlock { id: id + mark, pause_us },
             Op::Message { first, message } => Op::Message { first: first + mark, message },
             Op::BatchInsert { batch, rows } => Op::BatchInsert { batch: batch + mark, rows },
+            Op::Database { number, action: DatabaseAction::Insert { id } } => {
+                Op::Database { number, action: DatabaseAction::Insert { id: id + mark } }
+            }
             Op::Transaction(transaction) => Op::Transaction(transaction.attempt(attempt)),
             other => other,
         }
@@ -342,6 +351,8 @@ impl Op {
     pub fn is_read(self) -> bool {
         if let Op::Transaction(transaction) = self {
             return !transaction.appends();
+        } else if let Op::Database { action, .. } = self {
+            return action.is_read();
         }
         matches!(
             self,
@@ -449,6 +460,7 @@ impl Op {
             | Op::OwnUpdate { .. }
             | Op::ItemInsert { .. }
             | Op::ScratchInsert { .. }
+            | Op::Database { action: DatabaseAction::Insert { .. }, .. }
             | Op::Family {
                 change: ForeignKeyChange::AddParent(_) | ForeignKeyChange::AddChild { .. },
             } => 1..=1,
@@ -519,6 +531,7 @@ impl Op {
     /// Returns whether the operation changes the schema.
     pub fn is_ddl(self) -> bool {
         matches!(self, Op::Schema { .. } | Op::Race { race: Race { ddl: Some(_), .. } })
+            || matches!(self, Op::Database { action, .. } if action.is_ddl())
     }
 
     /// Returns whether some state of the data or the schema makes this operation fail with SQLSTATE
@@ -532,6 +545,7 @@ impl Op {
             Op::Family { change: ForeignKeyChange::RemoveChildren(_) } => false,
             Op::Family { .. } => code == "23503",
             Op::Race { race } => race.may_fail_with(code),
+            Op::Database { action, .. } => action.may_fail_with(code),
             Op::ImportSnapshot => code == NO_SUCH_SNAPSHOT,
             Op::BulkBlock | Op::Snapshot => matches!(code, "40001" | "40P01"),
             Op::Schema { change: SchemaChange::CreateOnce } if code == "23505" => true,

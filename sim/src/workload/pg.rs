@@ -30,6 +30,7 @@ use basalt_core::runtime::memory::MemoryDemand;
 use bytes::{Bytes, BytesMut};
 
 use super::bulk_transaction::{self, BulkScript};
+use super::databases::{self, UNDEFINED_DATABASE};
 use super::ddl::ScratchScript;
 use super::exported_snapshot::{ExportScript, ImportScript};
 use super::history::BlockReads;
@@ -176,7 +177,8 @@ impl From<Option<i64>> for Value {
 impl ClientProtocol for PgWire {
     fn new(name: &str, options: SessionOptions) -> PgWire {
         let password = options.has_password.then_some(PASSWORD);
-        let login = Login { user: "admin", database: "basalt", password, nonce: name };
+        let database = databases::name(options.database);
+        let login = Login { user: "admin", database, password, nonce: name };
         PgWire {
             client: PgClient::new(login),
             in_flight: VecDeque::new(),
@@ -236,7 +238,7 @@ impl ClientProtocol for PgWire {
             Some(reads) => {
                 let settings = [
                     ("user", "admin"),
-                    ("database", "basalt"),
+                    ("database", databases::name(self.options.database)),
                     ("read_preference", if reads.includes_leader { "any" } else { "replica" }),
                     ("max_staleness", &reads.max_staleness_ms.to_string()),
                 ];
@@ -311,7 +313,11 @@ impl ClientProtocol for PgWire {
                 }
                 ClientEvent::Closed(error) => {
                     let too_long = error.code() == "08P01" && self.has_oversized_request();
-                    let undone = error.code() == "40001" || too_long || self.aborts_on_disconnect();
+                    let refused = error.code() == UNDEFINED_DATABASE && self.in_flight.is_empty();
+                    let undone = error.code() == "40001"
+                        || refused
+                        || too_long
+                        || self.aborts_on_disconnect();
                     let reason = format!("{} {}", error.code(), error.message());
                     ServerEvent::Closed { reason, undone }
                 }
@@ -541,8 +547,8 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         Op::Read { key } | Op::StaleRead { key, .. } => {
             ("SELECT k, v FROM registers WHERE k = $1", vec![key as i64])
         }
-        Op::Insert { id } => ("INSERT INTO inserted (id) VALUES ($1)", vec![id]),
-        Op::ReadInserted => ("SELECT id FROM inserted ORDER BY id", vec![]),
+        Op::Insert { id } => (databases::INSERT, vec![id]),
+        Op::ReadInserted => (databases::READ, vec![]),
         Op::ReadOneInserted { id } => ("SELECT id FROM inserted WHERE id = $1", vec![id]),
         Op::PairWrite { pair, value } => (
             "UPDATE pairs SET v = $3 WHERE k IN ($1, $2)",
@@ -610,6 +616,7 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
              WHERE p.p IS NULL AND NOT EXISTS (SELECT FROM counters WHERE k = -1)",
             vec![],
         ),
+        Op::Database { number, action } => databases::statement(number, action),
         Op::Notify { id } => (notifications::NOTIFY, vec![id]),
         Op::Transaction(_)
         | Op::ExportSnapshot { .. }
@@ -716,7 +723,7 @@ fn interpret_reply(
     match request {
         Request::Setup(_) => Ok(Response::Done { rows: 0 }),
         Request::Op(op) if op.is_read() || op == Op::TakeNumber => rows(reply).map(Response::Rows),
-        Request::Op(Op::Schema { .. }) => Ok(Response::Done { rows: 0 }),
+        Request::Op(op) if op.is_ddl() => Ok(Response::Done { rows: 0 }),
         Request::Op(_) => {
             let tag = reply.tag().unwrap_or_default();
             let count = tag.rsplit(' ').next().and_then(|word| word.parse().ok());

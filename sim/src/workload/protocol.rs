@@ -153,6 +153,8 @@ pub struct SessionOptions {
     pub may_be_canceled: bool,
     /// How the client reads from followers, or `None` if it reads only from leaders.
     pub reads: Option<ReadOptions>,
+    /// The number of the session's database, or `None` for the default database.
+    pub database: Option<usize>,
 }
 
 /// The settings with which a client reads from followers.

@@ -249,8 +249,8 @@ impl<N: Node> World<'_, N> {
             if self.drive_program_client(client, || Input::Opened) {
                 return;
             }
-            self.with_client(client, |client, context, _, actions| {
-                client.on_open(context.now_ns, actions);
+            self.with_client(client, |client, context, history, actions| {
+                client.on_open(context.now_ns, history, actions);
                 Ok(())
             });
         }

@@ -11,6 +11,7 @@ use super::{
 };
 use crate::plan::{ClientPlan, Topology};
 use crate::workload::block_ddl::{BlockDdl, TableChange};
+use crate::workload::databases::{generate_changes, generate_visits};
 use crate::workload::op::{ForeignKeyChange, Op, SchemaChange};
 use crate::workload::read_committed::{COUNTERS, Race, RaceAction};
 use crate::workload::transaction::{
@@ -45,6 +46,8 @@ pub enum Contention {
     Exports,
     /// `LISTEN` and `NOTIFY`.
     Notifications,
+    /// Databases that are created, copied and dropped. Only their own scenario uses this.
+    Databases,
 }
 
 impl Contention {
@@ -98,6 +101,7 @@ impl Contention {
             Contention::Rewrites => vec![(8, racing_block), (3, restock), (2, orphans)],
             Contention::Exports => vec![(2, transfer), (1, |_, _, _, _| Op::ImportSnapshot)],
             Contention::Notifications => vec![(1, notify)],
+            Contention::Databases => vec![(2, insert), (1, read_inserted)],
         }
     }
 }
@@ -186,6 +190,15 @@ pub fn generate_contended(
         Contention::Notifications => {
             clients.iter_mut().for_each(|client| client.think_us = NOTIFY_THINK_US);
             clients[..2].fill(client_of(|_| Op::Listen));
+        }
+        Contention::Databases => {
+            clients.iter_mut().for_each(|client| client.think_us = DDL_THINK_US);
+            clients[0].ops = generate_changes(2 * OPS, |k| unique(count, k), rng);
+            clients[1].ops = generate_visits(8 * OPS, rng);
+            clients[2].ops = generate_visits(8 * OPS, rng);
+            clients[..3].iter_mut().for_each(|client| client.think_us = 0);
+            // The position determines a client's protocol.
+            clients.rotate_right(rng.below(4) as usize);
         }
         Contention::Registers | Contention::Inserts => {
             clients.iter_mut().take(2).for_each(|client| client.followers = 1);
