@@ -185,7 +185,7 @@ mod tests {
                 encoding: None,
             };
             let force_quote = if force_quote { ForceQuote::All } else { ForceQuote::None };
-            let copy = CopyOut { table: None, query: String::new(), pages: None, force_quote, format };
+            let copy = CopyOut { table: None, query: String::new(), buckets: basalt_base::TierBuckets::default(), force_quote, format };
             let output = CopyWriter::new(&copy, &["a", "b"]).unwrap();
             let mut text = Vec::new();
             for row in &rows {
