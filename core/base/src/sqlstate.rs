@@ -136,6 +136,8 @@ states! {
     CannotCoerce = "42846",
     GroupingError = "42803",
     WindowingError = "42P20",
+    CollationMismatch = "42P21",
+    IndeterminateCollation = "42P22",
     InvalidForeignKey = "42830",
     InvalidName = "42602",
     NameTooLong = "42622",

@@ -19,8 +19,8 @@ use basalt_base::{
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
 
 use super::ddl::{
-    Comments, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
-    PUBLIC_SCHEMA, Relation, SchemaOp,
+    Comments, PG_COLLATION, PG_DATABASE, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION,
+    PG_TYPE, PUBLIC_SCHEMA, Relation, SchemaOp,
 };
 pub use crate::access::Access;
 use crate::access::Acls;
@@ -185,6 +185,7 @@ impl Catalog {
                 SchemaOp::DropType(oid) => {
                     self.types.remove(*oid);
                     self.comments.remove(PG_TYPE, *oid);
+                    self.comments.remove(PG_COLLATION, *oid);
                 }
                 SchemaOp::PutFunction(def) => self.functions.put(def.clone()),
                 SchemaOp::DropFunction(oid) => {

@@ -37,8 +37,18 @@ pub fn deparse_key(table: &TableDef, column: ColumnIndex, style: DeparseStyle) -
     match expression {
         None => quote_identifier(&table.columns[usize::from(column)].name),
         Some(text) if called_function(table, column).is_some() => text,
+        // The collation of an index key follows its expression.
+        Some(_) if has_collate_clause(table, column) => {
+            deparse_generation_expr(table, column, DeparseStyle::Pretty).unwrap_or_default()
+        }
         Some(text) => format!("({text})"),
     }
+}
+
+/// Returns whether the index key in `column` is a column of the table with a `COLLATE` clause.
+fn has_collate_clause(table: &TableDef, column: ColumnIndex) -> bool {
+    matches!(generation_expr(&table.columns[usize::from(column)]),
+        Ok(Some(Expr::Collate { input, explicit: true, .. })) if matches!(*input, Expr::Column { .. }))
 }
 
 /// Returns the names that `pg_attribute` shows for the columns of an index, given as positions in

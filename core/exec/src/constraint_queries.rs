@@ -85,8 +85,12 @@ impl Constraint {
 /// Returns the cast, if any, that makes `=` compare a referencing column of type `child` with a
 /// referenced column of type `parent` as the foreign key does.
 fn comparison_cast(child: SqlType, parent: SqlType) -> String {
-    let compared = comparison_type(child, parent).filter(|compared| *compared != child);
-    compared.map_or_else(String::new, |ty| format!("::pg_catalog.{}", ty.info().name))
+    let compared =
+        comparison_type(child, parent).filter(|ty| ty.uncollated() != child.uncollated());
+    let cast = compared.map_or_else(String::new, |ty| format!("::pg_catalog.{}", ty.info().name));
+    // Different collations would conflict. They are deterministic, so any such one will do.
+    let is_same = child.collation() == parent.collation();
+    if is_same { cast } else { cast + " COLLATE pg_catalog.\"default\"" }
 }
 
 fn relation(table: &TableDef) -> String {

@@ -184,7 +184,7 @@ pub fn hash_key(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<bool
         Datum::Int4(v) => Some(Datum::Int8(i64::from(*v))),
         Datum::Int8(_) => None,
         value => {
-            memcomparable::encode(ty, value, KeyOrder::ASCENDING, out)?;
+            memcomparable::encode(ty.equality_type(), value, KeyOrder::ASCENDING, out)?;
             return Ok(true);
         }
     };

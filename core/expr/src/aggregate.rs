@@ -18,10 +18,11 @@
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
-use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric};
+use basalt_types::{Array, Datum, Numeric, SqlType, compare, json, numeric, range};
 
 use super::cast::{CastContext, can_coerce, float_overflow};
 use super::function::ANY;
+use crate::functions::{bit_string, money};
 use crate::overload::{self, OverloadChoice};
 use crate::statistical_aggregates::{self, Moments, Statistic};
 use crate::typecheck::untyped_argument_error;
@@ -39,6 +40,9 @@ enum AggKind {
     AverageFloat,
     SumInterval,
     AverageInterval,
+    SumMoney,
+    RangeUnion,
+    RangeIntersection,
     Min,
     Max,
     BoolAnd,
@@ -70,12 +74,14 @@ pub struct Aggregate {
     /// The argument types. Empty for `count(*)`; [`ANY`] accepts every type.
     pub args: &'static [SqlType],
     pub result: SqlType,
+    /// The argument type for which the entry was [specialized](Aggregate::specialize), if it was.
+    pub input: Option<SqlType>,
     kind: AggKind,
 }
 
 impl PartialEq for Aggregate {
     fn eq(&self, other: &Aggregate) -> bool {
-        self.oid == other.oid
+        self.oid == other.oid && self.input == other.input
     }
 }
 
@@ -86,7 +92,7 @@ const fn row(
     result: SqlType,
     kind: AggKind,
 ) -> Aggregate {
-    Aggregate { oid, name, args, result, kind }
+    Aggregate { oid, name, args, result, input: None, kind }
 }
 
 const BOOL: SqlType = SqlType::Bool;
@@ -109,12 +115,18 @@ const TIMETZ: SqlType = SqlType::TimeTz;
 const INTERVAL: SqlType = SqlType::Interval;
 const JSON: SqlType = SqlType::Json;
 const JSONB: SqlType = SqlType::Jsonb;
+const ANY_ELEMENT: SqlType = SqlType::AnyElement;
+const ANY_ARRAY: SqlType = SqlType::AnyArray;
+const ANY_RANGE: SqlType = SqlType::AnyRange;
+const ANY_MULTIRANGE: SqlType = SqlType::AnyMultirange;
+
+/// The number of inputs that `range_agg` collects at least before it merges them into its result.
+const PENDING_RANGES_MIN: usize = 64;
 
 /// All built-in aggregates.
 ///
-/// PostgreSQL's polymorphic aggregates (`array_agg`, and `min` and `max` of arrays) have one entry
-/// per element type. The first entry has PostgreSQL's OID, and the others use OIDs from the range
-/// that PostgreSQL reserves for objects created by initdb.
+/// A polymorphic entry is a template. Calls use a copy that is [specialized](Aggregate::specialize)
+/// for their argument type.
 #[rustfmt::skip]
 pub static AGGREGATES: &[Aggregate] = &[
     row(2803, "count", &[], INT8, AggKind::CountRows),
@@ -169,48 +181,6 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(2127, "max", &[TIMESTAMPTZ], TIMESTAMPTZ, AggKind::Max),
     row(2129, "max", &[TEXT], TEXT, AggKind::Max),
     row(2244, "max", &[BPCHAR], BPCHAR, AggKind::Max),
-    row(2051, "min", &[SqlType::TextArray], SqlType::TextArray, AggKind::Min),
-    row(2050, "max", &[SqlType::TextArray], SqlType::TextArray, AggKind::Max),
-    row(16_141, "min", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::Min),
-    row(16_171, "max", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::Max),
-    row(16_142, "min", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::Min),
-    row(16_172, "max", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::Max),
-    row(16_143, "min", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::Min),
-    row(16_173, "max", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::Max),
-    row(16_144, "min", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::Min),
-    row(16_174, "max", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::Max),
-    row(16_145, "min", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::Min),
-    row(16_175, "max", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::Max),
-    row(16_146, "min", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::Min),
-    row(16_176, "max", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::Max),
-    row(16_147, "min", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::Min),
-    row(16_177, "max", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::Max),
-    row(16_148, "min", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::Min),
-    row(16_178, "max", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::Max),
-    row(16_149, "min", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::Min),
-    row(16_179, "max", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::Max),
-    row(16_150, "min", &[SqlType::NameArray], SqlType::NameArray, AggKind::Min),
-    row(16_180, "max", &[SqlType::NameArray], SqlType::NameArray, AggKind::Max),
-    row(16_151, "min", &[SqlType::OidArray], SqlType::OidArray, AggKind::Min),
-    row(16_181, "max", &[SqlType::OidArray], SqlType::OidArray, AggKind::Max),
-    row(16_152, "min", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::Min),
-    row(16_182, "max", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::Max),
-    row(16_153, "min", &[SqlType::DateArray], SqlType::DateArray, AggKind::Min),
-    row(16_183, "max", &[SqlType::DateArray], SqlType::DateArray, AggKind::Max),
-    row(16_154, "min", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::Min),
-    row(16_184, "max", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::Max),
-    row(16_155, "min", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::Min),
-    row(16_185, "max", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::Max),
-    row(16_156, "min", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::Min),
-    row(16_186, "max", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::Max),
-    row(16_157, "min", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::Min),
-    row(16_187, "max", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::Max),
-    row(16_158, "min", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::Min),
-    row(16_188, "max", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::Max),
-    row(16_159, "min", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::Min),
-    row(16_189, "max", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::Max),
-    row(16_160, "min", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::Min),
-    row(16_190, "max", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::Max),
     row(2517, "bool_and", &[BOOL], BOOL, AggKind::BoolAnd),
     row(2519, "every", &[BOOL], BOOL, AggKind::BoolAnd),
     row(2518, "bool_or", &[BOOL], BOOL, AggKind::BoolOr),
@@ -222,51 +192,6 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(2241, "bit_or", &[INT8], INT8, AggKind::BitOr),
     row(3538, "string_agg", &[TEXT, TEXT], TEXT, AggKind::StringAgg),
     row(3545, "string_agg", &[BYTEA, BYTEA], BYTEA, AggKind::StringAgg),
-    row(2335, "array_agg", &[TEXT], SqlType::TextArray, AggKind::ArrayAgg),
-    row(16_310, "array_agg", &[INT4], SqlType::Int4Array, AggKind::ArrayAgg),
-    row(16_311, "array_agg", &[INT8], SqlType::Int8Array, AggKind::ArrayAgg),
-    row(16_312, "array_agg", &[INT2], SqlType::Int2Array, AggKind::ArrayAgg),
-    row(16_313, "array_agg", &[BOOL], SqlType::BoolArray, AggKind::ArrayAgg),
-    row(16_314, "array_agg", &[FLOAT4], SqlType::Float4Array, AggKind::ArrayAgg),
-    row(16_315, "array_agg", &[FLOAT8], SqlType::Float8Array, AggKind::ArrayAgg),
-    row(16_316, "array_agg", &[NUMERIC], SqlType::NumericArray, AggKind::ArrayAgg),
-    row(16_317, "array_agg", &[SqlType::Varchar], SqlType::VarcharArray, AggKind::ArrayAgg),
-    row(16_318, "array_agg", &[BPCHAR], SqlType::BpcharArray, AggKind::ArrayAgg),
-    row(16_319, "array_agg", &[SqlType::Name], SqlType::NameArray, AggKind::ArrayAgg),
-    row(16_320, "array_agg", &[OID], SqlType::OidArray, AggKind::ArrayAgg),
-    row(16_321, "array_agg", &[BYTEA], SqlType::ByteaArray, AggKind::ArrayAgg),
-    row(16_322, "array_agg", &[DATE], SqlType::DateArray, AggKind::ArrayAgg),
-    row(16_323, "array_agg", &[TIMESTAMP], SqlType::TimestampArray, AggKind::ArrayAgg),
-    row(16_324, "array_agg", &[TIMESTAMPTZ], SqlType::TimestampTzArray, AggKind::ArrayAgg),
-    row(16_325, "array_agg", &[SqlType::Uuid], SqlType::UuidArray, AggKind::ArrayAgg),
-    row(16_326, "array_agg", &[TIME], SqlType::TimeArray, AggKind::ArrayAgg),
-    row(16_327, "array_agg", &[TIMETZ], SqlType::TimeTzArray, AggKind::ArrayAgg),
-    row(16_328, "array_agg", &[INTERVAL], SqlType::IntervalArray, AggKind::ArrayAgg),
-    row(16_381, "array_agg", &[JSON], SqlType::JsonArray, AggKind::ArrayAgg),
-    row(16_382, "array_agg", &[JSONB], SqlType::JsonbArray, AggKind::ArrayAgg),
-    // Aggregating arrays adds one dimension.
-    row(16_000, "array_agg", &[SqlType::TextArray], SqlType::TextArray, AggKind::ArrayAgg),
-    row(16_001, "array_agg", &[SqlType::Int4Array], SqlType::Int4Array, AggKind::ArrayAgg),
-    row(16_002, "array_agg", &[SqlType::Int8Array], SqlType::Int8Array, AggKind::ArrayAgg),
-    row(16_003, "array_agg", &[SqlType::Int2Array], SqlType::Int2Array, AggKind::ArrayAgg),
-    row(16_004, "array_agg", &[SqlType::BoolArray], SqlType::BoolArray, AggKind::ArrayAgg),
-    row(16_005, "array_agg", &[SqlType::Float4Array], SqlType::Float4Array, AggKind::ArrayAgg),
-    row(16_006, "array_agg", &[SqlType::Float8Array], SqlType::Float8Array, AggKind::ArrayAgg),
-    row(16_007, "array_agg", &[SqlType::NumericArray], SqlType::NumericArray, AggKind::ArrayAgg),
-    row(16_008, "array_agg", &[SqlType::VarcharArray], SqlType::VarcharArray, AggKind::ArrayAgg),
-    row(16_009, "array_agg", &[SqlType::BpcharArray], SqlType::BpcharArray, AggKind::ArrayAgg),
-    row(16_010, "array_agg", &[SqlType::NameArray], SqlType::NameArray, AggKind::ArrayAgg),
-    row(16_011, "array_agg", &[SqlType::OidArray], SqlType::OidArray, AggKind::ArrayAgg),
-    row(16_012, "array_agg", &[SqlType::ByteaArray], SqlType::ByteaArray, AggKind::ArrayAgg),
-    row(16_013, "array_agg", &[SqlType::DateArray], SqlType::DateArray, AggKind::ArrayAgg),
-    row(16_014, "array_agg", &[SqlType::TimestampArray], SqlType::TimestampArray, AggKind::ArrayAgg),
-    row(16_015, "array_agg", &[SqlType::TimestampTzArray], SqlType::TimestampTzArray, AggKind::ArrayAgg),
-    row(16_016, "array_agg", &[SqlType::UuidArray], SqlType::UuidArray, AggKind::ArrayAgg),
-    row(16_017, "array_agg", &[SqlType::TimeArray], SqlType::TimeArray, AggKind::ArrayAgg),
-    row(16_018, "array_agg", &[SqlType::TimeTzArray], SqlType::TimeTzArray, AggKind::ArrayAgg),
-    row(16_019, "array_agg", &[SqlType::IntervalArray], SqlType::IntervalArray, AggKind::ArrayAgg),
-    row(16_020, "array_agg", &[SqlType::JsonArray], SqlType::JsonArray, AggKind::ArrayAgg),
-    row(16_021, "array_agg", &[SqlType::JsonbArray], SqlType::JsonbArray, AggKind::ArrayAgg),
     row(2718, "var_pop", &[INT8], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
     row(2719, "var_pop", &[INT4], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
     row(2720, "var_pop", &[INT2], NUMERIC, AggKind::Statistical(Statistic::VarPop)),
@@ -323,51 +248,26 @@ pub static AGGREGATES: &[Aggregate] = &[
     // An array of fractions yields one result per fraction.
     row(3980, "percentile_cont", &[FLOAT8S, FLOAT8], FLOAT8S, AggKind::PercentileCont),
     row(3982, "percentile_cont", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, AggKind::PercentileCont),
-    row(16_240, "percentile_disc", &[FLOAT8S, INT4], SqlType::Int4Array, AggKind::PercentileDisc),
-    row(16_241, "percentile_disc", &[FLOAT8S, INT8], SqlType::Int8Array, AggKind::PercentileDisc),
-    row(16_242, "percentile_disc", &[FLOAT8S, INT2], SqlType::Int2Array, AggKind::PercentileDisc),
-    row(16_243, "percentile_disc", &[FLOAT8S, BOOL], SqlType::BoolArray, AggKind::PercentileDisc),
-    row(16_244, "percentile_disc", &[FLOAT8S, FLOAT4], SqlType::Float4Array, AggKind::PercentileDisc),
-    row(16_245, "percentile_disc", &[FLOAT8S, FLOAT8], FLOAT8S, AggKind::PercentileDisc),
-    row(16_246, "percentile_disc", &[FLOAT8S, NUMERIC], SqlType::NumericArray, AggKind::PercentileDisc),
-    row(16_247, "percentile_disc", &[FLOAT8S, TEXT], SqlType::TextArray, AggKind::PercentileDisc),
-    row(16_248, "percentile_disc", &[FLOAT8S, BPCHAR], SqlType::BpcharArray, AggKind::PercentileDisc),
-    row(16_249, "percentile_disc", &[FLOAT8S, DATE], SqlType::DateArray, AggKind::PercentileDisc),
-    row(16_250, "percentile_disc", &[FLOAT8S, TIMESTAMP], SqlType::TimestampArray, AggKind::PercentileDisc),
-    row(16_251, "percentile_disc", &[FLOAT8S, TIMESTAMPTZ], SqlType::TimestampTzArray, AggKind::PercentileDisc),
-    row(16_252, "percentile_disc", &[FLOAT8S, TIME], SqlType::TimeArray, AggKind::PercentileDisc),
-    row(16_253, "percentile_disc", &[FLOAT8S, INTERVAL], SqlType::IntervalArray, AggKind::PercentileDisc),
-    row(16_254, "percentile_disc", &[FLOAT8S, SqlType::Uuid], SqlType::UuidArray, AggKind::PercentileDisc),
-    row(16_100, "percentile_disc", &[FLOAT8, INT4], INT4, AggKind::PercentileDisc),
-    row(16_101, "percentile_disc", &[FLOAT8, INT8], INT8, AggKind::PercentileDisc),
-    row(16_102, "percentile_disc", &[FLOAT8, INT2], INT2, AggKind::PercentileDisc),
-    row(16_103, "percentile_disc", &[FLOAT8, BOOL], BOOL, AggKind::PercentileDisc),
-    row(16_104, "percentile_disc", &[FLOAT8, FLOAT4], FLOAT4, AggKind::PercentileDisc),
-    row(16_105, "percentile_disc", &[FLOAT8, FLOAT8], FLOAT8, AggKind::PercentileDisc),
-    row(16_106, "percentile_disc", &[FLOAT8, NUMERIC], NUMERIC, AggKind::PercentileDisc),
-    row(16_107, "percentile_disc", &[FLOAT8, TEXT], TEXT, AggKind::PercentileDisc),
-    row(16_108, "percentile_disc", &[FLOAT8, BPCHAR], BPCHAR, AggKind::PercentileDisc),
-    row(16_109, "percentile_disc", &[FLOAT8, DATE], DATE, AggKind::PercentileDisc),
-    row(16_110, "percentile_disc", &[FLOAT8, TIMESTAMP], TIMESTAMP, AggKind::PercentileDisc),
-    row(16_111, "percentile_disc", &[FLOAT8, TIMESTAMPTZ], TIMESTAMPTZ, AggKind::PercentileDisc),
-    row(16_112, "percentile_disc", &[FLOAT8, TIME], TIME, AggKind::PercentileDisc),
-    row(16_113, "percentile_disc", &[FLOAT8, INTERVAL], INTERVAL, AggKind::PercentileDisc),
-    row(16_114, "percentile_disc", &[FLOAT8, SqlType::Uuid], SqlType::Uuid, AggKind::PercentileDisc),
-    row(16_120, "mode", &[INT4], INT4, AggKind::Mode),
-    row(16_121, "mode", &[INT8], INT8, AggKind::Mode),
-    row(16_122, "mode", &[INT2], INT2, AggKind::Mode),
-    row(16_123, "mode", &[BOOL], BOOL, AggKind::Mode),
-    row(16_124, "mode", &[FLOAT4], FLOAT4, AggKind::Mode),
-    row(16_125, "mode", &[FLOAT8], FLOAT8, AggKind::Mode),
-    row(16_126, "mode", &[NUMERIC], NUMERIC, AggKind::Mode),
-    row(16_127, "mode", &[TEXT], TEXT, AggKind::Mode),
-    row(16_128, "mode", &[BPCHAR], BPCHAR, AggKind::Mode),
-    row(16_129, "mode", &[DATE], DATE, AggKind::Mode),
-    row(16_130, "mode", &[TIMESTAMP], TIMESTAMP, AggKind::Mode),
-    row(16_131, "mode", &[TIMESTAMPTZ], TIMESTAMPTZ, AggKind::Mode),
-    row(16_132, "mode", &[TIME], TIME, AggKind::Mode),
-    row(16_133, "mode", &[INTERVAL], INTERVAL, AggKind::Mode),
-    row(16_134, "mode", &[SqlType::Uuid], SqlType::Uuid, AggKind::Mode),
+    row(2051, "min", &[ANY_ARRAY], ANY_ARRAY, AggKind::Min),
+    row(2050, "max", &[ANY_ARRAY], ANY_ARRAY, AggKind::Max),
+    row(3527, "min", &[SqlType::AnyEnum], SqlType::AnyEnum, AggKind::Min),
+    row(3526, "max", &[SqlType::AnyEnum], SqlType::AnyEnum, AggKind::Max),
+    row(2335, "array_agg", &[SqlType::AnyNonArray], ANY_ARRAY, AggKind::ArrayAgg),
+    // Aggregating arrays adds one dimension.
+    row(4053, "array_agg", &[ANY_ARRAY], ANY_ARRAY, AggKind::ArrayAgg),
+    row(3972, "percentile_disc", &[FLOAT8, ANY_ELEMENT], ANY_ELEMENT, AggKind::PercentileDisc),
+    row(3978, "percentile_disc", &[FLOAT8S, SqlType::AnyNonArray], ANY_ARRAY, AggKind::PercentileDisc),
+    row(3984, "mode", &[ANY_ELEMENT], ANY_ELEMENT, AggKind::Mode),
+    row(4301, "range_agg", &[ANY_RANGE], ANY_MULTIRANGE, AggKind::RangeUnion),
+    row(6227, "range_agg", &[ANY_MULTIRANGE], ANY_MULTIRANGE, AggKind::RangeUnion),
+    row(4450, "range_intersect_agg", &[ANY_RANGE], ANY_RANGE, AggKind::RangeIntersection),
+    row(4389, "range_intersect_agg", &[ANY_MULTIRANGE], ANY_MULTIRANGE, AggKind::RangeIntersection),
+    row(2112, "sum", &[SqlType::Money], SqlType::Money, AggKind::SumMoney),
+    row(2141, "min", &[SqlType::Money], SqlType::Money, AggKind::Min),
+    row(2125, "max", &[SqlType::Money], SqlType::Money, AggKind::Max),
+    row(2242, "bit_and", &[SqlType::Bit], SqlType::Bit, AggKind::BitAnd),
+    row(2243, "bit_or", &[SqlType::Bit], SqlType::Bit, AggKind::BitOr),
+    row(6167, "bit_xor", &[SqlType::Bit], SqlType::Bit, AggKind::BitXor),
     row(3175, "json_agg", &[ANY], JSON, AggKind::JsonArray),
     row(3267, "jsonb_agg", &[ANY], JSONB, AggKind::JsonArray),
     row(3197, "json_object_agg", &[ANY, ANY], JSON, AggKind::JsonObject),
@@ -399,7 +299,7 @@ pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Agg
         }
     }
     let candidates = AGGREGATES.iter().filter(|a| a.name == name && a.args.len() == args.len());
-    let with_types = candidates.map(|a| {
+    let with_types = candidates.filter_map(|a| a.for_arguments(args)).map(|a| {
         let expected_type = a.args.iter().zip(args).map(|(w, given)| match (*w, *given) {
             (ANY, SqlType::Unknown) => TEXT,
             (ANY, given) => given,
@@ -415,6 +315,16 @@ pub fn resolve_aggregate(name: &str, args: &[SqlType]) -> SqlResult<&'static Agg
 }
 
 impl Aggregate {
+    /// Returns a copy of this entry with other types.
+    pub(crate) fn with_types(
+        &self,
+        input: SqlType,
+        args: Vec<SqlType>,
+        result: SqlType,
+    ) -> Aggregate {
+        Aggregate { args: args.leak(), result, input: Some(input), ..*self }
+    }
+
     /// Returns the type to which the argument at index `position` is coerced when its actual type
     /// is `given`.
     pub fn argument_type(&self, position: usize, given: SqlType) -> SqlType {
@@ -495,6 +405,9 @@ impl Aggregate {
             AggKind::AverageFloat => vec![FLOAT8, INT8],
             AggKind::AverageInterval => vec![INTERVAL, INT8],
             AggKind::SumInterval
+            | AggKind::SumMoney
+            | AggKind::RangeUnion
+            | AggKind::RangeIntersection
             | AggKind::Min
             | AggKind::Max
             | AggKind::BoolAnd
@@ -673,7 +586,8 @@ impl Accumulator {
     }
 
     /// Exports the partial state as values of [`Aggregate::state_types`].
-    pub fn state(self) -> SqlResult<Vec<Datum>> {
+    pub fn state(mut self) -> SqlResult<Vec<Datum>> {
+        self.merge_pending_ranges()?;
         let integers = || match self.count {
             0 => Datum::Null,
             _ => Datum::Numeric(Numeric::from_i128(self.integers)),
@@ -755,7 +669,8 @@ impl Accumulator {
     /// Returns the final value of the aggregate for the group.
     ///
     /// Errors: 22003 if a sum overflows the result type.
-    pub fn finish(self) -> SqlResult<Datum> {
+    pub fn finish(mut self) -> SqlResult<Datum> {
+        self.merge_pending_ranges()?;
         let kind = self.aggregate.kind;
         if matches!(kind, AggKind::CountRows | AggKind::CountValues) {
             return Ok(Datum::Int8(self.count));
@@ -906,7 +821,7 @@ impl Accumulator {
             (AggKind::Max, a, b) if compare::compare(ty, b, a).is_gt() => value,
             // Among equal values the last one wins, which is visible for `1.5` and `1.50`.
             (AggKind::Min | AggKind::Max, a, b)
-                if ty != SqlType::Bpchar && compare::compare(ty, b, a).is_eq() =>
+                if ty.uncollated() != SqlType::Bpchar && compare::compare(ty, b, a).is_eq() =>
             {
                 value
             }
@@ -922,10 +837,39 @@ impl Accumulator {
             (AggKind::BitXor, Datum::Int2(a), Datum::Int2(b)) => Datum::Int2(a ^ b),
             (AggKind::BitXor, Datum::Int4(a), Datum::Int4(b)) => Datum::Int4(a ^ b),
             (AggKind::BitXor, Datum::Int8(a), Datum::Int8(b)) => Datum::Int8(a ^ b),
+            (AggKind::BitAnd, Datum::Bytea(a), Datum::Bytea(b)) => bit_string::and(a, b)?,
+            (AggKind::BitOr, Datum::Bytea(a), Datum::Bytea(b)) => bit_string::or(a, b)?,
+            (AggKind::BitXor, Datum::Bytea(a), Datum::Bytea(b)) => bit_string::xor(a, b)?,
+            (AggKind::SumMoney, Datum::Bytea(a), Datum::Bytea(b)) => money::add(a, b)?,
+            (AggKind::RangeIntersection, Datum::Ranges(a), Datum::Ranges(b)) => {
+                range::to_datum(range::intersection(a, b))
+            }
+            // Merging each input on its own would take quadratic time.
+            (AggKind::RangeUnion, Datum::Ranges(merged), _) => {
+                let is_due = self.elements.len() >= merged.len().max(PENDING_RANGES_MIN);
+                self.elements_bytes += value.memory_bytes();
+                self.elements.push(value);
+                return if is_due { self.merge_pending_ranges() } else { Ok(()) };
+            }
             (_, _, other) => return Err(self.unexpected_value(other)),
         };
         self.value = joined;
         Ok(())
+    }
+
+    /// Merges the inputs that `range_agg` has collected into its running result.
+    fn merge_pending_ranges(&mut self) -> SqlResult<()> {
+        if self.aggregate.kind != AggKind::RangeUnion || self.elements.is_empty() {
+            return Ok(());
+        }
+        let mut all = Vec::new();
+        for value in std::iter::once(&self.value).chain(&self.elements) {
+            let Datum::Ranges(ranges) = value else { return Err(self.unexpected_value(value)) };
+            all.extend_from_slice(ranges);
+        }
+        (self.elements, self.elements_bytes) = (Vec::new(), 0);
+        self.value = range::to_datum(range::normalize(all));
+        check_size(self.value.data_bytes())
     }
 
     /// Appends `value` to the running result of `string_agg`, preceded by `delimiter` unless it is

@@ -10,10 +10,12 @@
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::composite::CompositeType;
 use basalt_types::datetime::{self, DAY_MICROS, Interval, TimeTz, arithmetic};
 use basalt_types::inet::Inet;
 use basalt_types::{
-    Array, Datum, Numeric, SqlType, TextContext, compare, composite, lsn, numeric, text_format,
+    Array, Datum, Numeric, Record, SqlType, TextContext, bit_string, compare, composite, lsn,
+    macaddr, money, numeric, text_format, typmod,
 };
 
 use super::cast::CastContext::{Assignment, Explicit, Implicit};
@@ -89,6 +91,17 @@ static CASTS: &[CastRule] = &[
     (SqlType::Cidr, &[SqlType::Inet], Implicit),
     (SqlType::Inet, &[SqlType::Cidr], Assignment),
     (SqlType::Xid8, &[SqlType::Xid], Explicit),
+    (SqlType::Bit, &[SqlType::Varbit], Implicit),
+    (SqlType::Varbit, &[SqlType::Bit], Implicit),
+    (SqlType::Bit, &[SqlType::Int4, SqlType::Int8], Explicit),
+    (SqlType::Int4, &[SqlType::Bit], Explicit),
+    (SqlType::Int8, &[SqlType::Bit], Explicit),
+    (SqlType::Macaddr, &[SqlType::Macaddr8], Implicit),
+    (SqlType::Macaddr8, &[SqlType::Macaddr], Implicit),
+    (SqlType::Money, &[SqlType::Numeric], Assignment),
+    (SqlType::Numeric, &[SqlType::Money], Assignment),
+    (SqlType::Int4, &[SqlType::Money], Assignment),
+    (SqlType::Int8, &[SqlType::Money], Assignment),
     (SqlType::Jsonb, &[SqlType::Json], Assignment),
     (
         SqlType::Jsonb,
@@ -119,6 +132,7 @@ fn is_string(ty: SqlType) -> bool {
 /// Returns the most restrictive context that allows a cast from `from` to `to`, or `None` if there
 /// is no such cast. Every type casts to itself implicitly.
 pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
+    let (from, to) = (from.uncollated(), to.uncollated());
     if from == to || from == SqlType::Unknown {
         return Some(Implicit);
     }
@@ -129,6 +143,9 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
         let is_anonymous = |ty: SqlType| ty.info().oid == SqlType::Record.info().oid;
         let has_anonymous_record = is_anonymous(from) || is_anonymous(to);
         return has_anonymous_record.then_some(Implicit);
+    }
+    if from.range_family().is_some_and(|family| family.multirange == to) {
+        return Some(Explicit);
     }
     let listed = CASTS.iter().find(|(source, targets, _)| *source == from && targets.contains(&to));
     if let Some((_, _, context)) = listed {
@@ -153,30 +170,33 @@ pub fn can_coerce(from: SqlType, to: SqlType, context: CastContext) -> bool {
 
 /// Returns whether `from` is binary coercible to `to`, so that the cast leaves the datum unchanged.
 pub fn is_relabel(from: SqlType, to: SqlType) -> bool {
+    let (from, to) = (from.uncollated(), to.uncollated());
     let texts = [SqlType::Text, SqlType::Varchar];
     from == to
         || (from == SqlType::Jsonb && to == SqlType::Json)
         || (texts.contains(&from) && (texts.contains(&to) || to == SqlType::Bpchar))
         || (from == SqlType::Name && to == SqlType::Text)
+        || matches!((from, to), (SqlType::Bit, SqlType::Varbit) | (SqlType::Varbit, SqlType::Bit))
 }
 
 /// Returns whether the result of the cast depends on the session's time zone, its format settings
 /// or the current time.
 pub fn depends_on_session(from: SqlType, to: SqlType) -> bool {
+    let (from, to) = (from.uncollated(), to.uncollated());
     let (from, to) = (from.element().unwrap_or(from), to.element().unwrap_or(to));
-    if from != to && (from.subtype().is_some() || to.subtype().is_some()) {
-        let depends_on_style = |ty: SqlType| ty.subtype().is_some_and(composite::depends_on_style);
-        return depends_on_style(from) || depends_on_style(to);
+    let is_nested = |ty: SqlType| ty.is_row() || ty.subtype().is_some();
+    if is_nested(from) || is_nested(to) {
+        let is_same_value =
+            from == to || to == SqlType::Record || to.is_multirange() && is_nested(from);
+        return !is_same_value && [from, to].into_iter().any(composite::depends_on_style);
     }
     let is_text = |ty: SqlType| is_string(ty) || ty == SqlType::Unknown;
     let has_zone = |ty| matches!(ty, SqlType::TimestampTz | SqlType::TimeTz);
     let is_temporal = |ty: SqlType| matches!(ty.info().category, 'D' | 'T');
-    let has_configurable_output =
-        |ty| is_temporal(ty) || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea);
-    if from.is_row() || to.is_row() {
-        let depends_on_style = |ty| ty == SqlType::Record || composite::depends_on_style(ty);
-        return from != to && (depends_on_style(from) || depends_on_style(to));
-    }
+    let has_configurable_output = |ty| {
+        is_temporal(ty)
+            || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea | SqlType::Point)
+    };
     from != to
         && ((is_text(from) && is_temporal(to))
             || (has_configurable_output(from) && is_text(to))
@@ -202,13 +222,24 @@ pub fn convert(
     if value.is_null() || is_relabel(from, to) {
         return Ok(value);
     }
+    let (from, to) = (from.uncollated(), to.uncollated());
     if let Some(converted) = convert_number(&value, to)? {
         return Ok(converted);
     }
     match (value, to) {
-        (Datum::Text(text), SqlType::Composite(_)) => text_format::parse_in(to, -1, &text, context),
-        (value @ Datum::Text(_), SqlType::Record) if from.is_row() => {
-            Ok(Datum::text(text_format::to_string_in(from, &value, context.style)))
+        (value @ Datum::Record(_), SqlType::Record) => Ok(value),
+        (Datum::Record(record), SqlType::Composite(to)) => convert_record(record, to, context),
+        (value @ Datum::Ranges(_), _) if to.is_multirange() => Ok(value),
+        (value, SqlType::Bit) if is_integer_to_bits(from, to) => integer_to_bits(&value, -1),
+        (Datum::Bytea(bits), SqlType::Int4 | SqlType::Int8) => bits_to_integer(&bits, to),
+        (Datum::Bytea(bytes), SqlType::Macaddr8) => {
+            Ok(Datum::Bytea(macaddr::extend(&bytes)?.into()))
+        }
+        (Datum::Bytea(bytes), SqlType::Macaddr) => {
+            Ok(Datum::Bytea(macaddr::shorten(&bytes)?.into()))
+        }
+        (Datum::Bytea(bytes), SqlType::Numeric) => {
+            Ok(Datum::Numeric(Numeric::from_parts(money::cents(&bytes)?, 2)))
         }
         (Datum::Text(text), _) if is_string(from) || from == SqlType::Unknown => {
             convert_text(text, from, to, context)
@@ -221,9 +252,6 @@ pub fn convert(
         }
         (Datum::Text(text), SqlType::Int4) if from == SqlType::Char => {
             Ok(Datum::Int4(i32::from(text.bytes().next().unwrap_or(0) as i8)))
-        }
-        (Datum::Int8(ordinal), SqlType::Enum(ty)) => {
-            ty.value_by_position(u32::try_from(ordinal).map_err(|_| cannot_cast(from, to))?)
         }
         (Datum::Int4(v), SqlType::Char) => int4_to_char(v),
         (Datum::Int4(v), SqlType::Bool) => Ok(Datum::Bool(v != 0)),
@@ -248,6 +276,77 @@ pub fn convert(
             text_format::parse(to, -1, &text_format::to_string_in(from, &value, context.style))
         }
         (value, _) => convert_time(&value, from, to, context),
+    }
+}
+
+/// Returns the 42846 error for a row of `count` fields that is cast to a type with another number.
+pub(crate) fn wrong_field_count(count: usize, to: CompositeType) -> SqlError {
+    let few = if count < to.def().fields.len() { "few" } else { "many" };
+    cannot_cast(SqlType::Record, SqlType::Composite(to))
+        .with_detail(format!("Input has too {few} columns."))
+}
+
+/// Returns the 42846 error for a row whose field at the zero-based position `at` has the type
+/// `from`, which cannot be cast to the type of that field in `to`.
+pub(crate) fn cannot_cast_field(from: SqlType, to: CompositeType, at: usize) -> SqlError {
+    let (from, wanted) = (from.info().sql_name, to.def().fields[at].ty.info().sql_name);
+    cannot_cast(SqlType::Record, SqlType::Composite(to))
+        .with_detail(format!("Cannot cast type {from} to {wanted} in column {}.", at + 1))
+}
+
+/// Casts a row field by field.
+fn convert_record(
+    record: Record,
+    to: CompositeType,
+    context: &TextContext<'_>,
+) -> SqlResult<Datum> {
+    if record.ty().is_identical(to) {
+        return Ok(Datum::Record(record));
+    }
+    if record.ty() == to {
+        return Ok(Datum::Record(Record::new(to, record.fields_as(to))));
+    }
+    if record.fields().len() != to.def().fields.len() {
+        return Err(wrong_field_count(record.fields().len(), to));
+    }
+    let mut values = Vec::with_capacity(record.fields().len());
+    for (at, ((from, value), field)) in record.entries().zip(&to.def().fields).enumerate() {
+        if !value.is_null() && cast_context(from.ty, field.ty).is_none() {
+            return Err(cannot_cast_field(from.ty, to, at));
+        }
+        let value = convert(value.clone(), from.ty, field.ty, context)?;
+        values.push(typmod::apply(field.ty, field.typmod, value, false)?);
+    }
+    Ok(Datum::Record(Record::new(to, values)))
+}
+
+/// Returns whether the cast is one from integers to `bit`, whose result depends on the length.
+#[inline]
+pub(crate) fn is_integer_to_bits(from: SqlType, to: SqlType) -> bool {
+    use SqlType::{Bit, BitArray, Int4, Int4Array, Int8, Int8Array};
+    matches!((to, from), (Bit, Int4 | Int8) | (BitArray, Int4Array | Int8Array))
+}
+
+/// Casts an integer, or each in an array, to `bit(length)`: its rightmost bits, sign-extended.
+pub(crate) fn integer_to_bits(value: &Datum, length: i32) -> SqlResult<Datum> {
+    let number = match value {
+        Datum::Int4(number) => i64::from(*number),
+        Datum::Int8(number) => *number,
+        Datum::Array(array) => return array.map(|v| integer_to_bits(v, length)).map(Datum::Array),
+        _ => return Ok(Datum::Null),
+    };
+    bit_string::check_length(length.max(1) as usize)?;
+    let bits = (0..length.max(1)).rev().map(|shift| (number >> shift.min(63)) & 1 == 1);
+    bit_string::to_datum(&bits.collect::<Vec<bool>>())
+}
+
+fn bits_to_integer(bytes: &[u8], to: SqlType) -> SqlResult<Datum> {
+    let bits = bit_string::unpack(bytes);
+    let number = bits.iter().fold(0i64, |number, bit| (number << 1) | i64::from(*bit));
+    match (to, bits.len()) {
+        (SqlType::Int4, ..=32) => Ok(Datum::Int4(number as i32)),
+        (SqlType::Int8, ..=64) => Ok(Datum::Int8(number)),
+        _ => Err(numeric::out_of_range(to.info().sql_name)),
     }
 }
 
@@ -394,6 +493,10 @@ fn convert_integer(value: i64, to: SqlType) -> SqlResult<Option<Datum>> {
         SqlType::Float4 => Datum::Float4(value as f32),
         SqlType::Float8 => Datum::Float8(value as f64),
         SqlType::Numeric => Datum::Numeric(Numeric::from(value)),
+        SqlType::Money => {
+            let cents = value.checked_mul(100).ok_or_else(|| numeric::out_of_range("bigint"))?;
+            money::to_datum(Some(cents))?
+        }
         SqlType::Oid => match (u32::try_from(value), i32::try_from(value)) {
             (Ok(oid), _) => Datum::Oid(oid),
             (_, Ok(negative)) => Datum::Oid(negative as u32),
@@ -456,6 +559,9 @@ fn convert_numeric(value: &Numeric, to: SqlType) -> SqlResult<Option<Datum>> {
         SqlType::Float4 => Datum::Float4(value.to_f32()?),
         SqlType::Float8 => Datum::Float8(value.to_f64()?),
         SqlType::Numeric => Datum::Numeric(value.clone()),
+        SqlType::Money => {
+            money::to_datum(Some(value.multiply(&Numeric::from(100))?.to_i64("bigint")?))?
+        }
         _ => return Ok(None),
     }))
 }

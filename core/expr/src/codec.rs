@@ -7,6 +7,7 @@
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{Wire, limits};
+use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType, binary_format};
 use bytes::Bytes;
 
@@ -42,6 +43,9 @@ const SUBSCRIPT: u8 = 21;
 /// The encoding tag of a simple CASE (`CASE x WHEN …`), whose operand is encoded before its arms.
 const SIMPLE_CASE: u8 = 22;
 const CASE_OPERAND: u8 = 23;
+const ROW: u8 = 150;
+const FIELD: u8 = 151;
+const COLLATE: u8 = 152;
 
 fn invalid<T>(reason: &'static str) -> CodecResult<T> {
     Err(CodecError::Invalid { subject: "expression", reason })
@@ -135,6 +139,9 @@ impl Expr {
             Expr::AnyArray { .. } => ANY_ARRAY,
             Expr::Array { .. } => ARRAY,
             Expr::Subscript { .. } => SUBSCRIPT,
+            Expr::Row { .. } => ROW,
+            Expr::Field { .. } => FIELD,
+            Expr::Collate { .. } => COLLATE,
         }
     }
 
@@ -202,6 +209,16 @@ impl Expr {
                 w.bool(*all);
             }
             Expr::Subscript { ty, .. } | Expr::CaseOperand { ty } => write_type(w, *ty),
+            Expr::Row { ty, .. } => ty.write(w),
+            Expr::Field { id, ty, typmod, .. } => {
+                w.u32(*id);
+                write_type(w, *ty);
+                w.i32(*typmod);
+            }
+            Expr::Collate { ty, explicit, .. } => {
+                write_type(w, *ty);
+                w.bool(*explicit);
+            }
         }
     }
 }
@@ -277,7 +294,6 @@ fn decode_operands(r: &mut Reader, count: usize, depth: usize) -> CodecResult<Ve
 /// Returns whether a call of `function` may have `count` arguments, including hidden ones.
 fn accepts_argument_count(function: &Function, count: usize) -> bool {
     match function.oid {
-        json::RECORD => count.is_multiple_of(2),
         oid if json::takes_type_oid(oid) => count == function.args.len() + 1,
         _ if function.variadic => count >= function.args.len(),
         _ => count == function.args.len(),
@@ -385,6 +401,18 @@ fn decode(r: &mut Reader, depth: usize) -> CodecResult<Expr> {
             let (op, all) = (read_action(r)?, r.bool()?);
             Expr::AnyArray { left: one(r)?, op, array: one(r)?, all }
         }
+        ROW => {
+            let ty = CompositeType::read(r)?;
+            Expr::Row { fields: decode_operands(r, ty.def().fields.len(), depth)?, ty }
+        }
+        FIELD => {
+            let (id, ty, typmod) = (r.u32()?, read_type(r)?, r.i32()?);
+            Expr::Field { input: one(r)?, id, ty, typmod }
+        }
+        COLLATE => {
+            let (ty, explicit) = (read_type(r)?, r.bool()?);
+            Expr::Collate { input: one(r)?, ty, explicit }
+        }
         SUBSCRIPT => {
             let ty = read_type(r)?;
             Expr::Subscript { array: one(r)?, subscript: one(r)?, ty }
@@ -461,8 +489,8 @@ mod tests {
             b.call("to_jsonb", vec![array()]).unwrap(),
             b.call("array_to_json", vec![array()]).unwrap(),
             b.call("json_build_array", vec![array()]).unwrap(),
-            b.json_record(vec![("tags".to_owned(), array())]).unwrap(),
-            b.json_record(Vec::new()).unwrap(),
+            b.named_record(vec![("tags".to_owned(), array())]).unwrap(),
+            b.named_record(Vec::new()).unwrap(),
         ] {
             assert_eq!(Expr::from_bytes(expr.to_bytes()).unwrap(), expr);
         }

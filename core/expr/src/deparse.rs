@@ -11,9 +11,10 @@
 //!
 //! Except in plans, a user-defined type appears as a [reference by OID](stored_name).
 
+use basalt_types::collation::Collation;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, typmod};
 
-use super::functions::record::{FIELD_OF, RECORD_OF};
+use super::functions::{point, record};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
 use super::typecheck::SLICE;
@@ -52,6 +53,9 @@ impl Deparser<'_> {
 
     /// Returns the SQL text of `expr` as an operand of `parent`, parenthesized if necessary.
     fn operand(&self, expr: &Expr, parent: Option<&Expr>) -> String {
+        if let Expr::Collate { input, explicit: false, .. } = expr {
+            return self.operand(input, parent);
+        }
         let text = self.bare(expr);
         if self.style != DeparseStyle::Plan && parent.is_some_and(|of| needs_bigint_cast(expr, of))
         {
@@ -73,7 +77,7 @@ impl Deparser<'_> {
         // PostgreSQL shows the implicit cast of a `varchar` operand to `text`.
         let text = |part: &Expr| match part {
             Expr::Constant { .. } | Expr::Param { .. } => sub(part),
-            part if part.ty() == SqlType::Varchar => self.cast(&sub(part), "text"),
+            part if part.ty().uncollated() == SqlType::Varchar => self.cast(&sub(part), "text"),
             part => sub(part),
         };
         let infix =
@@ -82,9 +86,25 @@ impl Deparser<'_> {
             Expr::Constant { value, ty } => self.constant(value, *ty),
             Expr::Column { index, .. } => (self.column)(*index),
             Expr::Param { index, .. } => format!("${}", index + 1),
-            Expr::Call { .. } | Expr::Cast { .. } if self.field(expr).is_some() => {
-                self.field(expr).unwrap_or_default()
+            Expr::Call { function, args } if record::is_null_test(function) => {
+                let negated = function.oid == record::IS_NOT_NULL;
+                format!("{} IS {}NULL", self.list(args, expr), not(negated))
             }
+            Expr::Row { fields, ty } if ty.is_anonymous() => {
+                format!("ROW({})", self.list(fields, expr))
+            }
+            Expr::Row { fields, .. } => {
+                format!("ROW({})::{}", self.list(fields, expr), self.type_name(expr.ty(), -1))
+            }
+            Expr::Field { input, id, .. } => {
+                format!("({}).{}", self.operand(input, None), field_name(input.ty(), *id))
+            }
+            Expr::Collate { input, explicit: false, .. } => self.bare(input),
+            Expr::Collate { input, ty, .. } => {
+                format!("{} COLLATE {}", sub(input), self.collation_name(*ty))
+            }
+            // The cast of a row to `record` has no syntax.
+            Expr::Cast { input, ty: SqlType::Record, .. } => self.bare(input),
             Expr::Call { function, args } => match (operator::name_of(function), args.as_slice()) {
                 (Some(op), [left, right]) => infix(left, op, right),
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
@@ -164,9 +184,7 @@ impl Deparser<'_> {
             ("position", [string, part]) => {
                 format!("POSITION(({}) IN ({}))", arg(part), arg(string))
             }
-            (RECORD_OF, [Expr::Array { elements, .. }]) if elements.is_empty() => {
-                "ROW()".to_owned()
-            }
+            (point::COORDINATE, [point, at]) => format!("{}[{}]", self.subscripted(point), arg(at)),
             // The value to repeat is stored as an array of one element.
             ("array_fill", [Expr::Array { elements, .. }, bounds @ ..]) => {
                 format!("array_fill({}, {})", self.list(elements, call), self.list(bounds, call))
@@ -196,21 +214,12 @@ impl Deparser<'_> {
         }
     }
 
-    /// Returns `(row).name` if `expr` is the internal form of a field selection.
-    fn field(&self, expr: &Expr) -> Option<String> {
-        let (call, ty) = match expr {
-            Expr::Cast { input, ty, .. } => (&**input, *ty),
-            expr => (expr, SqlType::Text),
-        };
-        let Expr::Call { function, args } = call else { return None };
-        let (FIELD_OF, [row, at]) = (function.name, args.as_slice()) else { return None };
-        let (SqlType::Composite(composite), Some(Datum::Int4(at))) = (row.ty(), at.as_constant())
-        else {
-            return None;
-        };
-        let field = composite.def().fields.get(usize::try_from(*at).ok()?)?;
-        let name = quote_identifier(&field.name);
-        (field.ty == ty).then(|| format!("({}).{name}", self.operand(row, None)))
+    fn collation_name(&self, ty: SqlType) -> String {
+        let def = ty.collation().unwrap_or_else(Collation::database_default).def();
+        match self.style {
+            DeparseStyle::Plan => quote_identifier(&def.name),
+            DeparseStyle::Definition | DeparseStyle::Pretty => stored_name::collation_name(def),
+        }
     }
 
     fn operands(&self, exprs: &[Expr], parent: &Expr) -> Vec<String> {
@@ -263,8 +272,10 @@ impl Deparser<'_> {
         }
         let word = if negated { "ALL" } else { "ANY" };
         // Values compared with a `varchar` have that type too, and their array is cast as a whole.
-        let is_varchar =
-            expr.children().first().is_some_and(|input| input.ty() == SqlType::Varchar);
+        let is_varchar = expr
+            .children()
+            .first()
+            .is_some_and(|input| input.ty().uncollated() == SqlType::Varchar);
         let texts = list.iter().map(|value| match value {
             Expr::Constant { value, ty: SqlType::Text } if is_varchar => Some(value),
             _ => None,
@@ -302,6 +313,13 @@ impl Deparser<'_> {
     }
 }
 
+/// Returns the quoted name of the field `id` of the composite type `row`.
+fn field_name(row: SqlType, id: u32) -> String {
+    let def = if let SqlType::Composite(ty) = row { Some(ty.def()) } else { None };
+    let field = def.and_then(|def| def.fields.get(def.position(id)?));
+    field.map_or_else(|| format!("f{id}"), |field| quote_identifier(&field.name))
+}
+
 /// The precedence class of an operator expression. Function calls, constants and casts have none.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PrecedenceClass {
@@ -322,6 +340,8 @@ fn precedence_class(expr: &Expr) -> Option<PrecedenceClass> {
         Expr::And(_) => PrecedenceClass::And,
         Expr::Or(_) => PrecedenceClass::Or,
         Expr::Not(_) => PrecedenceClass::Not,
+        Expr::Call { function, .. } if record::is_null_test(function) => PrecedenceClass::Other,
+        Expr::Collate { explicit: true, .. } => PrecedenceClass::Other,
         Expr::Call { function, args } => match operator::name_of(function)? {
             "+" | "-" if args.len() == 2 => PrecedenceClass::Additive,
             "*" | "/" | "%" => PrecedenceClass::Multiplicative,
@@ -385,7 +405,7 @@ fn needs_bigint_cast(expr: &Expr, parent: &Expr) -> bool {
 fn is_case_operand(expr: &Expr) -> bool {
     match expr {
         Expr::CaseOperand { .. } => true,
-        Expr::Cast { input, .. } => is_case_operand(input),
+        Expr::Cast { input, .. } | Expr::Collate { input, .. } => is_case_operand(input),
         _ => false,
     }
 }

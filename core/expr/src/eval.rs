@@ -6,10 +6,11 @@
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::{Array, Datum, SqlType, compare, typmod as modifier};
+use basalt_types::{Array, Datum, Record, SqlType, compare, typmod as modifier};
 
 use super::context::{ColumnSource, EvalContext};
 use super::function::{Body, Function};
+use super::functions::collated_case::CaseRules;
 use super::operator::{LikeForm, OperatorAction};
 use super::tree::{Expr, Truth};
 use super::{cast, functions, like};
@@ -30,6 +31,9 @@ impl Expr {
                     return Ok(Datum::Null);
                 }
                 Ok(Datum::Bool(op.holds(order(left.ty(), right.ty(), &a, &b))))
+            }
+            Expr::Cast { input, ty, typmod, .. } if cast::is_integer_to_bits(input.ty(), *ty) => {
+                cast::integer_to_bits(&input.eval(row, context)?, *typmod)
             }
             Expr::Cast { input, ty, typmod, explicit } => {
                 let value = convert(input.eval(row, context)?, input.ty(), *ty, context)?;
@@ -98,8 +102,7 @@ impl Expr {
                 if let Datum::Array(elements) = &elements {
                     context.budget.charge(elements.len() as u64)?;
                 }
-                let ty =
-                    if array.ty() == SqlType::BpcharArray { SqlType::Bpchar } else { left.ty() };
+                let ty = compare::common_type(left.ty(), array.ty().element().unwrap_or(left.ty()));
                 any_array(&elements, *all, |element| match op {
                     _ if value.is_null() || element.is_null() => Ok(Datum::Null),
                     OperatorAction::Compare(op) => {
@@ -108,7 +111,8 @@ impl Expr {
                     OperatorAction::Like { negated, case_insensitive } => {
                         let form =
                             LikeForm { negated: *negated, case_insensitive: *case_insensitive };
-                        matches_pattern(&value, element, Some('\\'), form, context)
+                        let pattern = Pattern { value: element, escape: Some('\\'), form };
+                        pattern.matches(ty, &value, context)
                     }
                     OperatorAction::Call(function) => {
                         apply(function, &[value.clone(), element.clone()], context)
@@ -127,6 +131,17 @@ impl Expr {
                 let (array, at) = (array.eval(row, context)?, subscript.eval(row, context)?);
                 Ok(element(&array, &at))
             }
+            Expr::Row { fields, ty } => {
+                let values = fields.iter().map(|field| field.eval(row, context));
+                let record = Datum::Record(Record::new(*ty, values.collect::<SqlResult<_>>()?));
+                step_budget::check_size(&record)?;
+                Ok(record)
+            }
+            Expr::Field { input, id, .. } => match input.eval(row, context)? {
+                Datum::Record(record) => Ok(record.field(*id)),
+                _ => Ok(Datum::Null),
+            },
+            Expr::Collate { input, .. } => input.eval(row, context),
         }
     }
 
@@ -172,38 +187,37 @@ impl Expr {
             None => Some('\\'),
         };
         let (text, pattern) = (input.eval(row, context)?, pattern.eval(row, context)?);
-        matches_pattern(
-            &text,
-            &pattern,
-            escape,
-            LikeForm { negated: *negated, case_insensitive: *case_insensitive },
-            context,
-        )
+        let form = LikeForm { negated: *negated, case_insensitive: *case_insensitive };
+        Pattern { value: &pattern, escape, form }.matches(input.ty(), &text, context)
     }
 }
 
-/// Evaluates `text LIKE pattern` with the optional `escape` character. `form` selects negation and
-/// case insensitivity. Returns NULL if either operand is NULL.
-fn matches_pattern(
-    text: &Datum,
-    pattern: &Datum,
+/// The right side of a LIKE.
+struct Pattern<'a> {
+    value: &'a Datum,
     escape: Option<char>,
     form: LikeForm,
-    context: &EvalContext,
-) -> SqlResult<Datum> {
-    let LikeForm { negated, case_insensitive } = form;
-    let (Datum::Text(text), Datum::Text(pattern)) = (text, pattern) else {
-        return Ok(Datum::Null);
-    };
-    let work = context.budget;
-    work.charge((text.len() + pattern.len()) as u64)?;
-    let matched = if case_insensitive {
-        let (text, pattern) = (functions::lower(text), functions::lower(pattern));
-        like::matches(&text, &pattern, escape, work)?
-    } else {
-        like::matches(text, pattern, escape, work)?
-    };
-    Ok(Datum::Bool(matched != negated))
+}
+
+impl Pattern<'_> {
+    /// Matches `text`, which has the type `ty`. Returns NULL if it or the pattern is NULL.
+    fn matches(&self, ty: SqlType, text: &Datum, context: &EvalContext) -> SqlResult<Datum> {
+        let (Datum::Text(text), Datum::Text(pattern)) = (text, self.value) else {
+            return Ok(Datum::Null);
+        };
+        let work = context.budget;
+        work.charge((text.len() + pattern.len()) as u64)?;
+        let matched = if self.form.case_insensitive {
+            let lower = |text: &str| match ty.collation() {
+                Some(collation) => CaseRules::of(collation).lower(text),
+                None => functions::lower(text),
+            };
+            like::matches(&lower(text), &lower(pattern), self.escape, work)?
+        } else {
+            like::matches(text, pattern, self.escape, work)?
+        };
+        Ok(Datum::Bool(matched != self.form.negated))
+    }
 }
 
 fn param(index: usize, context: &EvalContext) -> SqlResult<Datum> {

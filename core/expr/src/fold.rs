@@ -39,7 +39,7 @@ impl Expr {
 fn is_strict(expr: &Expr) -> bool {
     match expr {
         Expr::Call { function, .. } => function.strict,
-        Expr::Compare { .. } | Expr::Like { .. } => true,
+        Expr::Compare { .. } | Expr::Like { .. } | Expr::Field { .. } => true,
         _ => false,
     }
 }
@@ -57,6 +57,7 @@ fn fold_tree(expr: &mut Expr) -> bool {
         return false;
     }
     inline_similar_substring(expr);
+    simplify_collation(expr);
     let fails = fold_node(expr).is_err_and(|error| is_planning_error(&error));
     (has_failing || fails) && expr.as_constant().is_none()
 }
@@ -119,6 +120,15 @@ fn inline_similar_substring(expr: &mut Expr) {
     let _ = fold_node(&mut pattern);
     args.push(pattern);
     *function = substring;
+}
+
+/// Reduces nested [`Expr::Collate`] nodes to at most one, which is implicit. The difference matters
+/// only during type checking, and would keep indexes from matching.
+fn simplify_collation(expr: &mut Expr) {
+    if let Expr::Collate { input, ty, .. } = expr {
+        let collation = ty.collation();
+        *expr = std::mem::replace(&mut **input, Expr::bool(true)).with_collation(collation);
+    }
 }
 
 /// Returns whether `expr` is an operation whose result depends only on its operands.

@@ -23,6 +23,13 @@ const FAMILIES: [&[SqlType]; 5] = [
 /// Returns the type in which a foreign key compares a `referencing` column with a `referenced`
 /// column, or `None` if the types are incompatible.
 pub fn comparison_type(referencing: SqlType, referenced: SqlType) -> Option<SqlType> {
+    if referencing.collation().or(referenced.collation()).is_some() {
+        // All deterministic collations agree on equality.
+        let collation = referenced.nondeterministic_collation();
+        let compared = comparison_type(referencing.uncollated(), referenced.uncollated())?;
+        let is_same = referencing.nondeterministic_collation() == collation;
+        return is_same.then(|| compared.with_collation(collation));
+    }
     if referencing == referenced {
         return Some(referenced);
     }
@@ -41,6 +48,7 @@ pub fn comparison_type(referencing: SqlType, referenced: SqlType) -> Option<SqlT
 /// `referenced` type, so that an index can find the referencing rows. This is not the case if the
 /// comparison rounds, as from `bigint` to `real`, or ignores trailing spaces.
 pub fn has_unique_match(referencing: SqlType, referenced: SqlType) -> bool {
+    let (referencing, referenced) = (referencing.uncollated(), referenced.uncollated());
     comparison_type(referencing, referenced).is_some_and(|compared| {
         compared == referencing
             || matches!(

@@ -59,8 +59,8 @@ pub struct Function {
     /// The function's OID in `pg_proc`, which also identifies it in serialized plans.
     pub oid: u32,
     pub name: &'static str,
-    /// The argument types, which may include [`ANY`] and [`ANY_ARRAY`]. For a variadic function,
-    /// the last one occurs one or more times.
+    /// The argument types, which may include [`ANY`], [`ANY_ARRAY`] and the polymorphic range types.
+    /// For a variadic function, the last one occurs one or more times.
     pub args: &'static [SqlType],
     pub result: SqlType,
     /// Whether any NULL argument makes the result NULL without calling the body.
@@ -162,7 +162,7 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
 
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
-    all().find(|f| f.oid == oid)
+    all().chain(functions::collated_case::ROWS).find(|f| f.oid == oid)
 }
 
 #[cfg(test)]

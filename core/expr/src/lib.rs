@@ -23,7 +23,7 @@
 //! | [`typecheck`], [`overload`] | type checking with [`ExprBuilder`], and overload resolution |
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
-//! | [`aggregate`], `statistics`, [`enum_aggregates`], [`window`] | aggregate and window functions |
+//! | [`aggregate`], `statistics`, `polymorphic_aggregates`, [`window`] | aggregate and window functions |
 //! | [`like`], [`regex`] | pattern matching |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
 //! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |
@@ -46,7 +46,6 @@ pub mod cast;
 pub mod codec;
 pub mod context;
 pub mod deparse;
-pub mod enum_aggregates;
 pub mod eval;
 pub mod fold;
 pub mod foreign_key_types;
@@ -55,6 +54,7 @@ mod functions;
 pub mod like;
 pub mod operator;
 pub mod overload;
+mod polymorphic_aggregates;
 pub mod regex;
 mod statistical_aggregates;
 pub mod step_budget;
@@ -70,7 +70,6 @@ pub use cast::CastContext;
 pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, SessionValues};
 pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
-pub use functions::record::RECORD_OF;
 pub use operator::Operator;
 pub use style_changes::StyleChanges;
 pub use tree::{CaseArm, CompareOp, Expr};

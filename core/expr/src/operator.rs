@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 
 use basalt_types::SqlType;
+use basalt_types::sql_type::RANGE_FAMILIES;
 
 use super::function::{self, Function};
-use super::functions::range;
+use super::functions::{bit_string, macaddr, money, point, range};
 use super::tree::CompareOp;
 
 /// The implementation of an operator: a comparison, a function call or a LIKE match.
@@ -100,6 +101,17 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Inet, SqlType::Inet),
     (SqlType::PgLsn, SqlType::PgLsn),
     (SqlType::Xid8, SqlType::Xid8),
+    (SqlType::Bit, SqlType::Bit),
+    (SqlType::Varbit, SqlType::Varbit),
+    (SqlType::Macaddr, SqlType::Macaddr),
+    (SqlType::Macaddr8, SqlType::Macaddr8),
+    (SqlType::Money, SqlType::Money),
+    (SqlType::Int4Multirange, SqlType::Int4Multirange),
+    (SqlType::Int8Multirange, SqlType::Int8Multirange),
+    (SqlType::NumMultirange, SqlType::NumMultirange),
+    (SqlType::DateMultirange, SqlType::DateMultirange),
+    (SqlType::TsMultirange, SqlType::TsMultirange),
+    (SqlType::TstzMultirange, SqlType::TstzMultirange),
     (SqlType::Int4Range, SqlType::Int4Range),
     (SqlType::Int8Range, SqlType::Int8Range),
     (SqlType::NumRange, SqlType::NumRange),
@@ -214,12 +226,6 @@ static UNSUPPORTED: &[(&str, SqlType, SqlType)] = &[
     ("||", SqlType::Text, SqlType::Bytea),
     ("~~", SqlType::Bytea, SqlType::Bytea),
     ("!~~", SqlType::Bytea, SqlType::Bytea),
-    ("=", SqlType::Record, SqlType::Record),
-    ("<>", SqlType::Record, SqlType::Record),
-    ("<", SqlType::Record, SqlType::Record),
-    ("<=", SqlType::Record, SqlType::Record),
-    (">", SqlType::Record, SqlType::Record),
-    (">=", SqlType::Record, SqlType::Record),
     ("@@", SqlType::Text, SqlType::Text),
     ("~<~", SqlType::Text, SqlType::Text),
     ("~<=~", SqlType::Text, SqlType::Text),
@@ -254,7 +260,7 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     let op = compare_named(name).filter(|_| binary);
     let like = like_named(name).filter(|_| binary);
     let compared = op.into_iter().flat_map(|op| {
-        let arrays = SqlType::ALL.into_iter().filter(|t| t.element().is_some());
+        let arrays = SqlType::ALL.into_iter().filter(|t| t.element().is_some() && !t.has_rows());
         let pairs = COMPARABLE.iter().copied().chain(arrays.map(|t| (t, t)));
         pairs.map(move |(left, right)| {
             bool_operator(op.name(), left, right, OperatorAction::Compare(op))
@@ -263,7 +269,7 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
     let matched = like.into_iter().flat_map(|(name, action)| {
         LIKE_INPUT_TYPES.map(|left| bool_operator(name, left, SqlType::Text, action))
     });
-    let called = calls(name).filter(move |o| o.left.is_some() == binary);
+    let called = calls(name).chain(calls_by_type(name)).filter(move |o| o.left.is_some() == binary);
     compared.chain(matched).chain(called)
 }
 
@@ -271,31 +277,55 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
 pub fn all() -> impl Iterator<Item = Operator> {
     let others =
         CompareOp::ALL.map(CompareOp::name).into_iter().chain(["~~", "!~~", "~~*", "!~~*"]);
-    let names: BTreeSet<&str> = all_calls().map(|(name, ..)| name).chain(others).collect();
+    let by_type = BY_TYPE.iter().flat_map(|(operators, _)| *operators).map(|(name, _)| *name);
+    let names: BTreeSet<&str> =
+        CALLS.iter().map(|call| call.0).chain(by_type).chain(others).collect();
     names.into_iter().flat_map(|name| named(name, true).chain(named(name, false)))
 }
 
 /// Returns the name of the operator that `function` implements, if any.
 pub fn name_of(function: &Function) -> Option<&'static str> {
-    all_calls().find(|(.., oid)| *oid == function.oid).map(|(name, ..)| name)
+    let listed = CALLS.iter().map(|(name, .., oid)| (*name, *oid));
+    let by_type = BY_TYPE.iter().flat_map(|(operators, _)| operators.iter().copied());
+    listed.chain(by_type).find(|(_, oid)| *oid == function.oid).map(|(name, _)| name)
 }
 
-/// Returns all operators that are implemented by a function, including the range operators.
-fn all_calls() -> impl Iterator<Item = OperatorEntry> {
-    let range_operators = range::TYPES.into_iter().zip(0..).flat_map(|(range, block)| {
-        let value = range.subtype().unwrap_or(range);
-        range::OPERATORS.iter().map(move |(name, left_is_range, right_is_range, function)| {
-            let side = |is_range: bool| if is_range { range } else { value };
-            let oid = range::FIRST_OID + 100 * block + function;
-            (*name, Some(side(*left_is_range)), side(*right_is_range), oid)
-        })
+/// The name and function OID of each operator of some type. The function gives the operand types.
+pub(crate) type TypeOperators = &'static [(&'static str, u32)];
+
+/// The operators that are declared next to their functions, each with the table of those.
+static BY_TYPE: [(TypeOperators, &[Function]); 5] = [
+    (bit_string::OPERATORS, bit_string::ROWS),
+    (macaddr::OPERATORS, macaddr::ROWS),
+    (money::OPERATORS, money::ROWS),
+    (point::OPERATORS, point::ROWS),
+    (range::OPERATORS, range::ROWS),
+];
+
+/// Returns the operators in [`BY_TYPE`] that are called `name`. A polymorphic one has an overload
+/// for each range type.
+fn calls_by_type(name: &str) -> impl Iterator<Item = Operator> {
+    let functions = BY_TYPE.iter().flat_map(move |(operators, rows)| {
+        let named = operators.iter().filter(move |(candidate, _)| *candidate == name);
+        named.filter_map(|(name, oid)| Some((*name, rows.iter().find(|row| row.oid == *oid)?)))
     });
-    CALLS.iter().copied().chain(range_operators)
+    functions.flat_map(|(name, function)| {
+        let count = if function.args[0].is_polymorphic() { RANGE_FAMILIES.len() } else { 1 };
+        RANGE_FAMILIES[..count].iter().map(move |family| Operator {
+            name,
+            left: (function.args.len() == 2).then(|| family.resolve(function.args[0])),
+            right: family.resolve(function.args[function.args.len() - 1]),
+            result: family.resolve(function.result),
+            action: OperatorAction::Call(function),
+        })
+    })
 }
 
-/// Returns the comparison operator `name` if both operands have the same enum or enum array type.
-pub fn enum_comparison(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
-    let op = compare_named(name).filter(|_| right.is_enum() && left == Some(right))?;
+/// Returns the comparison operator `name` if both operands have the same type, which is an enum,
+/// a row, or an array of either.
+pub fn user_type_comparison(name: &str, left: Option<SqlType>, right: SqlType) -> Option<Operator> {
+    let is_user_type = right.is_enum() || right.has_rows();
+    let op = compare_named(name).filter(|_| is_user_type && left == Some(right))?;
     Some(bool_operator(op.name(), right, right, OperatorAction::Compare(op)))
 }
 
@@ -309,7 +339,7 @@ fn bool_operator(
 }
 
 fn calls(name: &str) -> impl Iterator<Item = Operator> {
-    let overloads = all_calls().filter(move |(candidate, ..)| *candidate == name);
+    let overloads = CALLS.iter().copied().filter(move |(candidate, ..)| *candidate == name);
     overloads.filter_map(|(name, left, right, oid)| {
         let function = function::by_oid(oid)?;
         let result = function.result;
@@ -323,10 +353,19 @@ mod tests {
 
     #[test]
     fn operand_types_match_function_signatures() {
-        for (name, left, right, oid) in all_calls() {
+        for (name, left, right, oid) in CALLS.iter().copied() {
             let function = function::by_oid(oid).unwrap_or_else(|| panic!("{name} {oid}"));
             let operands: Vec<SqlType> = left.into_iter().chain([right]).collect();
             assert_eq!(function.args, operands.as_slice(), "{name} {oid}");
+        }
+    }
+
+    #[test]
+    fn operators_by_type_have_functions() {
+        for (operators, rows) in BY_TYPE {
+            for (name, oid) in operators {
+                assert!(rows.iter().any(|row| row.oid == *oid), "{name} {oid}");
+            }
         }
     }
 

@@ -20,7 +20,9 @@ use super::function::{self, ANY, ANY_ARRAY, Function};
 use super::operator::{self, Operator};
 pub use crate::functions::unsupported::is_unsupported;
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::SqlType;
+use basalt_types::collation::Collation;
+use basalt_types::composite::{CompositeField, CompositeType};
+use basalt_types::{SqlType, memcomparable};
 
 /// Selects the overload of operator `name` for the operand types. `left` is `None` for a prefix
 /// operator.
@@ -30,12 +32,16 @@ use basalt_types::SqlType;
 pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlResult<Operator> {
     // PostgreSQL's parser treats `!=` as an alias of `<>`.
     let name = if name == "!=" { "<>" } else { name };
+    let (left, right) = (left.map(SqlType::uncollated), right.uncollated());
     // An untyped operand is first assumed to have the type of the other operand.
     let assumed = match (left, right) {
         (Some(SqlType::Unknown), other) | (Some(other), SqlType::Unknown) => (Some(other), other),
         typed => typed,
     };
-    if let Some(comparison) = operator::enum_comparison(name, assumed.0, assumed.1) {
+    if let Some(comparison) = row_comparison(name, assumed.0, assumed.1)? {
+        return Ok(comparison);
+    }
+    if let Some(comparison) = operator::user_type_comparison(name, assumed.0, assumed.1) {
         return Ok(comparison);
     }
     // Fast path: rule 1 almost always decides, without building a candidate list.
@@ -57,6 +63,86 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
         }
         OverloadChoice::None => Err(no_operator(name, left, right)),
         OverloadChoice::Ambiguous => Err(ambiguous_operator(name, left, right)),
+    }
+}
+
+/// Returns the comparison operator `name` for two rows, or for two arrays of rows. Returns `None` for
+/// other operators and types.
+///
+/// Errors: 42804 if the rows have different fields, 42883 if a field has no order.
+fn row_comparison(
+    name: &str,
+    left: Option<SqlType>,
+    right: SqlType,
+) -> SqlResult<Option<Operator>> {
+    let is_similar = |left: &SqlType| left.has_rows() && left.is_row() == right.is_row();
+    let Some(left) = left.filter(is_similar).filter(|_| right.has_rows()) else { return Ok(None) };
+    let ty = match (left, right) {
+        (SqlType::Composite(a), SqlType::Composite(b)) if a.is_anonymous() != b.is_anonymous() => {
+            if a.is_anonymous() {
+                right
+            } else {
+                left
+            }
+        }
+        (SqlType::Composite(a), SqlType::Composite(_)) if a.is_anonymous() => left,
+        _ if left == right => left,
+        _ if left.is_row() => SqlType::Record,
+        _ => SqlType::RecordArray,
+    };
+    let Some(operator) = operator::user_type_comparison(name, Some(ty), ty) else {
+        return Ok(None);
+    };
+    if let (SqlType::Composite(a), SqlType::Composite(b)) = (left, right) {
+        check_comparable(a, b)?;
+    }
+    match [left, right].into_iter().find(|side| !memcomparable::is_orderable(*side)) {
+        Some(side) => Err(memcomparable::not_orderable(side)),
+        None => Ok(Some(operator)),
+    }
+}
+
+fn check_comparable(a: CompositeType, b: CompositeType) -> SqlResult<()> {
+    let mismatch = |message: String| Err(SqlError::new(SqlState::DatatypeMismatch, message));
+    // A row constructor is cast to a named type, so its literals can have any type.
+    let is_cast = a.is_anonymous() != b.is_anonymous();
+    let (a, b) = (&a.def().fields, &b.def().fields);
+    for (number, (a, b)) in (1..).zip(a.iter().zip(b)).filter(|_| !is_cast) {
+        if !is_similar_field(a, b) {
+            let (a, b) = (a.ty.info().sql_name, b.ty.info().sql_name);
+            return mismatch(format!(
+                "cannot compare dissimilar column types {a} and {b} at record column {number}"
+            ));
+        }
+    }
+    if a.len() != b.len() {
+        return mismatch("cannot compare record types with different numbers of columns".into());
+    }
+    Ok(())
+}
+
+/// Returns whether the values of field `b` are also values of field `a`.
+fn is_similar_field(a: &CompositeField, b: &CompositeField) -> bool {
+    a.ty.info().oid == b.ty.info().oid || cast::is_relabel(b.ty, a.ty)
+}
+
+/// Returns the common type of two different row types, or of two different arrays of rows. Returns
+/// `None` for other types and for two named ones.
+fn common_row_type(a: SqlType, b: SqlType) -> Option<SqlType> {
+    let is_anonymous = |ty: SqlType| ty.definition_oid().is_none();
+    match (a, b) {
+        _ if !a.has_rows() || !b.has_rows() || a.is_row() != b.is_row() => None,
+        _ if is_anonymous(a) != is_anonymous(b) => Some(if is_anonymous(a) { b } else { a }),
+        _ if !is_anonymous(a) => None,
+        (SqlType::Composite(first), SqlType::Composite(second)) => {
+            let (first, second) = (&first.def().fields, &second.def().fields);
+            let is_same = |(a, b): (&CompositeField, &CompositeField)| {
+                a.name == b.name && !a.ty.is_row() && is_similar_field(a, b)
+            };
+            let fits = first.len() == second.len() && first.iter().zip(second).all(is_same);
+            Some(if fits { a } else { SqlType::Record })
+        }
+        _ => Some(SqlType::Record),
     }
 }
 
@@ -121,6 +207,7 @@ fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlT
         return None;
     }
     let repeated = declared.last().copied();
+    let family = given.iter().find_map(|ty| ty.range_family());
     let wanted = (0..given.len()).map(|k| declared.get(k).copied().or(repeated));
     given
         .iter()
@@ -129,6 +216,7 @@ fn expanded_arguments(function: &Function, given: &[SqlType]) -> Option<Vec<SqlT
             ANY if *given == SqlType::Unknown => Some(SqlType::Text),
             ANY => Some(*given),
             ANY_ARRAY => given.element().map(|_| *given),
+            wanted if wanted.is_polymorphic() => Some(family?.resolve(wanted)),
             wanted => Some(wanted),
         })
         .collect()
@@ -177,6 +265,11 @@ pub fn choose_overload<T>(
     given: &[SqlType],
     assumed: &[SqlType],
 ) -> OverloadChoice<T> {
+    if given.iter().any(|ty| ty.collation().is_some()) {
+        let plain = |types: &[SqlType]| types.iter().map(|ty| ty.uncollated()).collect::<Vec<_>>();
+        let candidates = candidates.into_iter().map(|(found, wanted)| (found, plain(&wanted)));
+        return choose_overload(candidates.collect(), &plain(given), &plain(assumed));
+    }
     let accepts = |wanted: &[SqlType], from: &[SqlType]| {
         wanted.len() == from.len()
             && from
@@ -278,15 +371,20 @@ fn keep_by_known_type<T>(remaining: &mut Vec<(T, Vec<SqlType>)>, given: &[SqlTyp
 }
 
 /// Returns the common type to which all `types` are coerced, or `text` if all are unknown.
+/// It has the collation that theirs imply.
 /// `construct` names the syntax in errors: `CASE`, `COALESCE`, `VALUES`, `UNION`, `IN`, `GREATEST`
 /// or `ARRAY`.
 ///
 /// Errors: 42804 `CASE types integer and text cannot be matched`.
 pub fn common_type(construct: &str, types: &[SqlType]) -> SqlResult<SqlType> {
-    let mut known = types.iter().copied().filter(|t| *t != SqlType::Unknown);
+    let mut known = types.iter().map(|t| t.uncollated()).filter(|t| *t != SqlType::Unknown);
     let Some(mut chosen) = known.next() else { return Ok(SqlType::Text) };
     for next in known {
         if next == chosen {
+            continue;
+        }
+        if let Some(common) = common_row_type(chosen, next) {
+            chosen = common;
             continue;
         }
         if next.info().category != chosen.info().category {
@@ -302,7 +400,7 @@ pub fn common_type(construct: &str, types: &[SqlType]) -> SqlResult<SqlType> {
             chosen = next;
         }
     }
-    Ok(chosen)
+    Ok(chosen.with_collation(types.iter().map(|ty| ty.collation()).fold(None, Collation::merge)))
 }
 
 #[cfg(test)]

@@ -63,16 +63,6 @@ impl StepBudget {
     }
 }
 
-/// Returns the bytes of text and `bytea` data in `value`, plus one per array element.
-fn bytes(value: &Datum) -> usize {
-    match value {
-        Datum::Text(text) => text.len(),
-        Datum::Bytea(bytes) => bytes.len(),
-        Datum::Array(elements) => elements.iter().map(|element| 1 + bytes(element)).sum(),
-        _ => 0,
-    }
-}
-
 /// Returns the steps to charge for reading or producing `value`.
 #[inline]
 pub fn value_steps(value: &Datum) -> u64 {
@@ -82,15 +72,18 @@ pub fn value_steps(value: &Datum) -> u64 {
             // Multiplication and division are quadratic in the length, but each step is cheap.
             words * words / 4
         }
-        other => bytes(other) as u64,
+        other => other.data_bytes() as u64,
     }
 }
 
 /// Fails with 54000 if `value` exceeds the maximum value size, so that further operations cannot
-/// keep growing it.
+/// keep growing it, and with 54001 if it is a row that is nested too deeply.
 #[inline]
 pub fn check_size(value: &Datum) -> SqlResult<()> {
-    if bytes(value) > limits::VALUE_BYTES_MAX {
+    if let Datum::Record(record) = value {
+        record.check_depth()?;
+    }
+    if value.data_bytes() > limits::VALUE_BYTES_MAX {
         return Err(SqlError::new(SqlState::ProgramLimitExceeded, "requested length too large"));
     }
     Ok(())

@@ -6,6 +6,7 @@
 
 use std::cmp::Ordering;
 
+use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
 use super::function::{Function, SAME_ARRAY};
@@ -221,6 +222,26 @@ pub enum Expr {
         subscript: Box<Expr>,
         ty: SqlType,
     },
+    /// `ROW(…)`, or a whole-row reference, with one expression per field of `ty`. The expression of
+    /// a `text` field may still be untyped.
+    Row {
+        fields: Vec<Expr>,
+        ty: CompositeType,
+    },
+    /// `(input).name`: the field with the ID `id`, which is NULL if the row is NULL.
+    Field {
+        input: Box<Expr>,
+        id: u32,
+        ty: SqlType,
+        typmod: i32,
+    },
+    /// The value of `input` as the type `ty`, which differs only in its collation. `explicit` marks a
+    /// `COLLATE` clause, as opposed to a collation that was derived from other operands.
+    Collate {
+        input: Box<Expr>,
+        ty: SqlType,
+        explicit: bool,
+    },
 }
 
 impl Expr {
@@ -308,10 +329,17 @@ impl Expr {
             | Expr::Greatest { ty, .. }
             | Expr::Least { ty, .. }
             | Expr::Array { ty, .. }
+            | Expr::Field { ty, .. }
+            | Expr::Collate { ty, .. }
             | Expr::Subscript { ty, .. } => *ty,
+            Expr::Row { ty, .. } => SqlType::Composite(*ty),
             Expr::Call { function, args } if function.result == SAME_ARRAY => {
                 let mut types = args.iter().map(Expr::ty);
                 types.find(|ty| ty.element().is_some()).unwrap_or(SqlType::Unknown)
+            }
+            Expr::Call { function, args } if function.result.is_polymorphic() => {
+                let family = args.iter().find_map(|arg| arg.ty().range_family());
+                family.map_or(function.result, |family| family.resolve(function.result))
             }
             Expr::Call { function, .. } => function.result,
             Expr::NullIf { left, .. } => left.ty(),
@@ -331,7 +359,10 @@ impl Expr {
     /// Returns the result's type modifier, as reported in RowDescription, or -1 if it has none.
     pub fn typmod(&self) -> i32 {
         match self {
-            Expr::Column { typmod, .. } | Expr::Cast { typmod, .. } => *typmod,
+            Expr::Column { typmod, .. }
+            | Expr::Cast { typmod, .. }
+            | Expr::Field { typmod, .. } => *typmod,
+            Expr::Collate { input, .. } => input.typmod(),
             Expr::NullIf { left, .. } => left.typmod(),
             Expr::Case { arms, otherwise: Some(otherwise), ty, .. } => {
                 let results = arms.iter().map(|arm| &arm.then).chain([otherwise.as_ref()]);
@@ -356,8 +387,12 @@ impl Expr {
             | Expr::Greatest { args, .. }
             | Expr::Least { args, .. } => args.iter().collect(),
             Expr::And(operands) | Expr::Or(operands) => operands.iter().collect(),
-            Expr::Array { elements, .. } => elements.iter().collect(),
+            Expr::Array { elements, .. } | Expr::Row { fields: elements, .. } => {
+                elements.iter().collect()
+            }
             Expr::Cast { input, .. }
+            | Expr::Field { input, .. }
+            | Expr::Collate { input, .. }
             | Expr::Not(input)
             | Expr::IsNull { input, .. }
             | Expr::IsTruth { input, .. } => vec![input],
@@ -391,8 +426,12 @@ impl Expr {
             | Expr::Greatest { args, .. }
             | Expr::Least { args, .. } => args.iter_mut().collect(),
             Expr::And(operands) | Expr::Or(operands) => operands.iter_mut().collect(),
-            Expr::Array { elements, .. } => elements.iter_mut().collect(),
+            Expr::Array { elements, .. } | Expr::Row { fields: elements, .. } => {
+                elements.iter_mut().collect()
+            }
             Expr::Cast { input, .. }
+            | Expr::Field { input, .. }
+            | Expr::Collate { input, .. }
             | Expr::Not(input)
             | Expr::IsNull { input, .. }
             | Expr::IsTruth { input, .. } => vec![input],
@@ -412,6 +451,27 @@ impl Expr {
             }
             Expr::AnyArray { left, array, .. } => vec![left, array],
             Expr::Subscript { array, subscript, .. } => vec![array, subscript],
+        }
+    }
+
+    /// Returns the type that this node stores, if any. That of a [`Expr::Row`] is not included,
+    /// because it determines the node's operands.
+    pub fn ty_mut(&mut self) -> Option<&mut SqlType> {
+        match self {
+            Expr::Constant { ty, .. }
+            | Expr::Column { ty, .. }
+            | Expr::Param { ty, .. }
+            | Expr::Cast { ty, .. }
+            | Expr::Case { ty, .. }
+            | Expr::CaseOperand { ty }
+            | Expr::Coalesce { ty, .. }
+            | Expr::Greatest { ty, .. }
+            | Expr::Least { ty, .. }
+            | Expr::Array { ty, .. }
+            | Expr::Field { ty, .. }
+            | Expr::Collate { ty, .. }
+            | Expr::Subscript { ty, .. } => Some(ty),
+            _ => None,
         }
     }
 

@@ -7,12 +7,14 @@
 //! See the PostgreSQL manual, "Type Conversion".
 
 mod arrays;
+mod collations;
 mod composites;
 mod enums;
 mod json;
 mod tracked_literals;
 
 pub use arrays::{BOUND_OMITTED, SET_ELEMENT, SET_SLICE, SLICE};
+pub use collations::check_sort_collation;
 pub(crate) use json::untyped_argument_error;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
@@ -20,8 +22,7 @@ use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typ
 
 use super::cast::{self, CastContext};
 use super::function::{ANY, Function};
-use super::functions::record::RECORD_OF;
-use super::functions::{ARRAY_TO_STRING, BOOL_OUTPUT, COLUMN_SIZE};
+use super::functions::{ARRAY_TO_STRING, BOOL_OUTPUT, COLUMN_SIZE, point};
 use super::operator::{LikeForm, Operator, OperatorAction, like_name};
 use super::tree::{CaseArm, Expr};
 use super::{function, tree};
@@ -137,16 +138,17 @@ impl ExprBuilder {
     /// Builds `left name right` for any symbolic operator, including `~~`, `!~~`, `~~*` and `!~~*`
     /// (LIKE, NOT LIKE, ILIKE and NOT ILIKE).
     pub fn binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
+        let collation = collations::derive([&left, &right])?;
+        collations::apply(self.uncollated_binary(name, left, right)?, collation)
+    }
+
+    fn uncollated_binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
         // Two untyped literals resolve to `text @@ text`, which is full-text search.
         if (name, left.ty(), right.ty()) == ("@@", SqlType::Unknown, SqlType::Unknown) {
             return Err(SqlError::unsupported("operator text @@ text"));
         }
         let (left, right) = match self.array_operator(name, left, right)? {
             Ok(call) => return Ok(call),
-            Err(sides) => sides,
-        };
-        let (left, right) = match self.compare_rows(name, left, right)? {
-            Ok(compared) => return Ok(compared),
             Err(sides) => sides,
         };
         let (left, right) =
@@ -175,6 +177,10 @@ impl ExprBuilder {
         if types.contains(&SqlType::Jsonb)
             && types.iter().all(|ty| matches!(ty, SqlType::Jsonb | SqlType::Unknown))
         {
+            return Ok((left, right));
+        }
+        let is_bits = |ty: &SqlType| ty.info().category == 'V';
+        if types.iter().any(is_bits) && types.contains(&SqlType::Unknown) {
             return Ok((left, right));
         }
         let is_text = |ty: SqlType| ty.info().category == 'S' || ty == SqlType::Unknown;
@@ -235,7 +241,15 @@ impl ExprBuilder {
     ///
     /// A type name is a function-style cast, as in `text(1)`. COALESCE, NULLIF, GREATEST and LEAST
     /// have their own methods.
-    pub fn call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
+    pub fn call(&mut self, name: &str, args: Vec<Expr>) -> SqlResult<Expr> {
+        if let ("pg_collation_for", [arg]) = (name, args.as_slice()) {
+            return collations::collation_for(arg);
+        }
+        let collation = collations::derive(&args)?;
+        collations::apply(self.uncollated_call(name, args)?, collation)
+    }
+
+    fn uncollated_call(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
         if let ("quote_literal" | "quote_nullable", [arg]) = (name, &mut args[..])
             && arg.ty() != SqlType::Unknown
         {
@@ -306,14 +320,16 @@ impl ExprBuilder {
             Err(args) => args,
         };
         let declared = function.args;
+        let family = args.iter().find_map(|arg| arg.ty().range_family());
         let mut converted = Vec::with_capacity(args.len());
         for (k, arg) in args.into_iter().enumerate() {
-            let target = declared.get(k).or(declared.last()).copied();
+            let target = declared.get(k).or(declared.last());
+            let target = target.map(|ty| family.map_or(*ty, |family| family.resolve(*ty)));
             converted.push(match target {
                 Some(ANY) if function.name == COLUMN_SIZE => arg,
                 Some(ANY) => self.cast_to_output_text(arg)?,
                 Some(function::ANY_ARRAY) if function.name == ARRAY_TO_STRING => {
-                    self.preserve_time_zones(arg)?
+                    self.with_printable_elements(arg)?
                 }
                 Some(function::ANY_ARRAY) => arg,
                 Some(target) => self.coerce_argument(arg, target)?,
@@ -323,29 +339,22 @@ impl ExprBuilder {
         Ok(Expr::Call { function, args: converted })
     }
 
-    /// Casts a `timestamptz[]` to `text[]` and returns any other array unchanged. A timestamp datum
-    /// does not record whether its type has a time zone, so it cannot be formatted without its
-    /// type.
-    fn preserve_time_zones(&mut self, array: Expr) -> SqlResult<Expr> {
-        match array.ty() {
-            SqlType::TimestampTzArray => {
-                self.coerce(array, SqlType::TextArray, -1, CastContext::Explicit)
-            }
-            _ => Ok(array),
+    /// Casts an array to `text[]` if its elements cannot be formatted without their type. For
+    /// example, a timestamp datum does not record whether its type has a time zone.
+    fn with_printable_elements(&mut self, array: Expr) -> SqlResult<Expr> {
+        let needs_type = |ty: SqlType| {
+            ty == SqlType::TimestampTz || ty.byte_codec().is_some() || ty.subtype().is_some()
+        };
+        match array.ty().element().is_some_and(needs_type) {
+            true => self.coerce(array, SqlType::TextArray, -1, CastContext::Explicit),
+            false => Ok(array),
         }
-    }
-
-    /// Builds an anonymous record value from `fields`.
-    pub fn record(&mut self, fields: Vec<Expr>) -> SqlResult<Expr> {
-        let fields = fields.into_iter().map(|field| self.cast_to_output_text(field));
-        let elements = fields.collect::<SqlResult<Vec<Expr>>>()?;
-        self.call(RECORD_OF, vec![Expr::Array { elements, ty: SqlType::TextArray }])
     }
 
     /// Converts an expression of any type to the text that the type's output function produces.
     fn cast_to_output_text(&mut self, expr: Expr) -> SqlResult<Expr> {
         // A `bpchar` is already text, and a cast would strip its trailing blanks.
-        if expr.ty() == SqlType::Bpchar {
+        if expr.ty().uncollated() == SqlType::Bpchar {
             return Ok(expr);
         }
         if expr.ty() == SqlType::Bool {
@@ -369,8 +378,20 @@ impl ExprBuilder {
         typmod: i32,
         context: CastContext,
     ) -> SqlResult<Expr> {
+        let coerced = self.coerce_uncollated(expr, ty.uncollated(), typmod, context)?;
+        Ok(coerced.with_collation(ty.collation()))
+    }
+
+    /// Implements [`Self::coerce`], except that the result may have any collation.
+    fn coerce_uncollated(
+        &mut self,
+        expr: Expr,
+        ty: SqlType,
+        typmod: i32,
+        context: CastContext,
+    ) -> SqlResult<Expr> {
         let explicit = context == CastContext::Explicit;
-        let from = expr.ty();
+        let from = expr.ty().uncollated();
         let typed = match expr {
             expr @ (Expr::Constant { value: Datum::Text(_), .. } | Expr::Param { .. })
                 if from == SqlType::Unknown && ty.element().unwrap_or(ty).is_oid_alias() =>
@@ -387,6 +408,9 @@ impl ExprBuilder {
                 self.params.infer(index, ty)?;
                 Expr::Param { index, ty }
             }
+            Expr::Row { fields, ty: row } if row.is_anonymous() && ty.is_row() => {
+                return self.coerce_row(fields, row, ty, context);
+            }
             expr if from == ty => expr,
             expr if ty.element().unwrap_or(ty).is_oid_alias()
                 && cast::can_coerce(from, ty, context) =>
@@ -397,10 +421,11 @@ impl ExprBuilder {
                 let _ = expr;
                 return Err(cast::cannot_cast(from, ty));
             }
-            expr => {
-                Self::check_field_count(&expr, ty)?;
-                return Ok(self.cast_node(expr, ty, typmod, explicit));
+            // The rows in `ARRAY[ROW(…)]` may have literals that only `ty` gives a type.
+            Expr::Array { elements, .. } if from == SqlType::RecordArray && ty.has_rows() => {
+                return self.coerce_rows(elements, ty, context);
             }
+            expr => return Ok(self.cast_node(expr, ty, typmod, explicit)),
         };
         if typmod < 0 || typed.typmod() == typmod {
             return Ok(typed);
@@ -469,7 +494,8 @@ impl ExprBuilder {
     /// messages.
     pub fn unify(&mut self, construct: &str, exprs: &mut [&mut Expr]) -> SqlResult<SqlType> {
         let types: Vec<SqlType> = exprs.iter().map(|e| e.ty()).collect();
-        let common = overload::common_type(construct, &types)?;
+        let collation = collations::derive(exprs.iter().map(|expr| &**expr))?;
+        let common = overload::common_type(construct, &types)?.with_collation(collation);
         for slot in exprs {
             let from = slot.ty();
             if !cast::can_coerce(from, common, CastContext::Implicit) {
@@ -527,11 +553,10 @@ impl ExprBuilder {
 
     /// Builds `left IS [NOT] DISTINCT FROM right`.
     pub fn is_distinct(&mut self, left: Expr, right: Expr, negated: bool) -> SqlResult<Expr> {
-        if [&left, &right].iter().any(|side| matches!(side.ty(), SqlType::Composite(_))) {
-            return self.rows_are_distinct(left, right, negated);
-        }
+        let collation = collations::derive([&left, &right])?;
         let (left, right) = self.equal_operands(left, right)?;
-        Ok(Expr::IsDistinct { left: Box::new(left), right: Box::new(right), negated })
+        let (left, right) = (Box::new(left), Box::new(right));
+        collations::apply(Expr::IsDistinct { left, right, negated }, collation)
     }
 
     /// Builds `CASE [operand] WHEN … THEN … ELSE … END`.
@@ -574,12 +599,13 @@ impl ExprBuilder {
     }
 
     pub fn null_if(&mut self, left: Expr, right: Expr) -> SqlResult<Expr> {
+        let collation = collations::derive([&left, &right])?;
         let (mut left, right) = self.equal_operands(left, right)?;
         // The result has the operand type of the `=` operator, which is `text` for `varchar`.
-        if left.ty() == SqlType::Varchar {
+        if left.ty().uncollated() == SqlType::Varchar {
             left = self.coerce(left, SqlType::Text, -1, CastContext::Implicit)?;
         }
-        Ok(Expr::NullIf { left: Box::new(left), right: Box::new(right) })
+        collations::apply(Expr::NullIf { left: Box::new(left), right: Box::new(right) }, collation)
     }
 
     pub fn greatest(&mut self, mut args: Vec<Expr>) -> SqlResult<Expr> {
@@ -594,6 +620,7 @@ impl ExprBuilder {
 
     fn unify_ordered(&mut self, construct: &str, args: &mut [Expr]) -> SqlResult<SqlType> {
         let ty = self.unify_all(construct, args)?;
+        collations::check_determinate(ty.collation(), "string comparison")?;
         if !basalt_types::memcomparable::is_orderable(ty) {
             return Err(basalt_types::memcomparable::not_orderable(ty));
         }
@@ -606,9 +633,9 @@ impl ExprBuilder {
     /// references a column, has a different type than `input`, each element is compared with its
     /// own operator.
     pub fn in_list(&mut self, input: Expr, list: Vec<Expr>, negated: bool) -> SqlResult<Expr> {
-        let ty = input.ty();
+        let ty = input.ty().uncollated();
         let is_single = list.iter().filter(|e| !e.reads_columns()).count() == 1;
-        let is_other = |e: &Expr| e.ty() != ty && e.ty() != SqlType::Unknown;
+        let is_other = |e: &Expr| e.ty().uncollated() != ty && e.ty() != SqlType::Unknown;
         if list.iter().any(|e| is_other(e) && (is_single || e.reads_columns())) {
             return self.in_disjunction(input, list, negated);
         }
@@ -617,13 +644,14 @@ impl ExprBuilder {
         let Ok(common) = overload::common_type("IN", &types) else {
             return self.in_disjunction(input, list, negated);
         };
+        let collation = collations::derive(std::iter::once(&input).chain(&list))?;
         let operator = overload::resolve_operator("=", Some(input.ty()), common)?;
         let input = self.coerce_argument(input, operator.left.unwrap_or(common))?;
         let list = list
             .into_iter()
             .map(|e| self.coerce_argument(e, operator.right))
             .collect::<SqlResult<Vec<Expr>>>()?;
-        Ok(Expr::InList { input: Box::new(input), list, negated })
+        collations::apply(Expr::InList { input: Box::new(input), list, negated }, collation)
     }
 
     /// Builds `input IN (list)` as an OR of equalities, resolving the `=` operator separately for
@@ -646,16 +674,18 @@ impl ExprBuilder {
         form: LikeForm,
     ) -> SqlResult<Expr> {
         let name = like_name(form);
+        let collation = collations::derive([&input, &pattern])?;
         let operator = overload::resolve_operator(name, Some(input.ty()), pattern.ty())?;
         let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
-        Ok(Expr::Like {
+        let like = Expr::Like {
             input: Box::new(input),
             pattern: Box::new(pattern),
             escape: escape.map(Box::new),
             negated: form.negated,
             case_insensitive: form.case_insensitive,
-        })
+        };
+        collations::apply(like, collation)
     }
 
     /// Builds `left op ANY (array)`, or `left op ALL (array)` if `all` is set.
@@ -672,6 +702,7 @@ impl ExprBuilder {
                 ));
             }
         };
+        let collation = collations::derive([&left, &array])?;
         let operator = overload::resolve_operator(op, Some(left.ty()), element)?;
         if operator.result != SqlType::Bool {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
@@ -685,7 +716,7 @@ impl ExprBuilder {
             self.coerce(array, ty, -1, CastContext::Implicit)?
         };
         let (left, array) = (Box::new(left), Box::new(array));
-        Ok(Expr::AnyArray { left, op: operator.action, array, all })
+        collations::apply(Expr::AnyArray { left, op: operator.action, array, all }, collation)
     }
 
     /// Builds `ARRAY[elements]`. Fails with 42P18 if there are no elements, because an empty array
@@ -701,6 +732,9 @@ impl ExprBuilder {
         let common = self.unify_all("ARRAY", &mut elements)?;
         let is_nested = common.element().is_some() && !common.is_vector();
         let ty = if is_nested { common } else { array_type_of(common)? };
+        if ty == SqlType::RecordArray {
+            return self.coerce_rows(elements, ty, CastContext::Implicit);
+        }
         Ok(Expr::Array { elements, ty })
     }
 
@@ -709,7 +743,11 @@ impl ExprBuilder {
         if array.ty() == SqlType::Jsonb {
             return self.jsonb_subscript(array, subscript);
         }
-        if array.ty() == SqlType::Name {
+        if array.ty() == SqlType::Point {
+            let at = self.coerce(subscript, SqlType::Int4, -1, CastContext::Assignment)?;
+            return self.call(point::COORDINATE, vec![array, at]);
+        }
+        if array.ty().uncollated() == SqlType::Name {
             return self.name_subscript(array, subscript);
         }
         let Some(ty) = array.ty().element() else {

@@ -27,7 +27,7 @@ thread_local! {
 /// cannot be mistaken for a built-in function.
 pub fn call(oid: u32, name: String, args: Vec<Expr>, body: UserBody) -> Expr {
     let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-    let addresses = types.iter().chain([&body.row]).map(|ty| std::ptr::from_ref(ty.info()).addr());
+    let addresses = types.iter().chain([&body.row]).map(|ty| ty.definition_address());
     let key = (oid, name, types.clone(), body, addresses.collect());
     let function = INTERNED.with_borrow_mut(|all| {
         *all.entry(key).or_insert_with_key(|(_, name, ..)| {

@@ -271,6 +271,7 @@ pub struct CommentStmt {
 /// The object of a `COMMENT ON` statement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommentOn {
+    Collation(QualifiedName),
     Policy { policy: String, table: QualifiedName },
     Trigger { trigger: String, table: QualifiedName },
     Object(ObjectKind, QualifiedName),
@@ -294,8 +295,9 @@ pub enum TypeStmt {
     },
     CreateComposite {
         name: QualifiedName,
-        fields: Vec<(String, ast::DataType)>,
+        fields: Vec<AttributeDef>,
     },
+    Collation(CollationStmt),
     CreateDomain {
         name: QualifiedName,
         data_type: ast::DataType,
@@ -332,6 +334,52 @@ pub enum TypeChange {
     OwnerTo(RoleName),
     SetSchema(String),
     Domain(Box<DomainChange>),
+    Attributes(Vec<AttributeAction>),
+}
+
+/// An attribute of a composite type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttributeDef {
+    pub name: String,
+    pub data_type: ast::DataType,
+    pub collation: Option<QualifiedName>,
+}
+
+/// An action of `ALTER TYPE` on an attribute.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AttributeAction {
+    Add(AttributeDef),
+    Drop { name: String, if_exists: bool },
+    SetType(AttributeDef),
+    Rename { from: String, to: String },
+}
+
+/// `CREATE`, `ALTER` or `DROP COLLATION`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CollationStmt {
+    /// `options` has the name and value of each option.
+    Create {
+        name: QualifiedName,
+        if_not_exists: bool,
+        options: Vec<(String, String)>,
+    },
+    /// `CREATE COLLATION … FROM`.
+    Copy {
+        name: QualifiedName,
+        if_not_exists: bool,
+        from: QualifiedName,
+    },
+    /// `change` sets the name, owner or schema.
+    Alter {
+        name: QualifiedName,
+        change: TypeChange,
+    },
+    RefreshVersion(QualifiedName),
+    Drop {
+        names: Vec<QualifiedName>,
+        if_exists: bool,
+        cascade: bool,
+    },
 }
 
 /// An action that is specific to `ALTER DOMAIN`.

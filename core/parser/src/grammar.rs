@@ -5,6 +5,7 @@ mod access_method;
 mod acl;
 mod alter_index;
 mod alter_system;
+mod collation;
 mod comment;
 mod copy;
 mod create_table_as;
@@ -65,6 +66,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         create_table_as::parse,
         user_type::parse,
         replication::parse,
+        collation::parse,
         comment::parse,
         trigger::parse,
         policy::parse,

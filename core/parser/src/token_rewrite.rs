@@ -25,7 +25,8 @@
 //! | `operator(pg_catalog.=) any` | `= any` |
 //! | `row (a, b)` | `(a, b)` |
 //! | `(t).a`, `(t).*` | `t.a`, `t.*` |
-//! | `alter column a type text collate "C"` | `alter column a type text` |
+//! | `alter column a type text collate "C"` | `alter column a type table ("$" text collate "C")` |
+//! | `collation for (a)` | `pg_collation_for(a)` |
 //! | `alter column a drop identity if exists` | `alter column a set default "$drop identity if exists"`, see [`DropColumnProperty`] |
 //! | `tablespace pg_default`, `using index tablespace pg_default` | removed (it is the only tablespace) |
 //! | `create table … with (oids = false)`, `… without oids` | removed (tables never have OIDs) |
@@ -46,7 +47,8 @@ use super::keyword_of;
 use crate::Exclusion;
 
 const DEFAULT_TABLESPACE: &str = "pg_default";
-const KNOWN_COLLATIONS: [&str; 4] = ["default", "C", "POSIX", "ucs_basic"];
+/// The most tokens between `TYPE` and `COLLATE`.
+const TYPE_TOKENS_MAX: usize = 16;
 /// The maximum number of rewrite passes. Reordered arguments may contain further constructs to
 /// rewrite, and each level of such nesting needs another pass.
 const PASSES_MAX: usize = 8;
@@ -157,6 +159,7 @@ fn may_trigger_rewrite(token: &Token) -> bool {
             | Keyword::EXCEPT
             | Keyword::INTERSECT
             | Keyword::COLLATE
+            | Keyword::COLLATION
             | Keyword::DROP
             | Keyword::TABLESPACE
             | Keyword::EXPLAIN
@@ -314,6 +317,12 @@ impl<'a> TokenRewriter<'a> {
             Keyword::IN if at > 0 && self.is(at + 1, &Token::LParen) => self.in_list(at),
             Keyword::UNION | Keyword::EXCEPT | Keyword::INTERSECT => self.set_operation(at),
             Keyword::COLLATE if self.keyword(0) == Keyword::ALTER => self.collation(at),
+            Keyword::COLLATION
+                if self.keyword(at + 1) == Keyword::FOR && self.is(at + 2, &Token::LParen) =>
+            {
+                self.replace(at, vec![word("pg_collation_for")]);
+                self.remove(at + 1);
+            }
             Keyword::DROP if self.keyword(0) == Keyword::ALTER => self.drop_column_property(at),
             Keyword::TABLESPACE if at > 3 => self.tablespace(at),
             Keyword::NoKeyword if at > 1 && is_word(self.tokens[at], "oids") => self.oids(at),
@@ -381,18 +390,28 @@ impl<'a> TokenRewriter<'a> {
         }
     }
 
-    /// Removes the `COLLATE` clause at token index `at` from `ALTER COLUMN … TYPE` if it names a
-    /// supported collation, because all of these compare bytewise.
+    /// Wraps the type of `ALTER COLUMN … TYPE` and the `COLLATE` clause at token index `at` in a
+    /// `TABLE` type with one column, because sqlparser accepts the clause only there.
     fn collation(&mut self, at: usize) {
-        let is_type =
-            (0..at).rev().map(|before| self.tokens[before]).find_map(|token| match token {
-                Token::Comma => Some(false),
-                token => (keyword_of(token) == Keyword::TYPE).then_some(true),
-            });
-        let last = if self.is(at + 2, &Token::Period) { at + 3 } else { at + 1 };
-        let Some(Token::Word(collation)) = self.tokens.get(last) else { return };
-        if is_type == Some(true) && KNOWN_COLLATIONS.contains(&&*collation.value) {
-            (at..=last).for_each(|at| self.remove(at));
+        let starts_clause = |before: &usize| {
+            use Keyword::{ADD, DEFAULT, TYPE, USING};
+            matches!(self.keyword(*before), TYPE | USING | DEFAULT | ADD)
+        };
+        let Some(clause) = (at.saturating_sub(TYPE_TOKENS_MAX)..at).rfind(starts_clause) else {
+            return;
+        };
+        let alters_column = clause > 2
+            && (self.follows(clause, &[Keyword::SET, Keyword::DATA])
+                || self.keyword(clause - 2) == Keyword::ALTER
+                || self.follows(clause - 1, &[Keyword::ALTER, Keyword::COLUMN]));
+        let end = if self.is(at + 2, &Token::Period) { at + 3 } else { at + 1 };
+        let is_table = self.keyword(1) == Keyword::TABLE;
+        if let Some(last) = self.tokens.get(end).filter(|_| is_table && alters_column)
+            && self.keyword(clause) == Keyword::TYPE
+        {
+            let last = Token::clone(last);
+            self.insert(clause + 1, vec![word("TABLE"), Token::LParen, name("$")]);
+            self.replace(end, vec![last, Token::RParen]);
         }
     }
 

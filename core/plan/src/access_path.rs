@@ -301,7 +301,7 @@ fn as_list_condition<'c>(
         }
         _ => return None,
     };
-    let Expr::Column { index, .. } = input else { return None };
+    let Expr::Column { index, .. } = input.without_equivalent_collation() else { return None };
     let ty = table.columns.get(*index)?.ty;
     let fits = |value: &&Expr| {
         let of_list = value.ty().element().filter(|_| matches!(condition, Expr::AnyArray { .. }));
@@ -330,7 +330,8 @@ fn as_column_bound<'c>(
     }
     // A volatile expression cannot be a bound, because it has a different value for each row.
     let is_fixed = |value: &Expr| value.is_row_independent() && !value.is_volatile();
-    let (column, op, value) = match (left.as_ref(), right.as_ref()) {
+    let sides = (left.without_equivalent_collation(), right.without_equivalent_collation());
+    let (column, op, value) = match sides {
         (Expr::Column { index, .. }, value) if is_fixed(value) => (*index, *op, value),
         (value, Expr::Column { index, .. }) if is_fixed(value) => (*index, op.commuted(), value),
         _ => return None,
@@ -345,7 +346,10 @@ fn as_column_bound<'c>(
 pub fn is_key_compatible(column: SqlType, value: SqlType) -> bool {
     let is_integer = |ty| matches!(ty, SqlType::Int2 | SqlType::Int4 | SqlType::Int8);
     let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
+    let has_same_order = column.sort_collation() == value.sort_collation();
+    let (column, value) = (column.uncollated(), value.uncollated());
     memcomparable::is_orderable(column)
+        && has_same_order
         && (column == value
             || (is_integer(column) && is_integer(value))
             || (is_text(column) && is_text(value)))

@@ -82,6 +82,10 @@ pub trait Catalog {
     fn relation(&self, schema: &str, name: &str) -> Option<Relation>;
     /// Returns the user-defined type with this name.
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>>;
+    /// Returns the user-defined collation with this name, if any.
+    fn collation(&self, _schema: &str, _name: &str) -> Option<Arc<TypeDef>> {
+        None
+    }
     /// Returns all overloads of the user-defined function with this name.
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         let _ = (schema, name);

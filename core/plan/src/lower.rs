@@ -313,14 +313,16 @@ fn side(expr: &Expr, left_width: usize) -> Option<bool> {
 
 /// Returns whether equal values of the two types have equal hash keys in the executor.
 pub fn is_hashable(a: SqlType, b: SqlType) -> bool {
-    let class = |ty| match ty {
+    let class = |ty: SqlType| match ty.uncollated() {
         SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
         SqlType::Float4 | SqlType::Float8 => SqlType::Float8,
         SqlType::Text | SqlType::Varchar | SqlType::Name => SqlType::Text,
         SqlType::Timestamp | SqlType::TimestampTz => ty,
         other => other,
     };
-    memcomparable::is_orderable(a) && class(a) == class(b)
+    memcomparable::is_orderable(a)
+        && class(a) == class(b)
+        && a.nondeterministic_collation() == b.nondeterministic_collation()
 }
 
 fn lower_mark(mut mark: Mark) -> Physical {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use basalt_base::SqlResult;
 use basalt_plan::Prepared;
 use basalt_types::composite::CompositeType;
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, Record, SqlType};
 
 /// The declared type of a variable, field or result.
 #[derive(Clone, Debug)]
@@ -26,9 +26,9 @@ impl From<SqlType> for Type {
 /// A value with its type.
 #[derive(Clone, Debug)]
 pub enum Value {
-    /// A scalar, an array, a NULL of any type, or a row in its text form.
+    /// A scalar, an array, a NULL of any type, or a row.
     Plain(SqlType, Datum),
-    /// A row whose fields can be accessed without parsing.
+    /// A row whose fields can be assigned.
     Row(CompositeType, Vec<Datum>),
 }
 
@@ -57,25 +57,20 @@ impl Value {
         matches!(self, Value::Plain(_, Datum::Null))
     }
 
-    /// Returns the value as a statement parameter. A row is encoded in its text form.
+    /// Returns the value as a statement parameter.
     pub fn to_datum(&self) -> Datum {
         match self {
             Value::Plain(_, datum) => datum.clone(),
-            Value::Row(ty, fields) => ty.encode(fields),
+            Value::Row(ty, fields) => Datum::Record(Record::new(*ty, fields.clone())),
         }
     }
 
-    /// Returns the value with its fields split, if it is a row that is not NULL. The fields of a
-    /// `record` whose type is unknown become text.
+    /// Returns the value as a [`Value::Row`], if it is a row that is not NULL.
     pub fn expanded(self) -> SqlResult<Value> {
-        let (ty, text) = match &self {
-            Value::Plain(SqlType::Composite(ty), Datum::Text(text)) => (*ty, text),
-            Value::Plain(SqlType::Record, Datum::Text(text)) => {
-                (CompositeType::untyped(text)?, text)
-            }
-            _ => return Ok(self),
-        };
-        Ok(Value::Row(ty, ty.decode(text)?))
+        let Value::Plain(declared, Datum::Record(record)) = &self else { return Ok(self) };
+        record.check_depth()?;
+        let ty = if let SqlType::Composite(ty) = declared { *ty } else { record.ty() };
+        Ok(Value::Row(ty, record.fields_as(ty)))
     }
 
     /// Returns the position of the field `name` in a value that has a composite type.

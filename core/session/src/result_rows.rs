@@ -252,7 +252,7 @@ impl<'a> RowWriter<'a> {
         {
             return data.bytes(self.out, bytes);
         }
-        match ty {
+        match ty.uncollated() {
             _ if converts => {
                 let value = binary_format::decode(ty, bytes)?;
                 self.datum(k, &value, data)
@@ -287,7 +287,10 @@ fn is_sent_as_stored(ty: SqlType) -> bool {
 pub fn may_have_text(ty: SqlType) -> bool {
     let ty = ty.element().unwrap_or(ty);
     matches!(ty.info().category, 'C' | 'E' | 'S')
-        || matches!(ty, SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Unknown)
+        || matches!(
+            ty,
+            SqlType::Json | SqlType::Jsonb | SqlType::Jsonpath | SqlType::Record | SqlType::Unknown
+        )
 }
 
 /// Returns the error (SQLSTATE 54000) for rows that exceed a writer's limit. A client sees it only

@@ -46,6 +46,10 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.types.get(schema, name).cloned()
     }
 
+    fn collation(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.ring.catalog.types.collation(schema, name).cloned()
+    }
+
     fn user_type_by_oid(&self, oid: u32) -> Option<Arc<TypeDef>> {
         self.ring.catalog.types.by_oid(oid).cloned()
     }

@@ -634,6 +634,26 @@ fn inet_script() {
 }
 
 #[test]
+fn row_types_script() {
+    check_on_one_and_three_sets("row_types.txt", include_str!("scripts/row_types.txt"));
+}
+
+#[test]
+fn multiranges_script() {
+    check_on_one_and_three_sets("multiranges.txt", include_str!("scripts/multiranges.txt"));
+}
+
+#[test]
+fn scalar_types_script() {
+    check_on_one_and_three_sets("scalar_types.txt", include_str!("scripts/scalar_types.txt"));
+}
+
+#[test]
+fn collations_script() {
+    check_on_one_and_three_sets("collations.txt", include_str!("scripts/collations.txt"));
+}
+
+#[test]
 fn lsn_script() {
     check_on_one_and_three_sets("lsn.txt", include_str!("scripts/lsn.txt"));
 }

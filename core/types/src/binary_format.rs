@@ -27,8 +27,7 @@ use bigdecimal::num_traits::Signed;
 use super::array::{ArrayDims, DIMENSIONS_MAX};
 use super::byte_codec::{fixed, too_short, wrong_length};
 use super::datetime::{self, Interval, TimeTz};
-use super::range::Range;
-use super::{Array, Datum, FormatSettings, Numeric, SqlType, json};
+use super::{Array, Datum, Numeric, Record, SqlType, json, range_format};
 
 /// The version byte that starts a binary `jsonb` value. PostgreSQL defines no other version.
 pub const JSONB_VERSION: u8 = 1;
@@ -54,7 +53,13 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         return decode(ty, &fixed::<4>(bytes)?);
     }
     match ty {
-        SqlType::Composite(_) => Err(SqlError::unsupported("a record in binary format")),
+        SqlType::Record | SqlType::RecordArray => {
+            let message = "input of anonymous composite types is not implemented";
+            Err(SqlError::new(SqlState::FeatureNotSupported, message))
+        }
+        SqlType::Composite(ty) => Record::receive(ty, bytes).map(Datum::Record),
+        SqlType::CompositeArray(ty) => decode_array(SqlType::Composite(ty), receive, 1, bytes),
+        SqlType::Collated(ty) => receive(ty.base(), bytes),
         SqlType::Enum(ty) => ty.value_by_label(decode_text(bytes)?),
         SqlType::EnumArray(ty) => decode_array(SqlType::Enum(ty), receive, 1, bytes),
         ty => validate(ty, decode(ty, bytes)?),
@@ -66,13 +71,13 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
 ///
 /// Errors: as [`decode`].
 pub fn decode_sent(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
-    if ty.is_enum() { receive(ty, bytes) } else { decode(ty, bytes) }
+    if ty.is_enum() || ty.has_rows() { receive(ty, bytes) } else { decode(ty, bytes) }
 }
 
 /// Appends the client wire format of a non-NULL value. This differs from [`encode`] for values that
 /// have both an OID and a name: an enum is sent as its label, and an OID alias type as its OID.
 ///
-/// Errors: 0A000 for a record, XX000 if the value does not have type `ty`.
+/// Errors: XX000 if the value does not have type `ty`.
 pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     match (ty, value) {
         (SqlType::Enum(_), Datum::Object { name, .. }) => out.extend_from_slice(name.as_bytes()),
@@ -80,8 +85,9 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             encode_array(SqlType::Enum(ty), send, 1, elements, out)?;
         }
         (_, Datum::Object { oid, .. }) => out.extend_from_slice(&oid.to_be_bytes()),
-        (SqlType::Record | SqlType::Composite(_), _) => {
-            return Err(SqlError::unsupported("a record in binary format"));
+        (_, Datum::Record(record)) => record.send(out)?,
+        (_, Datum::Array(elements)) if ty.has_rows() => {
+            encode_array(ty.element().unwrap_or(ty), send, 1, elements, out)?;
         }
         (ty, value) => encode(ty, value, out)?,
     }
@@ -133,15 +139,16 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         | SqlType::Bpchar
         | SqlType::Name
         | SqlType::Json
-        | SqlType::Refcursor
-        | SqlType::Record
-        | SqlType::Composite(_) => Datum::text(decode_text(bytes)?),
+        | SqlType::Refcursor => Datum::text(decode_text(bytes)?),
+        SqlType::Record | SqlType::Composite(_) => Datum::Record(Record::decode(ty, bytes)?),
+        SqlType::Collated(ty) => decode(ty.base(), bytes)?,
         SqlType::Trigger
         | SqlType::AnyElement
         | SqlType::AnyArray
         | SqlType::AnyNonArray
         | SqlType::AnyEnum
         | SqlType::AnyRange
+        | SqlType::AnyMultirange
         | SqlType::AnyCompatible
         | SqlType::AnyCompatibleArray => return Err(crate::text_format::no_values(ty)),
         SqlType::Jsonb | SqlType::Jsonpath => match bytes.split_first() {
@@ -203,10 +210,7 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         }
         other => match (other.byte_codec(), other.subtype()) {
             (Some(codec), _) => Datum::Bytea((codec.receive)(bytes)?.into()),
-            (_, Some(subtype)) => {
-                let range = Range::decode(subtype, bytes)?;
-                Datum::text(range.to_text(subtype, FormatSettings::defaults()))
-            }
+            (_, Some(_)) => range_format::decode(other, bytes)?,
             (None, None) => {
                 let first = i32::from(!other.is_vector());
                 decode_array(other.element().unwrap_or(SqlType::Text), decode, first, bytes)?
@@ -242,11 +246,17 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             | SqlType::Bpchar
             | SqlType::Name
             | SqlType::Json
-            | SqlType::Refcursor
-            | SqlType::Record
-            | SqlType::Composite(_),
+            | SqlType::Refcursor,
             Datum::Text(v),
         ) => out.extend_from_slice(v.as_bytes()),
+        (SqlType::Record | SqlType::Composite(_), Datum::Record(v)) => v.encode(ty, out)?,
+        // The OID of a row type differs in a copy of the database, so the header has that of `record`.
+        (SqlType::CompositeArray(ty), Datum::Array(v)) => {
+            let start = out.len();
+            encode_array(SqlType::Composite(ty), encode, 1, v, out)?;
+            out[start + 8..start + 12].copy_from_slice(&SqlType::Record.info().oid.to_be_bytes());
+        }
+        (SqlType::Collated(ty), _) => encode(ty.base(), value, out)?,
         (SqlType::Jsonb | SqlType::Jsonpath, Datum::Text(v)) => {
             out.push(JSONB_VERSION);
             out.extend_from_slice(v.as_bytes());
@@ -274,9 +284,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             (Some(element), Datum::Array(v)) => {
                 encode_array(element, encode, u32::from(!other.is_vector()), v, out)?;
             }
-            (Some(subtype), Datum::Text(v)) => {
-                Range::from_canonical(subtype, v)?.encode(subtype, out)?
-            }
+            (Some(_), Datum::Ranges(v)) => range_format::encode(other, v, out)?,
             _ => {
                 let name = ty.info().name;
                 return Err(SqlError::internal(format!("{value:?} is not a value of type {name}")));
@@ -573,9 +581,13 @@ fn decode_array(
     Ok(Datum::Array(Array::new(lengths, values)))
 }
 
-/// Maps `varchar` to `text`, because arrays of the two types are interchangeable.
+/// Maps types whose arrays are interchangeable to one of them.
 fn representation(ty: SqlType) -> SqlType {
-    if ty == SqlType::Varchar { SqlType::Text } else { ty }
+    match ty {
+        SqlType::Varchar => SqlType::Text,
+        SqlType::Composite(_) => SqlType::Record,
+        ty => ty,
+    }
 }
 
 #[cfg(test)]

@@ -2,7 +2,8 @@
 //!
 //! The hash and the encodings of the common types are defined by [`basalt_bucket`], which drivers
 //! share. All other types are hashed in their [`memcomparable`] encoding. Equal values have the same
-//! bucket, including integers of different widths and the different string types.
+//! bucket, including integers of different widths and the different string types. A deterministic
+//! collation does not affect the hash.
 //!
 //! Buckets are numbered from 1. The function determines where data is stored, so it must never
 //! change.
@@ -27,7 +28,7 @@ impl SqlType {
     /// Returns the type that represents this one for drivers, because equal values of both have the
     /// same bucket. Returns `None` if only the server can hash the type.
     pub fn hashed_as(self) -> Option<SqlType> {
-        Some(match self {
+        Some(match self.equality_type() {
             SqlType::Int2 | SqlType::Int4 | SqlType::Int8 => SqlType::Int8,
             SqlType::Float4 | SqlType::Float8 => SqlType::Float8,
             SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Bpchar => SqlType::Text,
@@ -47,6 +48,7 @@ impl BucketHasher {
     /// Errors: as [`memcomparable::encode`].
     #[inline]
     pub fn write(&mut self, ty: SqlType, value: &Datum) -> SqlResult<()> {
+        let ty = ty.equality_type();
         let value = match (ty, value) {
             (_, Datum::Null) => KeyValue::Null,
             (_, Datum::Bool(value)) => KeyValue::Boolean(*value),

@@ -1,12 +1,12 @@
 //! The formats of the built-in types whose values are byte strings.
 //!
 //! A value of such a type is a [`Datum::Bytea`](crate::Datum::Bytea) whose bytes sort in the type's
-//! order and are identical for equal values. Comparison, keys and the bucket hash therefore treat it
+//! order, if it has one, and are identical for equal values. Comparison, keys and the bucket hash therefore treat it
 //! as `bytea`, and the type defines only its conversions from and to PostgreSQL's formats.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use crate::{SqlType, inet, lsn};
+use crate::{SqlType, bit_string, inet, lsn, macaddr, money, point};
 
 /// The conversions between the bytes of a value and PostgreSQL's text and binary formats.
 pub struct ByteCodec {
@@ -29,6 +29,11 @@ impl SqlType {
             SqlType::Cidr => &inet::CIDR,
             SqlType::PgLsn => &lsn::PG_LSN,
             SqlType::Xid8 => &lsn::XID8,
+            SqlType::Bit | SqlType::Varbit => &bit_string::CODEC,
+            SqlType::Macaddr => &macaddr::MACADDR,
+            SqlType::Macaddr8 => &macaddr::MACADDR8,
+            SqlType::Money => &money::CODEC,
+            SqlType::Point => &point::CODEC,
             _ => return None,
         })
     }
@@ -37,6 +42,16 @@ impl SqlType {
 /// Returns `bytes` as an array. Errors: 08P01 if there are too few, 22P03 if there are too many.
 pub(crate) fn fixed<const N: usize>(bytes: &[u8]) -> SqlResult<[u8; N]> {
     bytes.try_into().map_err(|_| if bytes.len() < N { too_short() } else { wrong_length() })
+}
+
+/// Removes and returns the first `length` of `bytes`. Errors: 08P01 if there are too few.
+pub(crate) fn take<'a>(bytes: &mut &'a [u8], length: u32) -> SqlResult<&'a [u8]> {
+    bytes.split_off(..length as usize).ok_or_else(too_short)
+}
+
+/// Removes and returns the big-endian integer at the start of `bytes`. Errors: 08P01.
+pub(crate) fn take_word(bytes: &mut &[u8]) -> SqlResult<u32> {
+    fixed(take(bytes, 4)?).map(u32::from_be_bytes)
 }
 
 pub(crate) fn wrong_length() -> SqlError {

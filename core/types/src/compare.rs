@@ -1,9 +1,9 @@
 //! Value comparison, following PostgreSQL's B-tree ordering for each type.
 //!
-//! - Text is compared bytewise (the C collation). `char(n)` ignores trailing spaces.
+//! - Text is compared bytewise unless its type has a collation. `char(n)` ignores trailing spaces.
 //! - For floats, -0 equals 0 and NaN is greater than every other value.
 //! - Numerics are compared by value, regardless of scale.
-//! - Arrays are compared element by element, then by length.
+//! - Arrays and rows are compared element by element, then by length.
 //! - `jsonb` values are compared by their memcomparable encoding.
 //!
 //! As with PostgreSQL's cross-type operators, integers of different widths, floats of different
@@ -12,7 +12,7 @@
 use std::cmp::Ordering;
 
 use super::datetime::{self, DAY_MICROS};
-use super::{Array, Datum, SqlType, range};
+use super::{Array, Datum, Record, SqlType, range};
 use crate::memcomparable::{self, KeyOrder};
 
 /// Compares two values. `ty` is the type of either operand and selects the ordering for types that
@@ -26,8 +26,10 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
             trim_padding(a).as_bytes().cmp(trim_padding(b).as_bytes())
         }
         (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Jsonb && a != b => compare_jsonb(a, b),
-        (Datum::Text(a), Datum::Text(b)) if ty.subtype().is_some() => range::compare(ty, a, b),
-        (Datum::Text(a), Datum::Text(b)) => a.as_bytes().cmp(b.as_bytes()),
+        (Datum::Text(a), Datum::Text(b)) => match ty {
+            SqlType::Collated(ty) => ty.compare(a, b),
+            _ => a.as_bytes().cmp(b.as_bytes()),
+        },
         (Datum::Bool(a), Datum::Bool(b)) => a.cmp(b),
         (Datum::Numeric(a), Datum::Numeric(b)) => a.cmp(b),
         (Datum::Bytea(a), Datum::Bytea(b)) => a.cmp(b),
@@ -42,6 +44,8 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
         (Datum::Array(a), Datum::Array(b)) => {
             compare_arrays(ty.element().unwrap_or(SqlType::Text), a, b)
         }
+        (Datum::Record(a), Datum::Record(b)) => compare_records(a, b),
+        (Datum::Ranges(a), Datum::Ranges(b)) => range::compare(a, b),
         (Datum::Null, Datum::Null) => Ordering::Equal,
         _ => compare_cross_type(a, b),
     }
@@ -50,7 +54,7 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
 /// Returns the type to pass to [`compare`] for operands of two comparable types.
 #[inline]
 pub fn common_type(left: SqlType, right: SqlType) -> SqlType {
-    if right == SqlType::Bpchar { right } else { left }
+    if right.uncollated() == SqlType::Bpchar { right } else { left }
 }
 
 /// Returns whether two non-NULL values are equal under the comparison rules of the type `ty`.
@@ -120,6 +124,14 @@ fn compare_arrays(element: SqlType, a: &Array, b: &Array) -> Ordering {
     a.len().cmp(&b.len()).then_with(|| a.lengths().cmp(&b.lengths()))
 }
 
+fn compare_records(a: &Record, b: &Record) -> Ordering {
+    let mut orders = a.entries().zip(b.fields()).map(|((field, left), right)| {
+        // As within arrays, NULL fields are equal to each other and greater than other values.
+        compare_ordered(field.ty, left, right, KeyOrder::ASCENDING)
+    });
+    orders.find(|order| order.is_ne()).unwrap_or(a.fields().len().cmp(&b.fields().len()))
+}
+
 fn integer(value: &Datum) -> Option<i64> {
     match value {
         Datum::Int2(v) => Some(i64::from(*v)),
@@ -168,7 +180,9 @@ fn rank(value: &Datum) -> u8 {
         Datum::Time(_) => 9,
         Datum::TimeTz(_) => 10,
         Datum::Interval(_) => 11,
-        Datum::Null => 12,
+        Datum::Record(_) => 12,
+        Datum::Ranges(_) => 13,
+        Datum::Null => 14,
     }
 }
 

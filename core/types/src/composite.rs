@@ -1,13 +1,9 @@
-//! Composite types and the text format of their values. Besides user-defined types, they describe
-//! the rows of tables and, anonymously, those of queries.
+//! Composite types. Besides user-defined types, they describe the rows of relations and,
+//! anonymously, those of queries. Their values are [records](crate::record).
 //!
 //! Like an enum type, a [`CompositeType`] is a reference to an interned definition that is never
-//! freed. A value is stored as its text output under default session settings:
-//!
-//! ```text
-//!   CREATE TYPE pair AS (n int, name text)      ROW(1, 'b, c')     (1,"b, c")
-//!                                               ROW(2, NULL)       (2,)
-//! ```
+//! freed. Each field has an ID that never changes and is not reused. Stored values and expressions
+//! refer to fields by ID, so attributes can be added, dropped and renamed without a rewrite.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Ordering;
@@ -18,8 +14,12 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 use basalt_base::{SqlError, SqlResult, SqlState, wire_struct};
 
-use super::{Datum, FormatSettings, TextContext, quote_identifier, text_format};
+use super::quote_identifier;
 use crate::sql_type::{SqlType, TypeInfo};
+
+/// The difference between the OID of a relation, which its row type shares, and the OID of the
+/// array type of its row type.
+pub const ROW_ARRAY_OID_OFFSET: u32 = 1 << 30;
 
 /// The catalog definition of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,15 +30,52 @@ pub struct CompositeDef {
     pub relation_oid: u32,
     pub name: String,
     pub fields: Vec<CompositeField>,
+    /// The ID of each field, in ascending order.
+    pub field_ids: Vec<u32>,
+    /// The highest ID that a field has had.
+    pub last_field_id: u32,
 }
 
 /// An attribute of a composite type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CompositeField {
     pub name: String,
-    /// The field's type. In a user-defined type, it must be a built-in one.
     pub ty: SqlType,
     pub typmod: i32,
+}
+
+impl CompositeDef {
+    /// Creates the definition of an anonymous type. Its fields have the IDs 1, 2 and so on.
+    pub fn anonymous(fields: Vec<CompositeField>) -> CompositeDef {
+        let TypeInfo { oid, name, array_oid, .. } = *SqlType::Record.info();
+        let last_field_id = fields.len() as u32;
+        let (name, field_ids) = (name.into(), (1..=last_field_id).collect());
+        CompositeDef { oid, array_oid, relation_oid: 0, name, fields, field_ids, last_field_id }
+    }
+
+    /// Returns the position of the field with this ID, or `None` if there is none.
+    #[inline]
+    pub fn position(&self, id: u32) -> Option<usize> {
+        // The ID gives the position unless an earlier field has been dropped.
+        let guess = (id as usize).wrapping_sub(1);
+        if self.field_ids.get(guess) == Some(&id) {
+            return Some(guess);
+        }
+        self.field_ids.binary_search(&id).ok()
+    }
+
+    /// Checks that the type is small enough to be embedded in table definitions and plans.
+    ///
+    /// # Errors
+    /// `54000` if it is nested too deeply, or has too many fields at all levels together.
+    pub fn check_size(&self) -> SqlResult<()> {
+        let size = Size::of(&self.fields);
+        if size.depth <= DEPTH_MAX && size.fields <= NESTED_FIELDS_MAX {
+            return Ok(());
+        }
+        let message = format!("composite type {} is nested too deeply", self.name);
+        Err(SqlError::new(SqlState::ProgramLimitExceeded, message))
+    }
 }
 
 /// A handle to an interned composite type. Equality, ordering and hashing use only the OID,
@@ -49,42 +86,97 @@ pub struct CompositeType(&'static InternedComposite);
 struct InternedComposite {
     def: CompositeDef,
     info: TypeInfo,
+    array_info: TypeInfo,
+    size: Size,
+}
+
+#[derive(Clone, Copy)]
+struct Size {
     /// The number of levels of composite types, including this one.
     depth: usize,
+    /// The number of fields at all levels.
+    fields: usize,
+}
+
+impl Size {
+    fn of(fields: &[CompositeField]) -> Size {
+        let mut size = Size { depth: 1, fields: fields.len() };
+        for field in fields {
+            if let SqlType::Composite(ty) | SqlType::CompositeArray(ty) = field.ty {
+                size.depth = size.depth.max(ty.0.size.depth + 1);
+                size.fields = size.fields.saturating_add(ty.0.size.fields);
+            }
+        }
+        size
+    }
 }
 
 /// The maximum nesting depth of composite types.
-const DEPTH_MAX: usize = 8;
+pub const DEPTH_MAX: usize = 16;
+const NESTED_FIELDS_MAX: usize = 20_000;
 /// The maximum total number of fields in a thread's anonymous types, which are never freed.
 const ANONYMOUS_FIELDS_MAX: usize = 1 << 20;
 
+/// A definition with the [addresses](SqlType::definition_address) of its field types, which can be
+/// altered and still compare equal.
+type InternKey = (CompositeDef, Vec<usize>);
+
 thread_local! {
-    static INTERNED: RefCell<BTreeMap<CompositeDef, CompositeType>> =
+    static INTERNED: RefCell<BTreeMap<InternKey, CompositeType>> =
         const { RefCell::new(BTreeMap::new()) };
     static ANONYMOUS_FIELDS: Cell<usize> = const { Cell::new(0) };
-    /// The nesting depth of the type that is being decoded.
+    /// The nesting depth of the type or value that is being decoded.
     static DECODED_DEPTH: Cell<usize> = const { Cell::new(0) };
+}
+
+fn intern_key(def: CompositeDef) -> InternKey {
+    let addresses = def.fields.iter().map(|field| field.ty.definition_address()).collect();
+    (def, addresses)
+}
+
+/// Runs `decode` one nesting level deeper. Returns `None` instead if the input is nested more deeply
+/// than a valid one can be.
+pub(crate) fn decode_nested<T>(decode: impl FnOnce() -> T) -> Option<T> {
+    let depth = DECODED_DEPTH.get();
+    // A value at the deepest level can have a type of the greatest depth.
+    if depth > 4 * DEPTH_MAX {
+        return None;
+    }
+    DECODED_DEPTH.set(depth + 1);
+    let decoded = decode();
+    DECODED_DEPTH.set(depth);
+    Some(decoded)
 }
 
 impl CompositeType {
     /// Interns `def` for the current thread and returns its handle.
     pub fn intern(def: CompositeDef) -> CompositeType {
-        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
+        let key = intern_key(def);
+        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
             return interned;
         }
-        let leak = |text: String| -> &'static str { Box::leak(text.into_boxed_str()) };
+        let def = key.0.clone();
+        let quoted = quote_identifier(&def.name);
+        let array_info = TypeInfo {
+            oid: def.array_oid,
+            name: format!("_{}", def.name).leak(),
+            sql_name: format!("{quoted}[]").leak(),
+            len: -1,
+            category: 'A',
+            preferred: false,
+            array_oid: 0,
+        };
         let info = TypeInfo {
             oid: def.oid,
-            name: leak(def.name.clone()),
-            sql_name: leak(quote_identifier(&def.name)),
-            len: -1,
+            name: def.name.clone().leak(),
+            sql_name: quoted.leak(),
             category: 'C',
-            preferred: false,
             array_oid: def.array_oid,
+            ..array_info
         };
-        let interned = InternedComposite { depth: depth_of(&def.fields), def: def.clone(), info };
+        let interned = InternedComposite { size: Size::of(&def.fields), def, info, array_info };
         let ty = CompositeType(Box::leak(Box::new(interned)));
-        INTERNED.with_borrow_mut(|all| all.insert(def, ty));
+        INTERNED.with_borrow_mut(|all| all.insert(key, ty));
         ty
     }
 
@@ -93,70 +185,34 @@ impl CompositeType {
     /// # Errors
     /// `54000` if rows are nested too deeply, or if too many such types exist.
     pub fn anonymous(fields: Vec<CompositeField>) -> SqlResult<CompositeType> {
-        let TypeInfo { oid, name, .. } = *SqlType::Record.info();
-        let def = CompositeDef { oid, array_oid: 0, relation_oid: 0, name: name.into(), fields };
-        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
+        let key = intern_key(CompositeDef::anonymous(fields));
+        if let Some(interned) = INTERNED.with_borrow(|all| all.get(&key).copied()) {
             return Ok(interned);
         }
+        let (def, _) = key;
+        def.check_size()?;
         let total = ANONYMOUS_FIELDS.get() + def.fields.len() + 1;
-        if total > ANONYMOUS_FIELDS_MAX || depth_of(&def.fields) > DEPTH_MAX {
-            let message = "too many record types, or a record type is nested too deeply";
-            return Err(SqlError::new(SqlState::ProgramLimitExceeded, message));
+        if total > ANONYMOUS_FIELDS_MAX {
+            return Err(SqlError::new(SqlState::ProgramLimitExceeded, "too many record types"));
         }
         ANONYMOUS_FIELDS.set(total);
         Ok(CompositeType::intern(def))
-    }
-
-    /// Returns an anonymous type with a text field for each field of the record `value`.
-    ///
-    /// # Errors
-    /// As [`CompositeType::anonymous`].
-    pub fn untyped(value: &str) -> SqlResult<CompositeType> {
-        let (mut parts, mut fields) = (RecordParser(value), Vec::new());
-        while let Some(rest) = parts.0.strip_prefix(['(', ',']) {
-            parts.0 = rest;
-            parts.next_field().ok_or_else(|| SqlError::internal("malformed record value"))?;
-            let name = format!("f{}", fields.len() + 1);
-            fields.push(CompositeField { name, ty: SqlType::Text, typmod: -1 });
-        }
-        CompositeType::anonymous(fields)
     }
 
     pub fn is_anonymous(self) -> bool {
         self.def().relation_oid == 0
     }
 
-    /// Returns whether two types also have the same definition, which a table's row type does not
-    /// keep.
+    /// Returns whether this is the row type of a table or view.
+    pub fn is_row_type(self) -> bool {
+        self.def().relation_oid == self.def().oid
+    }
+
+    /// Returns whether two types also have the same definition, which changes when a type is
+    /// altered.
+    #[inline]
     pub fn is_identical(self, other: CompositeType) -> bool {
         std::ptr::eq(self.0, other.0)
-    }
-
-    /// Returns the value that has `values` in its fields.
-    pub fn encode(self, values: &[Datum]) -> Datum {
-        let mut text = String::from("(");
-        for (at, (field, value)) in self.def().fields.iter().zip(values).enumerate() {
-            text.push_str(if at > 0 { "," } else { "" });
-            if !value.is_null() {
-                write_field(&text_format::to_string(field.ty, value), &mut text);
-            }
-        }
-        text.push(')');
-        Datum::text(text)
-    }
-
-    /// Returns the fields of the canonical text `value`.
-    ///
-    /// # Errors
-    /// `22P02` if it does not have this type's fields.
-    pub fn decode(self, value: &str) -> SqlResult<Vec<Datum>> {
-        let fields = &self.def().fields;
-        let decode = |(field, text): (&CompositeField, Option<String>)| match text {
-            None => Ok(Datum::Null),
-            Some(text) if field.ty.is_row() => Ok(Datum::text(text)),
-            Some(text) => text_format::parse(field.ty, field.typmod, &text),
-        };
-        fields.iter().zip(split(value, fields.len())?).map(decode).collect()
     }
 
     /// Returns the properties by which types are compared.
@@ -164,6 +220,7 @@ impl CompositeType {
         (self.def().oid, if self.is_anonymous() { &self.def().fields } else { &[] })
     }
 
+    #[inline]
     pub fn def(self) -> &'static CompositeDef {
         &self.0.def
     }
@@ -172,151 +229,42 @@ impl CompositeType {
         &self.0.info
     }
 
-    /// Parses a record literal and returns the value in its canonical text form.
-    ///
-    /// # Errors
-    /// `22P02` for a malformed literal, or the input error of a field's type.
-    pub fn parse(self, text: &str, context: &TextContext<'_>) -> SqlResult<Datum> {
-        let fields = &self.def().fields;
-        let texts = split(text, fields.len())?;
-        let mut value = String::from("(");
-        for (at, (field, text)) in fields.iter().zip(texts).enumerate() {
-            value.push_str(if at > 0 { "," } else { "" });
-            if let (Some(text), SqlType::Record) = (&text, field.ty) {
-                write_field(text, &mut value);
-            } else if let Some(text) = text {
-                let parsed = text_format::parse_in(field.ty, field.typmod, &text, context)?;
-                write_field(&text_format::to_string(field.ty, &parsed), &mut value);
-            }
-        }
-        value.push(')');
-        Ok(Datum::text(value))
-    }
-
-    /// Converts `value`, the stored canonical text of a record of this type, to output text in the
-    /// session's format settings `style`.
-    pub fn format(self, value: &str, style: &FormatSettings) -> String {
-        let is_plain = |field: &CompositeField| !depends_on_style(field.ty);
-        let fields = &self.def().fields;
-        if style == FormatSettings::defaults() || fields.iter().all(is_plain) {
-            return value.to_owned();
-        }
-        let Ok(texts) = split(value, fields.len()) else { return value.to_owned() };
-        let mut formatted = String::from("(");
-        for (at, (field, text)) in fields.iter().zip(texts).enumerate() {
-            formatted.push_str(if at > 0 { "," } else { "" });
-            let Some(text) = text else { continue };
-            let value = text_format::parse(field.ty, field.typmod, &text);
-            let styled = value.map(|value| text_format::to_string_in(field.ty, &value, style));
-            write_field(&styled.unwrap_or(text), &mut formatted);
-        }
-        formatted.push(')');
-        formatted
+    pub fn array_info(self) -> &'static TypeInfo {
+        &self.0.array_info
     }
 }
 
-fn depth_of(fields: &[CompositeField]) -> usize {
-    let depth = |field: &CompositeField| match field.ty {
-        SqlType::Composite(ty) => ty.0.depth,
-        _ => 0,
-    };
-    1 + fields.iter().map(depth).max().unwrap_or(0)
+impl SqlType {
+    /// Returns whether `is_wanted` holds for this type, or for the type of a field at any depth.
+    pub fn contains(self, is_wanted: &dyn Fn(SqlType) -> bool) -> bool {
+        is_wanted(self)
+            || matches!(self, SqlType::Composite(ty) | SqlType::CompositeArray(ty)
+                if ty.def().fields.iter().any(|field| field.ty.contains(is_wanted)))
+    }
 }
 
-/// Returns whether the text output of `ty` depends on session settings such as `DateStyle`.
+/// Returns whether the text format of `ty` can depend on session settings such as `DateStyle`.
 pub fn depends_on_style(ty: SqlType) -> bool {
-    match ty {
-        SqlType::Composite(ty) => ty.def().fields.iter().any(|field| depends_on_style(field.ty)),
-        ty => {
-            let ty = ty.element().unwrap_or(ty);
-            matches!(ty.info().category, 'D' | 'T')
-                || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea)
-        }
-    }
-}
-
-/// Returns the text of the zero-based field `at` of a record value, or `None` if the field is NULL
-/// or does not exist.
-pub fn field(value: &str, at: usize) -> Option<String> {
-    let mut parts = RecordParser(value.strip_prefix('(')?);
-    for _ in 0..at {
-        parts.next_field()?;
-        parts.0 = parts.0.strip_prefix(',')?;
-    }
-    parts.next_field()?
+    ty.contains(&|ty| {
+        let ty = ty.element().unwrap_or(ty);
+        let ty = ty.subtype().unwrap_or(ty);
+        matches!(ty.info().category, 'D' | 'T' | 'G')
+            || matches!(ty, SqlType::Float4 | SqlType::Float8 | SqlType::Bytea | SqlType::Record)
+    })
 }
 
 /// Appends a field to a record literal, quoting it if necessary.
 pub fn write_field(field: &str, out: &mut String) {
-    let is_special = |c: char| c.is_whitespace() || matches!(c, '(' | ')' | ',' | '"' | '\\');
+    let is_special = |c: char| c.is_ascii_whitespace() || "(),\"\\\x0b".contains(c);
     if !field.is_empty() && !field.contains(is_special) {
-        out.push_str(field);
-        return;
+        return out.push_str(field);
     }
     out.push('"');
     for c in field.chars() {
-        if matches!(c, '"' | '\\') {
-            out.push(c);
-        }
+        out.extend(matches!(c, '"' | '\\').then_some(c));
         out.push(c);
     }
     out.push('"');
-}
-
-/// A cursor over the unparsed remainder of a record literal.
-struct RecordParser<'t>(&'t str);
-
-impl RecordParser<'_> {
-    /// Consumes one field, up to but excluding the next comma or closing parenthesis. Returns
-    /// `Some(None)` for an empty field, which is NULL, and `None` if the input ends prematurely.
-    fn next_field(&mut self) -> Option<Option<String>> {
-        if self.0.starts_with([',', ')']) {
-            return Some(None);
-        }
-        let (mut field, mut is_quoted) = (String::new(), false);
-        let mut chars = self.0.char_indices().peekable();
-        while let Some((at, c)) = chars.next() {
-            match c {
-                ',' | ')' if !is_quoted => {
-                    self.0 = &self.0[at..];
-                    return Some(Some(field));
-                }
-                '\\' => field.push(chars.next()?.1),
-                '"' if is_quoted && chars.next_if(|(_, next)| *next == '"').is_some() => {
-                    field.push('"');
-                }
-                '"' => is_quoted = !is_quoted,
-                c => field.push(c),
-            }
-        }
-        None
-    }
-}
-
-/// Splits a record literal into exactly `count` unquoted fields, with `None` for NULL. Errors:
-/// 22P02.
-fn split(text: &str, count: usize) -> SqlResult<Vec<Option<String>>> {
-    let malformed = |detail: &str| {
-        let message = format!("malformed record literal: \"{text}\"");
-        SqlError::new(SqlState::InvalidTextRepresentation, message).with_detail(detail)
-    };
-    let rest = text.trim_start().strip_prefix('(');
-    let mut parts = RecordParser(rest.ok_or_else(|| malformed("Missing left parenthesis."))?);
-    let mut fields = Vec::with_capacity(count);
-    for at in 0..count {
-        if at > 0 {
-            let rest = parts.0.strip_prefix(',').ok_or_else(|| malformed("Too few columns."))?;
-            parts.0 = rest;
-        }
-        let field = parts.next_field();
-        fields.push(field.ok_or_else(|| malformed("Unexpected end of input."))?);
-    }
-    let rest = parts.0.strip_prefix(')').ok_or_else(|| malformed("Too many columns."))?;
-    if rest.trim_start().is_empty() {
-        Ok(fields)
-    } else {
-        Err(malformed("Junk after right parenthesis."))
-    }
 }
 
 impl PartialEq for CompositeType {
@@ -356,39 +304,18 @@ impl Wire for CompositeType {
         self.def().write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let depth = DECODED_DEPTH.get();
-        if depth >= DEPTH_MAX {
+        let Some(def) = decode_nested(|| CompositeDef::read(r)).transpose()? else {
             return r.invalid("composite type is nested too deeply");
+        };
+        if def.field_ids.len() != def.fields.len() || !def.field_ids.is_sorted_by(|a, b| a < b) {
+            return r.invalid("invalid field IDs in composite type");
         }
-        DECODED_DEPTH.set(depth + 1);
-        let def = CompositeDef::read(r);
-        DECODED_DEPTH.set(depth);
         // The row type of a table is identified by that table.
-        let def = def?;
         let (oid, relation_oid) = (r.relocate(def.oid), r.relocate(def.relation_oid));
-        Ok(CompositeType::intern(CompositeDef { oid, relation_oid, ..def }))
+        let array_oid = def.array_oid.wrapping_add(oid.wrapping_sub(def.oid));
+        Ok(CompositeType::intern(CompositeDef { oid, array_oid, relation_oid, ..def }))
     }
 }
 
-wire_struct!(CompositeDef { oid, array_oid, relation_oid, name, fields });
+wire_struct!(CompositeDef { oid, array_oid, relation_oid, name, fields, field_ids, last_field_id });
 wire_struct!(CompositeField { name, ty, typmod });
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn record_fields_are_split_and_quoted() {
-        let text = |text: &str| Some(text.to_owned());
-        let value = r#"(1,"a ""b"", \\c",,"")"#;
-        let fields = [text("1"), text(r#"a "b", \c"#), None, text("")];
-        assert_eq!(split(value, 4).unwrap(), fields);
-        for (at, expected) in fields.iter().enumerate() {
-            assert_eq!(field(value, at), *expected);
-        }
-        assert_eq!(field(value, 4), None);
-        let mut written = String::new();
-        write_field(r#"a "b", \c"#, &mut written);
-        assert_eq!(written, r#""a ""b"", \\c""#);
-    }
-}

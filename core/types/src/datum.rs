@@ -10,6 +10,8 @@ use bigdecimal::BigDecimal;
 
 use super::array::Array;
 use super::datetime::{Interval, TimeTz};
+use super::range::Bounds;
+use super::record::Record;
 
 /// A `numeric` value: an exact decimal, an infinity or NaN.
 #[derive(Clone, Debug)]
@@ -40,7 +42,7 @@ pub enum Datum {
     Float8(f64),
     Numeric(Numeric),
     /// `text`, `varchar`, `bpchar`, `name`, `"char"`, `json` and `unknown`. Also holds `jsonb` and
-    /// `jsonpath` ([`super::json`]) and ranges ([`super::range`]) as canonical text.
+    /// `jsonpath` ([`super::json`]) as canonical text.
     Text(Arc<str>),
     /// `bytea`, and the types that have a [`ByteCodec`](super::byte_codec::ByteCodec).
     Bytea(Arc<[u8]>),
@@ -62,6 +64,11 @@ pub enum Datum {
     },
     /// An array. Elements may be `Null` but are never arrays themselves.
     Array(Array),
+    /// A value of `record` or of a composite type.
+    Record(Record),
+    /// A multirange, as its non-empty ranges in ascending order, none of which overlap or touch. A
+    /// range is a multirange with at most one of them.
+    Ranges(Arc<[Bounds]>),
 }
 
 impl Datum {
@@ -74,9 +81,25 @@ impl Datum {
                 Datum::Text(text) | Datum::Object { name: text, .. } => text.len(),
                 Datum::Bytea(bytes) => bytes.len(),
                 Datum::Array(elements) => elements.iter().map(Datum::memory_bytes).sum(),
+                Datum::Record(record) => record.memory_bytes(),
+                Datum::Ranges(ranges) => ranges.iter().map(Bounds::memory_bytes).sum(),
                 Datum::Numeric(Numeric::Large(_)) => 64,
                 _ => 0,
             }
+    }
+
+    /// Returns the bytes of string data in the value, plus one per element or field. Formatting or
+    /// copying the value takes time in proportion to this number.
+    #[inline]
+    pub fn data_bytes(&self) -> usize {
+        match self {
+            Datum::Text(text) => text.len(),
+            Datum::Bytea(bytes) => bytes.len(),
+            Datum::Array(elements) => elements.iter().map(|element| 1 + element.data_bytes()).sum(),
+            Datum::Record(record) => record.data_bytes(),
+            Datum::Ranges(ranges) => ranges.iter().map(Bounds::data_bytes).sum(),
+            _ => 0,
+        }
     }
 
     /// Returns whether the value is SQL NULL.

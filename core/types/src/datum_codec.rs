@@ -15,6 +15,8 @@
 //! | 17, 18 | uuid, oid | 16 or 4 bytes |
 //! | 19 | OID with a name | OID, length-prefixed name |
 //! | 20 | array | number of dimensions, their lengths, the elements |
+//! | 21 | row | its type, the fields |
+//! | 22 | range or multirange | number of ranges, then the value and inclusivity of each bound |
 
 use std::sync::Arc;
 
@@ -22,8 +24,10 @@ use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 
 use super::array::ArrayDims;
+use super::composite::CompositeType;
 use super::datetime::{Interval, TimeTz};
-use super::{Array, Datum, Numeric, SqlType, binary_format};
+use super::range::{self, Bound, Bounds};
+use super::{Array, Datum, Numeric, Record, SqlType, binary_format};
 
 impl Wire for Datum {
     fn write(&self, w: &mut Writer) {
@@ -111,6 +115,19 @@ impl Wire for Datum {
                 w.list(&array.lengths(), |w, length| w.varint(*length as u64));
                 array.iter().for_each(|element| element.write(w));
             }
+            Datum::Record(record) => {
+                w.u8(21);
+                record.ty().write(w);
+                record.fields().iter().for_each(|field| field.write(w));
+            }
+            Datum::Ranges(ranges) => {
+                w.u8(22);
+                w.varint(ranges.len() as u64);
+                for bound in ranges.iter().flat_map(|range| [&range.lower, &range.upper]) {
+                    bound.value.as_ref().unwrap_or(&Datum::Null).write(w);
+                    w.bool(bound.is_inclusive);
+                }
+            }
         }
     }
 
@@ -144,9 +161,19 @@ impl Wire for Datum {
             18 => Datum::Oid(r.u32()?),
             19 => Datum::Object { oid: r.u32()?, name: text(r)? },
             20 => Datum::Array(array(r)?),
+            21 => {
+                let ty = CompositeType::read(r)?;
+                let fields = ty.def().fields.iter().map(|_| Datum::read(r));
+                Datum::Record(Record::new(ty, fields.collect::<CodecResult<_>>()?))
+            }
+            22 => range::to_datum(r.list(|r| Ok(Bounds { lower: bound(r)?, upper: bound(r)? }))?),
             tag => return r.unknown_tag(tag),
         })
     }
+}
+
+fn bound(r: &mut Reader) -> CodecResult<Bound> {
+    Ok(Bound::new(Some(Datum::read(r)?), r.bool()?))
 }
 
 fn text(r: &mut Reader) -> CodecResult<Arc<str>> {

@@ -7,9 +7,10 @@
 //! |---|---|
 //! | [`sql_type`], [`typmod`], [`datum`] | SQL types, type modifiers and in-memory values |
 //! | [`numeric`], [`float`], [`datetime`], [`inet`] | numbers, dates, times and addresses |
-//! | [`byte_codec`], [`lsn`] | other built-in types, whose values are byte strings |
-//! | [`array`], [`array_text`], [`range`], [`json`] | arrays, ranges and JSON |
-//! | [`user_type`], [`enum_type`], [`composite`] | user-defined types |
+//! | [`byte_codec`], [`bit_string`], [`lsn`], [`macaddr`], [`money`], [`point`] | other built-in types, whose values are byte strings |
+//! | [`array`], [`array_text`], [`range`], [`range_format`], [`json`] | arrays, ranges and JSON |
+//! | [`user_type`], [`enum_type`], [`composite`], [`record`] | user-defined types and row values |
+//! | [`collation`] | the sort order of strings |
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
 //! | [`compare`], [`memcomparable`] | value ordering and order-preserving keys |
 //! | [`row`], [`row_write`], `datum_codec` | the encodings of rows, row writes and single values |
@@ -26,8 +27,8 @@
 //! - Encoded keys sort bytewise in the same order as their values, and equal values have equal
 //!   keys.
 //! - The bucket hash determines where rows are stored, so it must never change.
-//! - Formats do not depend on the machine. The time zone database is compiled in, and session
-//!   settings are passed as arguments.
+//! - Formats do not depend on the machine. The time zone database and the collation data are
+//!   compiled in, and session settings are passed as arguments.
 //!
 //! # Boundaries
 //!
@@ -36,9 +37,11 @@
 pub mod array;
 pub mod array_text;
 pub mod binary_format;
+pub mod bit_string;
 pub mod bucket;
 pub mod byte_arena;
 pub mod byte_codec;
+pub mod collation;
 pub mod compare;
 pub mod composite;
 pub mod datetime;
@@ -54,12 +57,17 @@ pub mod inet;
 pub mod json;
 pub mod lock_tag;
 pub mod lsn;
+pub mod macaddr;
 pub mod memcomparable;
+pub mod money;
 pub mod numeric;
 pub mod object_kind;
+pub mod point;
 pub mod policy;
 pub mod privilege;
 pub mod range;
+pub mod range_format;
+pub mod record;
 pub mod replica_identity;
 pub mod row;
 pub mod row_write;
@@ -78,6 +86,7 @@ pub use datum::{Datum, Numeric};
 pub use format_settings::{FormatSettings, TextContext};
 pub use identifier::{quote_identifier, quote_literal};
 pub use memcomparable::KeyOrder;
+pub use record::Record;
 pub use row::{ColumnReader, RowLayout, RowRef};
 pub use row_write::RowWrite;
 pub use sql_type::SqlType;

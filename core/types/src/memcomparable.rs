@@ -20,12 +20,16 @@
 //! | numeric | class: `00` -Infinity, `01` negative, `02` zero, `03` positive, `04` Infinity, `05` NaN |
 //! | ... finite, nonzero | decimal exponent of the first digit (4 bytes, sign bit inverted), each digit pair plus 1, `00`; all inverted if negative |
 //! | jsonb | see [`json`] |
+//! | text with an ICU collation | its sort key as bytea, then the text if the collation is deterministic |
+//! | ranges, multiranges | `01` and both bounds per range, then `00` |
+//! | rows | `00 body` per field or `01` for NULL, then `02`; trailing NULLs are omitted |
 //! | arrays | `01 body` per element or `02` for NULL, then `00` |
 //! | ... multidimensional | then `03`, the number of dimensions, and each length as 4 big-endian bytes |
 //!
 //! Equal values have identical encodings, so decoding returns an equal value but not necessarily
 //! the original one: -0 becomes 0, `1.50` becomes `1.5`, `char(n)` loses its padding, and 30 days
-//! become a month. The row stores the original value.
+//! become a month. The row stores the original value. A `record` and a string with a
+//! nondeterministic collation cannot be decoded at all.
 
 pub(super) mod json;
 
@@ -34,9 +38,11 @@ use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::{BigInt, Sign};
 
 use super::array::ArrayDims;
+use super::collation::CollatedType;
+use super::composite::CompositeType;
 use super::datetime::{Interval, SECOND_MICROS, TimeTz};
-use super::range::{Bound, Bounds, Range};
-use super::{Array, Datum, FormatSettings, Numeric, SqlType, binary_format, compare};
+use super::range::{self, Bound, Bounds};
+use super::{Array, Datum, Numeric, Record, SqlType, binary_format, compare};
 
 /// The sort direction and NULL placement of a key column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -69,11 +75,14 @@ const DIMENSIONS: u8 = 0x03;
 /// Returns whether the type has a sort order and can therefore be used in keys.
 #[inline]
 pub fn is_orderable(ty: SqlType) -> bool {
-    let has_no_order = matches!(
-        ty,
-        SqlType::Json | SqlType::JsonArray | SqlType::Jsonpath | SqlType::Void | SqlType::Refcursor
-    ) || ty.is_signature_only();
-    !ty.is_row() && !has_no_order
+    !ty.contains(&|ty| {
+        let ty = ty.element().unwrap_or(ty);
+        let has_no_order = matches!(
+            ty,
+            SqlType::Json | SqlType::Jsonpath | SqlType::Point | SqlType::Void | SqlType::Refcursor
+        );
+        has_no_order || ty.is_signature_only()
+    })
 }
 
 /// Appends the encoding of one key column of type `ty`.
@@ -213,11 +222,21 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Unknown, Datum::Text(v)) => {
             encode_bytes(v.as_bytes(), out)
         }
+        (SqlType::Point, _) => return Err(not_orderable(ty)),
         (_, Datum::Bytea(v)) if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
             encode_bytes(v, out);
         }
         (SqlType::Jsonb, Datum::Text(v)) => json::encode(v, out)?,
-        (_, Datum::Text(v)) if ty.subtype().is_some() => encode_range(ty, v, out)?,
+        (SqlType::Collated(ty), Datum::Text(text)) => {
+            if let Some(key) = ty.sort_key(text) {
+                encode_bytes(&key, out);
+            }
+            if ty.collation().def().is_deterministic {
+                encode_body(ty.base(), value, out)?;
+            }
+        }
+        (_, Datum::Ranges(ranges)) => encode_ranges(ty.subtype().unwrap_or(ty), ranges, out)?,
+        (_, Datum::Record(record)) => encode_record(record, out)?,
         (_, Datum::Array(array)) if ty.element().is_some() => {
             let element = ty.element().unwrap_or(SqlType::Text);
             for value in array.iter() {
@@ -239,11 +258,12 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
     Ok(())
 }
 
-/// Returns the error for a type without a sort order: PostgreSQL's 42883, or 0A000 for record
-/// types.
+/// Returns the error (42883) for a type without a sort order.
 pub fn not_orderable(ty: SqlType) -> SqlError {
-    if ty.is_row() {
-        return SqlError::unsupported("ordering by a row value");
+    if let SqlType::Composite(row) | SqlType::CompositeArray(row) = ty
+        && let Some(field) = row.def().fields.iter().find(|field| !is_orderable(field.ty))
+    {
+        return not_orderable(field.ty);
     }
     let message =
         format!("could not identify a comparison function for type {}", ty.info().sql_name);
@@ -394,28 +414,76 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
         | SqlType::AnyRange
         | SqlType::AnyCompatible
         | SqlType::AnyCompatibleArray
-        | SqlType::Record
-        | SqlType::Composite(_) => {
+        | SqlType::AnyMultirange
+        | SqlType::Record => {
             return Err(not_orderable(ty));
         }
+        SqlType::Composite(ty) => decode_record(ty, input)?,
+        SqlType::Collated(ty) if ty.base().element().is_none() => decode_collated(ty, input)?,
         SqlType::Enum(ty) => ty.value_by_position(u32::from_be_bytes(input.take()?))?,
         ty if ty.is_oid_alias() => {
             let oid = u32::from_be_bytes(input.take()?);
             Datum::Object { oid, name: oid.to_string().into() }
         }
         other => match other.subtype() {
-            Some(subtype) => decode_range(subtype, input)?,
+            Some(subtype) => decode_ranges(subtype, input)?,
             None => decode_array(other.element().unwrap_or(SqlType::Text), input)?,
         },
     })
 }
 
-/// The byte that encodes an empty range in a key.
+fn decode_collated(ty: CollatedType, input: &mut KeyReader) -> SqlResult<Datum> {
+    if !ty.collation().def().is_deterministic {
+        return Err(SqlError::internal(
+            "a key with a nondeterministic collation cannot be decoded",
+        ));
+    }
+    if ty.collation().is_icu() {
+        input.bytes()?;
+    }
+    decode_body(ty.base(), input)
+}
+
+/// The byte that precedes a field of a row.
 ///
-/// Any other range is encoded as `RANGE` followed by its two bounds. An infinite bound is
+/// `RECORD_END` stands for any number of NULL fields, and sorts after `FIELD` and `NULL_FIELD`. A key
+/// therefore stays the same when its type gets another attribute. All three are smaller than
+/// [`DIMENSIONS`], which can continue a preceding array.
+const FIELD: u8 = 0;
+const NULL_FIELD: u8 = 1;
+const RECORD_END: u8 = 2;
+
+fn encode_record(record: &Record, out: &mut Vec<u8>) -> SqlResult<()> {
+    let count = record.fields().iter().rposition(|value| !value.is_null()).map_or(0, |at| at + 1);
+    for (field, value) in record.entries().take(count) {
+        out.push(if value.is_null() { NULL_FIELD } else { FIELD });
+        if !value.is_null() {
+            encode_body(field.ty, value, out)?;
+        }
+    }
+    out.push(RECORD_END);
+    Ok(())
+}
+
+fn decode_record(ty: CompositeType, input: &mut KeyReader) -> SqlResult<Datum> {
+    let mut values = Vec::new();
+    loop {
+        let value = match (input.byte()?, ty.def().fields.get(values.len())) {
+            (RECORD_END, _) => return Ok(Datum::Record(Record::new(ty, values))),
+            (NULL_FIELD, Some(_)) => Datum::Null,
+            (FIELD, Some(field)) => decode_body(field.ty, input)?,
+            _ => return Err(corrupt("invalid field marker in key")),
+        };
+        values.push(value);
+    }
+}
+
+/// The byte that ends a range or multirange in a key.
+///
+/// Each non-empty range is encoded as `RANGE` followed by its two bounds. An infinite bound is
 /// `NO_LOWER` or `NO_UPPER`. A finite bound is `BOUND`, the value, and one of `BEFORE`, `AT` or
 /// `AFTER` to place the bound relative to the value.
-const EMPTY_RANGE: u8 = 0;
+const RANGES_END: u8 = 0;
 const RANGE: u8 = 1;
 const NO_LOWER: u8 = 0;
 const BOUND: u8 = 1;
@@ -424,40 +492,35 @@ const BEFORE: u8 = 0;
 const AT: u8 = 1;
 const AFTER: u8 = 2;
 
-fn encode_range(ty: SqlType, text: &str, out: &mut Vec<u8>) -> SqlResult<()> {
-    let subtype = ty.subtype().unwrap_or(ty);
-    let Some(bounds) = Range::from_canonical(subtype, text)?.0 else {
-        out.push(EMPTY_RANGE);
-        return Ok(());
-    };
-    out.push(RANGE);
-    let ends = [(bounds.lower, NO_LOWER, AFTER), (bounds.upper, NO_UPPER, BEFORE)];
-    for (bound, absent, exclusive) in ends {
-        let Some(value) = &bound.value else {
-            out.push(absent);
-            continue;
-        };
-        out.push(BOUND);
-        encode_body(subtype, value, out)?;
-        out.push(if bound.is_inclusive { AT } else { exclusive });
+fn encode_ranges(subtype: SqlType, ranges: &[Bounds], out: &mut Vec<u8>) -> SqlResult<()> {
+    for Bounds { lower, upper } in ranges {
+        out.push(RANGE);
+        for (bound, absent, exclusive) in [(lower, NO_LOWER, AFTER), (upper, NO_UPPER, BEFORE)] {
+            let Some(value) = &bound.value else {
+                out.push(absent);
+                continue;
+            };
+            out.push(BOUND);
+            encode_body(subtype, value, out)?;
+            out.push(if bound.is_inclusive { AT } else { exclusive });
+        }
     }
+    out.push(RANGES_END);
     Ok(())
 }
 
-fn decode_range(subtype: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
-    if input.byte()? == EMPTY_RANGE {
-        return Ok(Datum::text("empty"));
+fn decode_ranges(subtype: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
+    let mut ranges = Vec::new();
+    while input.byte()? != RANGES_END {
+        let mut bound = || -> SqlResult<Bound> {
+            if input.byte()? != BOUND {
+                return Ok(Bound::new(None, false));
+            }
+            Ok(Bound::new(Some(decode_body(subtype, input)?), input.byte()? == AT))
+        };
+        ranges.push(Bounds { lower: bound()?, upper: bound()? });
     }
-    let mut bound = || -> SqlResult<Bound> {
-        if input.byte()? != BOUND {
-            return Ok(Bound { value: None, is_inclusive: false });
-        }
-        let value = Some(decode_body(subtype, input)?);
-        Ok(Bound { value, is_inclusive: input.byte()? == AT })
-    };
-    let (lower, upper) = (bound()?, bound()?);
-    let range = Range(Some(Bounds { lower, upper }));
-    Ok(Datum::text(range.to_text(subtype, FormatSettings::defaults())))
+    Ok(range::to_datum(ranges))
 }
 
 /// Decodes the dimension lengths that follow the elements of an array in a key, and checks them
@@ -530,6 +593,8 @@ fn decode_numeric(input: &mut KeyReader) -> SqlResult<Numeric> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collation::{Collation, CollationDef};
+    use crate::composite::{CompositeDef, CompositeField};
     use crate::inet::Inet;
     use crate::text_format;
     use proptest::prelude::*;
@@ -579,6 +644,28 @@ mod tests {
             SqlType::PgLsn | SqlType::Xid8 => {
                 prop_oneof![0u64..3, any::<u64>()].prop_map(crate::lsn::to_datum).boxed()
             }
+            SqlType::Bit | SqlType::Varbit => prop::collection::vec(any::<bool>(), 0..17)
+                .prop_map(|bits| crate::bit_string::to_datum(&bits).unwrap())
+                .boxed(),
+            SqlType::Macaddr | SqlType::Macaddr8 | SqlType::Money => {
+                let byte = prop_oneof![Just(0u8), Just(255), any::<u8>()];
+                prop::collection::vec(byte, ty.info().len as usize)
+                    .prop_map(|bytes| Datum::Bytea(bytes.into()))
+                    .boxed()
+            }
+            SqlType::Composite(row) => {
+                let field = |field: &CompositeField| prop::option::of(values(field.ty));
+                let or_null = |value: Option<Datum>| value.unwrap_or(Datum::Null);
+                let fields: Vec<_> = row.def().fields.iter().map(field).collect();
+                let record = move |fields: Vec<Option<Datum>>| {
+                    Datum::Record(Record::new(row, fields.into_iter().map(or_null).collect()))
+                };
+                fields.prop_map(record).boxed()
+            }
+            // Letters that differ at each level, contractions, expansions and ignorable characters.
+            SqlType::Collated(_) if ty.element().is_none() => {
+                "[aAäÄcChHsßeé\u{301}\u{ad} _\\-019あア]{0,4}".prop_map(Datum::text).boxed()
+            }
             SqlType::Date => any::<i32>().prop_map(Datum::Date).boxed(),
             SqlType::Timestamp | SqlType::TimestampTz => {
                 any::<i64>().prop_map(Datum::Timestamp).boxed()
@@ -620,21 +707,14 @@ mod tests {
             }
             range if range.subtype().is_some() => {
                 let subtype = range.subtype().unwrap();
-                let bound = || (prop::option::of(values(subtype)), any::<bool>());
-                let bound = move || {
-                    bound().prop_map(|(value, is_inclusive)| Bound {
-                        is_inclusive: is_inclusive && value.is_some(),
-                        value,
-                    })
+                let bound = || {
+                    (prop::option::of(values(subtype)), any::<bool>())
+                        .prop_map(|(value, is_inclusive)| Bound::new(value, is_inclusive))
                 };
-                (bound(), bound())
-                    .prop_map(move |(lower, upper)| {
-                        let range = Range::new(subtype, lower, upper).unwrap_or(Range(None));
-                        let text = range.to_text(subtype, FormatSettings::defaults());
-                        // The generated dates and times may be out of range.
-                        let is_valid = Range::from_canonical(subtype, &text).is_ok();
-                        Datum::text(if is_valid { text } else { "empty".to_owned() })
-                    })
+                let one = (bound(), bound()).prop_map(|(a, b)| Bounds::new(a, b).ok().flatten());
+                prop::collection::vec(one, 1..if range.is_multirange() { 4 } else { 2 })
+                    .prop_map(|all| range::normalize(all.into_iter().flatten().collect()))
+                    .prop_map(range::to_datum)
                     .boxed()
             }
             array if array.element().is_some() => {
@@ -647,21 +727,84 @@ mod tests {
         }
     }
 
-    fn typed_pairs() -> impl Strategy<Value = (SqlType, Datum, Datum)> {
-        let orderable: Vec<SqlType> =
-            SqlType::ALL.into_iter().filter(|t| is_orderable(*t)).collect();
-        prop::sample::select(orderable).prop_flat_map(|ty| {
+    fn collated(ty: SqlType, locale: &str, is_deterministic: bool) -> SqlType {
+        let root = CollationDef::predefined_named("und-x-icu").unwrap();
+        let def = CollationDef { locale: locale.to_owned(), is_deterministic, ..root };
+        def.check_locale().unwrap();
+        ty.with_collation(Some(Collation::intern(def)))
+    }
+
+    fn row(types: &[SqlType]) -> SqlType {
+        let field = |ty: &SqlType| CompositeField { name: String::new(), ty: *ty, typmod: -1 };
+        let def = CompositeDef::anonymous(types.iter().map(field).collect());
+        SqlType::Composite(CompositeType::intern(CompositeDef { oid: 1, relation_oid: 2, ..def }))
+    }
+
+    /// Returns the types whose keys can be decoded.
+    fn decodable_types() -> Vec<SqlType> {
+        let inner = row(&[SqlType::Bool, SqlType::BoolArray, SqlType::Bool]);
+        let english = collated(SqlType::Text, "en", true);
+        let built_in = SqlType::ALL.into_iter().filter(|t| is_orderable(*t) && !t.has_rows());
+        let others = [
+            inner,
+            inner.array().unwrap(),
+            row(&[inner, english, SqlType::NumRange]),
+            english,
+            english.array().unwrap(),
+            collated(SqlType::Bpchar, "cs-u-kn-kf-upper", true),
+            collated(SqlType::Varchar, "de@collation=phonebook;colAlternate=shifted", true),
+        ];
+        built_in.chain(others.into_iter().cycle().take(35)).collect()
+    }
+
+    fn nondeterministic_types() -> Vec<SqlType> {
+        let locales = ["und-u-ks-level2", "de-u-ks-level1", "fr-CA", "ja-u-ka-shifted-ks-level4"];
+        locales.map(|locale| collated(SqlType::Text, locale, false)).repeat(5)
+    }
+
+    fn typed_pairs(types: Vec<SqlType>) -> impl Strategy<Value = (SqlType, Datum, Datum)> {
+        prop::sample::select(types).prop_flat_map(|ty| {
             let value = || prop_oneof![1 => Just(Datum::Null), 9 => values(ty)];
             (Just(ty), value(), value())
         })
+    }
+
+    fn all_pairs() -> impl Strategy<Value = (SqlType, Datum, Datum)> {
+        typed_pairs([decodable_types(), nondeterministic_types()].concat())
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
         #[test]
+        fn equal_values_have_the_same_bucket((ty, a, b) in all_pairs()) {
+            let buckets = basalt_base::TierBuckets::of_default_tier(3_000);
+            let bucket = |value| crate::bucket::bucket_of(&[(ty, value)], buckets).unwrap();
+            if compare::compare_ordered(ty, &a, &b, KeyOrder::ASCENDING).is_eq() {
+                prop_assert_eq!(bucket(&a), bucket(&b));
+            }
+        }
+
+        #[test]
+        fn values_survive_every_format((ty, value, _) in all_pairs()) {
+            let mut stored = Vec::new();
+            // NULL has no format, and the generated dates and times may be out of range.
+            let is_covered = ty.has_rows() || ty.subtype().is_some() || ty.byte_codec().is_some();
+            if is_covered && ty != SqlType::Cidr && binary_format::encode(ty, &value, &mut stored).is_ok()
+                && let Ok(decoded) = binary_format::decode(ty, &stored)
+            {
+                let mut sent = Vec::new();
+                binary_format::send(ty, &value, &mut sent).unwrap();
+                let parsed = text_format::parse(ty, -1, &text_format::to_string(ty, &value));
+                for copy in [decoded, binary_format::receive(ty, &sent).unwrap(), parsed.unwrap()] {
+                    prop_assert_eq!(&copy, &value);
+                }
+            }
+        }
+
+        #[test]
         fn encoding_preserves_order(
-            (ty, a, b) in typed_pairs(), descending in any::<bool>(), nulls_first in any::<bool>()
+            (ty, a, b) in all_pairs(), descending in any::<bool>(), nulls_first in any::<bool>()
         ) {
             let order = KeyOrder { descending, nulls_first };
             let expected = compare::compare_ordered(ty, &a, &b, order);
@@ -670,7 +813,7 @@ mod tests {
 
         #[test]
         fn keys_decode_to_equal_values(
-            (ty, a, b) in typed_pairs(), descending in any::<bool>(), nulls_first in any::<bool>()
+            (ty, a, b) in typed_pairs(decodable_types()), descending in any::<bool>(), nulls_first in any::<bool>()
         ) {
             let order = KeyOrder { descending, nulls_first };
             let joined = [key(ty, &a, order), key(ty, &b, order)].concat();
@@ -684,7 +827,8 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_do_not_panic(bytes in any::<Vec<u8>>()) {
-            for ty in SqlType::ALL {
+            for ty in SqlType::ALL.into_iter().chain([row(&[SqlType::Text, SqlType::Bool])]) {
+                let _ = binary_format::decode(ty, &bytes);
                 let _ = decode(ty, KeyOrder::ASCENDING, &mut bytes.as_slice());
                 let _ = decode(ty, KeyOrder::DESCENDING, &mut bytes.as_slice());
             }
@@ -709,6 +853,13 @@ mod tests {
             (SqlType::Numeric, "0.0", "0102"),
             (SqlType::Date, "2000-01-02", "0180000001"),
             (SqlType::Int4Array, "{1,NULL}", "0101800000010200"),
+            (SqlType::Int4Range, "[1,)", "01010180000001010200"),
+            (SqlType::Int4Multirange, "{}", "0100"),
+            (SqlType::Varbit, "00000001", "0107800001"),
+            (SqlType::Money, "-0.01", "017fffffffffffffff0001"),
+            (row(&[SqlType::Bool; 3]), "(,t,)", "0101000102"),
+            (collated(SqlType::Text, "sv", true), "Aä", "ICU1"),
+            (collated(SqlType::Text, "und-u-ks-level2", false), "Aä", "ICU2"),
         ] {
             let value = text_format::parse(ty, -1, text).unwrap();
             let bytes = key(ty, &value, KeyOrder::ASCENDING);

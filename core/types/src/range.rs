@@ -1,25 +1,20 @@
-//! Range types: `int4range`, `numrange`, `tsrange` and so on.
+//! The values of range and multirange types, and the operations on them.
 //!
-//! A value is stored as its canonical text under default format settings. Ranges of integers and
-//! dates are canonicalized to an inclusive lower bound and an exclusive upper bound:
+//! Both kinds of value are a [`Datum::Ranges`]: a list of non-empty ranges in ascending order, none
+//! of which overlap or touch. Each operation therefore has one implementation for all combinations
+//! of ranges and multiranges. Ranges of integers and dates are canonicalized to an inclusive lower
+//! bound and an exclusive upper bound:
 //!
 //! ```text
-//!   '[1,5]'::int4range     [1,6)          '(,5)'::numrange     (,5)          '[3,3)'::numrange     empty
+//!   '[1,5]'::int4range    [1,6)       '[3,3)'::numrange    no ranges
+//!   '{[7,9), [1,3], [4,5)}'::int4multirange                [1,5) [7,9)
 //! ```
-//! Multiranges are not supported.
 
 use std::cmp::Ordering;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
-use super::{
-    Datum, FormatSettings, SqlType, TextContext, binary_format, compare as order, composite,
-    datetime, text_format,
-};
-
-/// A parsed range value. `None` is the empty range.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Range(pub Option<Bounds>);
+use super::{Datum, Numeric, SqlType, compare as order, datetime};
 
 /// The bounds of a non-empty range.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,8 +32,22 @@ pub struct Bound {
     pub is_inclusive: bool,
 }
 
+impl Bound {
+    /// Creates a bound. A missing or NULL `value` is unbounded, and never inclusive.
+    pub fn new(value: Option<Datum>, is_inclusive: bool) -> Bound {
+        let value = value.filter(|value| !value.is_null());
+        Bound { is_inclusive: is_inclusive && value.is_some(), value }
+    }
+
+    /// Returns the opposite bound of the adjacent range.
+    fn complement(&self) -> Bound {
+        Bound::new(self.value.clone(), !self.is_inclusive)
+    }
+}
+
 /// A point in the subtype's order: just before, at or just after a value. Lets inclusive, exclusive
 /// and infinite bounds be compared uniformly.
+#[derive(Clone, Copy)]
 struct BoundPoint<'b> {
     /// The value, or `Err(Less)` and `Err(Greater)` for negative and positive infinity.
     value: Result<&'b Datum, Ordering>,
@@ -46,21 +55,54 @@ struct BoundPoint<'b> {
 }
 
 impl BoundPoint<'_> {
-    fn compare(&self, other: &BoundPoint<'_>, subtype: SqlType) -> Ordering {
-        match (&self.value, &other.value) {
-            (Ok(a), Ok(b)) => order::compare(subtype, a, b).then(self.shift.cmp(&other.shift)),
-            (Err(a), Err(b)) => a.cmp(b),
-            (Err(a), Ok(_)) => *a,
+    fn compare(self, other: BoundPoint<'_>) -> Ordering {
+        match (self.value, other.value) {
+            (Ok(a), Ok(b)) => compare_values(a, b).then(self.shift.cmp(&other.shift)),
+            (Err(a), Err(b)) => a.cmp(&b),
+            (Err(a), Ok(_)) => a,
             (Ok(_), Err(b)) => b.reverse(),
         }
     }
 }
 
-fn invalid_data(message: &str) -> SqlError {
-    SqlError::new(SqlState::DataException, message)
+/// Compares two bound values. The representation of each subtype determines its order.
+fn compare_values(a: &Datum, b: &Datum) -> Ordering {
+    order::compare(SqlType::Unknown, a, b)
 }
 
 impl Bounds {
+    /// Creates a range in canonical form. Returns `None` if it is empty.
+    ///
+    /// Errors: 22000 if the lower bound is greater than the upper bound, 22003 or 22008 if
+    /// canonicalizing a bound overflows.
+    pub fn new(mut lower: Bound, mut upper: Bound) -> SqlResult<Option<Bounds>> {
+        if let (Some(a), Some(b)) = (&lower.value, &upper.value) {
+            match compare_values(a, b) {
+                Ordering::Greater => {
+                    let message =
+                        "range lower bound must be less than or equal to range upper bound";
+                    return Err(SqlError::new(SqlState::DataException, message));
+                }
+                Ordering::Equal if !lower.is_inclusive || !upper.is_inclusive => return Ok(None),
+                _ => {}
+            }
+        }
+        for (bound, is_inclusive) in [(&mut lower, true), (&mut upper, false)] {
+            if bound.is_inclusive != is_inclusive
+                && let Some(value) = &bound.value
+                && let Some(next) = successor(value)?
+            {
+                *bound = Bound { value: Some(next), is_inclusive };
+            }
+        }
+        Ok(Bounds::between(lower, upper))
+    }
+
+    /// Returns the range between two canonical bounds, or `None` if it is empty.
+    fn between(lower: Bound, upper: Bound) -> Option<Bounds> {
+        Some(Bounds { lower, upper }).filter(|bounds| bounds.first().compare(bounds.last()).is_le())
+    }
+
     /// Returns the lowest point in the range.
     fn first(&self) -> BoundPoint<'_> {
         let shift = if self.lower.is_inclusive { Ordering::Equal } else { Ordering::Greater };
@@ -73,290 +115,158 @@ impl Bounds {
         BoundPoint { value: self.upper.value.as_ref().ok_or(Ordering::Greater), shift }
     }
 
-    /// Returns whether this range starts immediately after the bound `upper`, with no gap or
-    /// overlap.
-    fn follows(&self, upper: &Bound, subtype: SqlType) -> bool {
-        match (&upper.value, &self.lower.value) {
+    /// Returns whether this range ends before `other` begins.
+    fn is_before(&self, other: &Bounds) -> bool {
+        self.last().compare(other.first()).is_lt()
+    }
+
+    /// Returns whether `other` begins immediately after this range, with no gap or overlap.
+    fn meets(&self, other: &Bounds) -> bool {
+        match (&self.upper.value, &other.lower.value) {
             (Some(a), Some(b)) => {
-                order::equal(subtype, a, b) && upper.is_inclusive != self.lower.is_inclusive
+                compare_values(a, b).is_eq() && self.upper.is_inclusive != other.lower.is_inclusive
             }
             _ => false,
         }
     }
+
+    fn compare(&self, other: &Bounds) -> Ordering {
+        self.first().compare(other.first()).then_with(|| self.last().compare(other.last()))
+    }
+
+    /// Returns the values of the finite bounds.
+    pub fn values(&self) -> impl Iterator<Item = &Datum> {
+        self.lower.value.iter().chain(&self.upper.value)
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let heap_bytes = |value: &Datum| value.memory_bytes() - size_of::<Datum>();
+        size_of::<Bounds>() + self.values().map(heap_bytes).sum::<usize>()
+    }
+
+    pub(crate) fn data_bytes(&self) -> usize {
+        let bytes = |value: &Datum| match value {
+            Datum::Numeric(Numeric::Large(number)) => {
+                let (digits, scale) = number.as_bigint_and_scale();
+                (digits.bits() / 3 + scale.unsigned_abs()) as usize
+            }
+            _ => 8,
+        };
+        self.values().map(bytes).sum()
+    }
 }
 
-/// Returns the successor of a value of a discrete subtype. Infinite dates and other types are
-/// unchanged.
-fn successor(value: Datum) -> SqlResult<Datum> {
-    match value {
-        Datum::Int4(value) => value.checked_add(1).map(Datum::Int4),
-        Datum::Int8(value) => value.checked_add(1).map(Datum::Int8),
-        Datum::Date(i32::MAX | i32::MIN) => return Ok(value),
-        Datum::Date(days) if !datetime::date_is_valid(days + 1) => {
-            return Err(datetime::out_of_range("date"));
+/// Returns the next value of a discrete subtype, or `None` for an infinite date and other types.
+fn successor(value: &Datum) -> SqlResult<Option<Datum>> {
+    let overflow = super::numeric::out_of_range;
+    Ok(Some(match value {
+        Datum::Int4(value) => Datum::Int4(value.checked_add(1).ok_or_else(|| overflow("integer"))?),
+        Datum::Int8(value) => Datum::Int8(value.checked_add(1).ok_or_else(|| overflow("bigint"))?),
+        Datum::Date(i32::MAX | i32::MIN) => return Ok(None),
+        Datum::Date(days) if datetime::date_is_valid(days + 1) => Datum::Date(days + 1),
+        Datum::Date(_) => return Err(datetime::out_of_range("date")),
+        _ => return Ok(None),
+    }))
+}
+
+/// Returns the value that consists of `ranges`, which must already be normalized.
+pub fn to_datum(ranges: impl IntoIterator<Item = Bounds>) -> Datum {
+    Datum::Ranges(ranges.into_iter().collect())
+}
+
+/// Sorts `ranges`, and merges those that overlap or touch.
+pub fn normalize(mut ranges: Vec<Bounds>) -> Vec<Bounds> {
+    ranges.sort_by(Bounds::compare);
+    ranges.dedup_by(|next, merged| {
+        let is_joined = !merged.is_before(next) || merged.meets(next);
+        if is_joined && merged.last().compare(next.last()).is_le() {
+            merged.upper = next.upper.clone();
         }
-        Datum::Date(days) => Some(Datum::Date(days + 1)),
-        other => return Ok(other),
-    }
-    .ok_or_else(|| match value {
-        Datum::Int4(_) => super::numeric::out_of_range("integer"),
-        _ => super::numeric::out_of_range("bigint"),
+        is_joined
+    });
+    ranges
+}
+
+/// Compares two values range by range: by lower bound, and then by upper bound. The empty value
+/// sorts first.
+pub fn compare(a: &[Bounds], b: &[Bounds]) -> Ordering {
+    let mut orders = a.iter().zip(b).map(|(a, b)| a.compare(b));
+    orders.find(|order| order.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+}
+
+/// Returns the first of `ranges` that does not end before `point`.
+fn find<'r>(ranges: &'r [Bounds], point: BoundPoint<'_>) -> Option<&'r Bounds> {
+    ranges.get(ranges.partition_point(|range| range.last().compare(point).is_lt()))
+}
+
+pub fn contains_value(ranges: &[Bounds], value: &Datum) -> bool {
+    let point = BoundPoint { value: Ok(value), shift: Ordering::Equal };
+    find(ranges, point).is_some_and(|range| range.first().compare(point).is_le())
+}
+
+pub fn contains(whole: &[Bounds], parts: &[Bounds]) -> bool {
+    parts.iter().all(|part| {
+        find(whole, part.last()).is_some_and(|range| range.first().compare(part.first()).is_le())
     })
 }
 
-impl Range {
-    /// Creates a range in canonical form.
-    ///
-    /// Errors: 22000 if the lower bound is greater than the upper bound, 22003 or 22008 if
-    /// canonicalizing a bound overflows.
-    pub fn new(subtype: SqlType, mut lower: Bound, mut upper: Bound) -> SqlResult<Range> {
-        if let (Some(a), Some(b)) = (&lower.value, &upper.value) {
-            match order::compare(subtype, a, b) {
-                Ordering::Greater => {
-                    let message =
-                        "range lower bound must be less than or equal to range upper bound";
-                    return Err(invalid_data(message));
-                }
-                Ordering::Equal if !lower.is_inclusive || !upper.is_inclusive => {
-                    return Ok(Range(None));
-                }
-                _ => {}
-            }
+/// Returns whether `relation` holds between `a` and `b`. None holds for an empty value.
+pub fn has_relation(a: &[Bounds], b: &[Bounds], relation: RangeRelation) -> bool {
+    let (Some((a_first, a_last)), Some((b_first, b_last))) =
+        (a.first().zip(a.last()), b.first().zip(b.last()))
+    else {
+        return false;
+    };
+    match relation {
+        RangeRelation::Overlaps => {
+            b.iter().any(|part| find(a, part.first()).is_some_and(|range| !part.is_before(range)))
         }
-        if matches!(subtype, SqlType::Int4 | SqlType::Int8 | SqlType::Date) {
-            for (bound, canonical_inclusive) in [(&mut lower, true), (&mut upper, false)] {
-                let is_finite =
-                    !matches!(bound.value, None | Some(Datum::Date(i32::MAX | i32::MIN)));
-                if is_finite && bound.is_inclusive != canonical_inclusive {
-                    bound.value = bound.value.take().map(successor).transpose()?;
-                    bound.is_inclusive = canonical_inclusive;
-                }
-            }
-        }
-        let bounds = Bounds { lower, upper };
-        let is_empty = match (&bounds.lower.value, &bounds.upper.value) {
-            (Some(_), Some(_)) => bounds.first().compare(&bounds.last(), subtype).is_gt(),
-            _ => false,
-        };
-        Ok(Range((!is_empty).then_some(bounds)))
-    }
-
-    /// Parses a range literal. Errors: 22P02 for a malformed literal, or the input error of the
-    /// subtype.
-    pub fn parse(subtype: SqlType, text: &str, context: &TextContext<'_>) -> SqlResult<Range> {
-        let malformed = |detail: &str| {
-            let message = format!("malformed range literal: \"{text}\"");
-            SqlError::new(SqlState::InvalidTextRepresentation, message).with_detail(detail)
-        };
-        let body = text.trim_matches(|c: char| c.is_ascii_whitespace());
-        if body.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("empty")) {
-            let is_alone = body.len() == 5;
-            let junk = || malformed("Junk after \"empty\" key word.");
-            return is_alone.then_some(Range(None)).ok_or_else(junk);
-        }
-        let is_lower_inclusive = match body.chars().next() {
-            Some('[') => true,
-            Some('(') => false,
-            _ => return Err(malformed("Missing left parenthesis or bracket.")),
-        };
-        let too_short = || malformed("Unexpected end of input.");
-        let (lower, rest) = parse_bound(&body[1..]).ok_or_else(too_short)?;
-        let rest =
-            rest.strip_prefix(',').ok_or_else(|| malformed("Missing comma after lower bound."))?;
-        let (upper, rest) = parse_bound(rest).ok_or_else(too_short)?;
-        let is_upper_inclusive = match rest.chars().next() {
-            Some(']') => true,
-            Some(')') => false,
-            _ => return Err(malformed("Too many commas.")),
-        };
-        if rest.len() > 1 {
-            return Err(malformed("Junk after right parenthesis or bracket."));
-        }
-        let bound = |text: Option<String>, is_inclusive: bool| -> SqlResult<Bound> {
-            let value = text.map(|text| text_format::parse_in(subtype, -1, &text, context));
-            let value = value.transpose()?;
-            Ok(Bound { is_inclusive: is_inclusive && value.is_some(), value })
-        };
-        Range::new(subtype, bound(lower, is_lower_inclusive)?, bound(upper, is_upper_inclusive)?)
-    }
-
-    /// Parses the stored canonical text of a range whose bounds have the type `subtype`, using the
-    /// default format settings.
-    pub fn from_canonical(subtype: SqlType, text: &str) -> SqlResult<Range> {
-        Range::parse(subtype, text, &TextContext::new(FormatSettings::defaults(), 0))
-    }
-
-    pub fn to_text(&self, subtype: SqlType, style: &FormatSettings) -> String {
-        let Some(bounds) = &self.0 else { return "empty".to_owned() };
-        let format_bound = |bound: &Bound| {
-            let value = bound.value.as_ref();
-            value.map_or_else(String::new, |value| {
-                quoted(&text_format::to_string_in(subtype, value, style))
-            })
-        };
-        let open = if bounds.lower.is_inclusive { '[' } else { '(' };
-        let close = if bounds.upper.is_inclusive { ']' } else { ')' };
-        format!("{open}{},{}{close}", format_bound(&bounds.lower), format_bound(&bounds.upper))
-    }
-
-    /// Compares two ranges. The empty range sorts first, and other ranges sort by lower bound and
-    /// then by upper bound.
-    pub fn compare(&self, other: &Range, subtype: SqlType) -> Ordering {
-        match (&self.0, &other.0) {
-            (Some(a), Some(b)) => a
-                .first()
-                .compare(&b.first(), subtype)
-                .then_with(|| a.last().compare(&b.last(), subtype)),
-            (a, b) => a.is_some().cmp(&b.is_some()),
-        }
-    }
-
-    pub fn contains_value(&self, value: &Datum, subtype: SqlType) -> bool {
-        let point = BoundPoint { value: Ok(value), shift: Ordering::Equal };
-        self.0.as_ref().is_some_and(|bounds| {
-            bounds.first().compare(&point, subtype).is_le()
-                && bounds.last().compare(&point, subtype).is_ge()
-        })
-    }
-
-    pub fn contains(&self, other: &Range, subtype: SqlType) -> bool {
-        match (&self.0, &other.0) {
-            (_, None) => true,
-            (None, _) => false,
-            (Some(a), Some(b)) => {
-                a.first().compare(&b.first(), subtype).is_le()
-                    && a.last().compare(&b.last(), subtype).is_ge()
-            }
-        }
-    }
-
-    /// Returns whether `relation`, such as overlap, holds between this range and `other`, whose
-    /// bounds have the type `subtype`. Returns false if either range is empty.
-    pub fn has_relation(&self, other: &Range, relation: RangeRelation, subtype: SqlType) -> bool {
-        let (Some(a), Some(b)) = (&self.0, &other.0) else { return false };
-        let order = |a: BoundPoint<'_>, b: BoundPoint<'_>| a.compare(&b, subtype);
-        match relation {
-            RangeRelation::Overlaps => {
-                order(a.first(), b.last()).is_le() && order(b.first(), a.last()).is_le()
-            }
-            RangeRelation::Before => order(a.last(), b.first()).is_lt(),
-            RangeRelation::After => order(a.first(), b.last()).is_gt(),
-            RangeRelation::EndsNoLater => order(a.last(), b.last()).is_le(),
-            RangeRelation::BeginsNoEarlier => order(a.first(), b.first()).is_ge(),
-            RangeRelation::Adjacent => b.follows(&a.upper, subtype) || a.follows(&b.upper, subtype),
-        }
-    }
-
-    /// Returns the smallest range that contains both ranges.
-    pub fn span(&self, other: &Range, subtype: SqlType) -> Range {
-        let (Some(a), Some(b)) = (&self.0, &other.0) else {
-            return if self.0.is_some() { self } else { other }.clone();
-        };
-        let lower = if a.first().compare(&b.first(), subtype).is_le() { a } else { b };
-        let upper = if a.last().compare(&b.last(), subtype).is_ge() { a } else { b };
-        Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
-    }
-
-    /// Returns the union. Errors: 22000 if the result would not be contiguous.
-    pub fn union(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
-        let is_contiguous = self.0.is_none()
-            || other.0.is_none()
-            || self.has_relation(other, RangeRelation::Overlaps, subtype)
-            || self.has_relation(other, RangeRelation::Adjacent, subtype);
-        if is_contiguous {
-            return Ok(self.span(other, subtype));
-        }
-        Err(invalid_data("result of range union would not be contiguous"))
-    }
-
-    pub fn intersection(&self, other: &Range, subtype: SqlType) -> Range {
-        let (Some(a), Some(b)) = (&self.0, &other.0) else { return Range(None) };
-        if !self.has_relation(other, RangeRelation::Overlaps, subtype) {
-            return Range(None);
-        }
-        let lower = if a.first().compare(&b.first(), subtype).is_ge() { a } else { b };
-        let upper = if a.last().compare(&b.last(), subtype).is_le() { a } else { b };
-        Range(Some(Bounds { lower: lower.lower.clone(), upper: upper.upper.clone() }))
-    }
-
-    /// Returns the part of this range that is not in `other`. Errors: 22000 if the result would not
-    /// be contiguous.
-    pub fn difference(&self, other: &Range, subtype: SqlType) -> SqlResult<Range> {
-        let (Some(a), Some(b)) = (&self.0, &other.0) else { return Ok(self.clone()) };
-        if !self.has_relation(other, RangeRelation::Overlaps, subtype) {
-            return Ok(self.clone());
-        }
-        let begins_before = a.first().compare(&b.first(), subtype).is_lt();
-        let ends_after = a.last().compare(&b.last(), subtype).is_gt();
-        let complement = |bound: &Bound| Bound {
-            is_inclusive: !bound.is_inclusive && bound.value.is_some(),
-            value: bound.value.clone(),
-        };
-        match (begins_before, ends_after) {
-            (true, true) => Err(invalid_data("result of range difference would not be contiguous")),
-            (true, false) => Range::new(subtype, a.lower.clone(), complement(&b.lower)),
-            (false, true) => Range::new(subtype, complement(&b.upper), a.upper.clone()),
-            (false, false) => Ok(Range(None)),
-        }
-    }
-
-    /// Appends PostgreSQL's binary format: a flags byte, then each finite bound with a length
-    /// prefix.
-    pub fn encode(&self, subtype: SqlType, out: &mut Vec<u8>) -> SqlResult<()> {
-        let Some(bounds) = &self.0 else {
-            out.push(EMPTY);
-            return Ok(());
-        };
-        let flags = [
-            (LOWER_INCLUSIVE, bounds.lower.is_inclusive),
-            (UPPER_INCLUSIVE, bounds.upper.is_inclusive),
-            (NO_LOWER, bounds.lower.value.is_none()),
-            (NO_UPPER, bounds.upper.value.is_none()),
-        ];
-        out.push(flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
-        for value in [&bounds.lower.value, &bounds.upper.value].into_iter().flatten() {
-            let start = out.len();
-            out.extend([0; 4]);
-            binary_format::encode(subtype, value, out)?;
-            let length = (out.len() - start - 4) as u32;
-            out[start..start + 4].copy_from_slice(&length.to_be_bytes());
-        }
-        Ok(())
-    }
-
-    /// Decodes PostgreSQL's binary format. Errors: 22P03 for malformed input, or the decoding error
-    /// of the subtype.
-    pub fn decode(subtype: SqlType, bytes: &[u8]) -> SqlResult<Range> {
-        let invalid = || {
-            let message = "incorrect binary data format";
-            SqlError::new(SqlState::InvalidBinaryRepresentation, message)
-        };
-        let (flags, mut rest) = bytes.split_first().ok_or_else(invalid)?;
-        if flags & EMPTY != 0 {
-            return Ok(Range(None));
-        }
-        let mut bound = |absent: u8, inclusive: u8| -> SqlResult<Bound> {
-            if flags & absent != 0 {
-                return Ok(Bound { value: None, is_inclusive: false });
-            }
-            let (length, after) = rest.split_first_chunk::<4>().ok_or_else(invalid)?;
-            let length = u32::from_be_bytes(*length) as usize;
-            let (value, after) = after.split_at_checked(length).ok_or_else(invalid)?;
-            rest = after;
-            let value = Some(binary_format::decode(subtype, value)?);
-            Ok(Bound { value, is_inclusive: flags & inclusive != 0 })
-        };
-        let lower = bound(NO_LOWER, LOWER_INCLUSIVE)?;
-        let upper = bound(NO_UPPER, UPPER_INCLUSIVE)?;
-        if rest.is_empty() { Range::new(subtype, lower, upper) } else { Err(invalid()) }
+        RangeRelation::Before => a_last.is_before(b_first),
+        RangeRelation::After => b_last.is_before(a_first),
+        RangeRelation::EndsNoLater => a_last.last().compare(b_last.last()).is_le(),
+        RangeRelation::BeginsNoEarlier => a_first.first().compare(b_first.first()).is_ge(),
+        RangeRelation::Adjacent => a_last.meets(b_first) || b_last.meets(a_first),
     }
 }
 
-const EMPTY: u8 = 1;
-const LOWER_INCLUSIVE: u8 = 2;
-const UPPER_INCLUSIVE: u8 = 4;
-const NO_LOWER: u8 = 8;
-const NO_UPPER: u8 = 16;
+/// Returns the smallest range that contains all of `ranges`, or `None` if there are none.
+pub fn hull(ranges: &[Bounds]) -> Option<Bounds> {
+    Some(Bounds { lower: ranges.first()?.lower.clone(), upper: ranges.last()?.upper.clone() })
+}
+
+pub fn union(a: &[Bounds], b: &[Bounds]) -> Vec<Bounds> {
+    normalize([a, b].concat())
+}
+
+pub fn intersection(mut a: &[Bounds], mut b: &[Bounds]) -> Vec<Bounds> {
+    let mut common = Vec::new();
+    while let (Some(left), Some(right)) = (a.first(), b.first()) {
+        let lower = if left.first().compare(right.first()).is_ge() { left } else { right };
+        let ends_first = left.last().compare(right.last()).is_le();
+        let upper = if ends_first { left } else { right };
+        common.extend(Bounds::between(lower.lower.clone(), upper.upper.clone()));
+        if ends_first {
+            a = &a[1..];
+        } else {
+            b = &b[1..];
+        }
+    }
+    common
+}
+
+/// Returns the parts of `a` that are not in `b`.
+pub fn difference(a: &[Bounds], b: &[Bounds]) -> Vec<Bounds> {
+    let unbounded = || Bound::new(None, false);
+    let (mut gaps, mut start) = (Vec::with_capacity(b.len() + 1), Some(unbounded()));
+    for range in b {
+        if let Some(lower) = start.filter(|_| range.lower.value.is_some()) {
+            gaps.push(Bounds { lower, upper: range.lower.complement() });
+        }
+        start = range.upper.value.is_some().then(|| range.upper.complement());
+    }
+    gaps.extend(start.map(|lower| Bounds { lower, upper: unbounded() }));
+    intersection(a, &gaps)
+}
 
 /// A positional relationship between two ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -371,53 +281,31 @@ pub enum RangeRelation {
     Adjacent,
 }
 
-/// Converts `value`, the stored canonical text of a range of type `ty`, to output text in the
-/// session's format settings `style`.
-pub fn format(ty: SqlType, value: &str, style: &FormatSettings) -> String {
-    let subtype = ty.subtype().unwrap_or(ty);
-    if style == FormatSettings::defaults() || !composite::depends_on_style(subtype) {
-        return value.to_owned();
-    }
-    Range::from_canonical(subtype, value)
-        .map_or_else(|_| value.to_owned(), |range| range.to_text(subtype, style))
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
 
-/// Compares two stored values of the range type `ty`.
-pub fn compare(ty: SqlType, a: &str, b: &str) -> Ordering {
-    let subtype = ty.subtype().unwrap_or(ty);
-    match (Range::from_canonical(subtype, a), Range::from_canonical(subtype, b)) {
-        (Ok(a), Ok(b)) => a.compare(&b, subtype),
-        // Not reached for valid values, because ranges are validated on input.
-        _ => a.cmp(b),
+    /// Returns the multirange of the integers whose bits are set in `set`.
+    fn ranges(set: u16) -> Vec<Bounds> {
+        let bound = |value| Bound::new(Some(Datum::Int4(value)), true);
+        let members = (0..16).filter(|bit| (set >> bit) & 1 == 1);
+        normalize(members.filter_map(|bit| Bounds::new(bound(bit), bound(bit)).unwrap()).collect())
     }
-}
 
-/// Parses one bound and returns its unquoted text (`None` if unbounded) and the remaining input.
-/// Returns `None` if the input ends prematurely.
-fn parse_bound(text: &str) -> Option<(Option<String>, &str)> {
-    if text.starts_with([',', ')', ']']) {
-        return Some((None, text));
-    }
-    let (mut value, mut is_quoted) = (String::new(), false);
-    let mut chars = text.char_indices().peekable();
-    while let Some((at, c)) = chars.next() {
-        match c {
-            ',' | ')' | ']' if !is_quoted => return Some((Some(value), &text[at..])),
-            '\\' => value.push(chars.next()?.1),
-            '"' if is_quoted && chars.next_if(|(_, next)| *next == '"').is_some() => {
-                value.push('"')
+    proptest! {
+        #[test]
+        fn operations_match_those_of_sets(a in any::<u16>(), b in any::<u16>(), mask in any::<u16>()) {
+            let b = b & mask;
+            let (left, right) = (ranges(a), ranges(b));
+            prop_assert_eq!(union(&left, &right), ranges(a | b));
+            prop_assert_eq!(intersection(&left, &right), ranges(a & b));
+            prop_assert_eq!(difference(&left, &right), ranges(a & !b));
+            prop_assert_eq!(contains(&left, &right), a & b == b);
+            prop_assert_eq!(has_relation(&left, &right, RangeRelation::Overlaps), a & b != 0);
+            for bit in 0..16 {
+                prop_assert_eq!(contains_value(&left, &Datum::Int4(bit)), (a >> bit) & 1 == 1);
             }
-            '"' => is_quoted = !is_quoted,
-            c => value.push(c),
         }
     }
-    None
-}
-
-fn quoted(text: &str) -> String {
-    let is_plain = |c: char| !"\"\\()[],".contains(c) && !c.is_ascii_whitespace();
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\"\""))
 }

@@ -29,6 +29,7 @@ pub use assembler::RowAssembler;
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bytes::Bytes;
 
+use super::range::Bounds;
 use super::schema::ColumnDef;
 use super::{Datum, SqlType, binary_format, datetime};
 
@@ -97,7 +98,10 @@ impl RowLayout {
         let (mut offset, mut index) = (0, 0);
         for ty in &layout.types {
             match usize::try_from(ty.info().len) {
-                Ok(width) if !matches!(ty, SqlType::Name | SqlType::Void) && !ty.is_oid_alias() => {
+                Ok(width)
+                    if !matches!(ty.uncollated(), SqlType::Name | SqlType::Void)
+                        && !ty.is_oid_alias() =>
+                {
                     layout.slots.push(ColumnSlot::Fixed { offset, width });
                     offset += width;
                 }
@@ -265,6 +269,10 @@ fn check_readable(value: &Datum) -> SqlResult<()> {
             binary_format::decode_text(text.as_bytes()).map(drop)
         }
         Datum::Array(elements) => elements.iter().try_for_each(check_readable),
+        Datum::Record(record) => record.fields().iter().try_for_each(check_readable),
+        Datum::Ranges(ranges) => {
+            ranges.iter().flat_map(Bounds::values).try_for_each(check_readable)
+        }
         _ => Ok(()),
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
 use super::user_type::DomainDef;
-use crate::composite::{CompositeDef, CompositeField, CompositeType};
+use crate::composite::{CompositeDef, CompositeField, CompositeType, ROW_ARRAY_OID_OFFSET};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
 use crate::memcomparable::KeyOrder;
@@ -446,11 +446,24 @@ pub type TableRef = Arc<TableDef>;
 impl TableDef {
     /// Returns the composite type of the visible columns. It has the OID of the relation.
     pub fn row_type(&self) -> CompositeType {
-        let visible = self.columns.iter().filter(|column| !column.hidden);
+        CompositeType::intern(self.row_type_def())
+    }
+
+    /// Returns the definition of [`TableDef::row_type`]. Its fields have the IDs of the columns.
+    pub fn row_type_def(&self) -> CompositeDef {
         let field =
             |of: &ColumnDef| CompositeField { name: of.name.clone(), ty: of.ty, typmod: of.typmod };
-        let (oid, name, fields) = (self.id.0, self.name.clone(), visible.map(field).collect());
-        CompositeType::intern(CompositeDef { oid, array_oid: 0, relation_oid: oid, name, fields })
+        let visible = self.columns.iter().zip(self.column_ids()).filter(|(of, _)| !of.hidden);
+        let (fields, field_ids): (_, Vec<u32>) = visible.map(|(of, id)| (field(of), id)).unzip();
+        CompositeDef {
+            oid: self.id.0,
+            array_oid: self.id.0.wrapping_add(ROW_ARRAY_OID_OFFSET),
+            relation_oid: self.id.0,
+            name: self.name.clone(),
+            fields,
+            last_field_id: field_ids.last().copied().unwrap_or(0),
+            field_ids,
+        }
     }
 
     /// Returns the position of the column with exactly this name. The caller must already have

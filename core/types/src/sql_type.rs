@@ -2,16 +2,17 @@
 //!
 //! [`SqlType::info`] is the single source of a type's OID, length, category and name. To add a
 //! built-in type, add a row to the `sql_types!` table. User-defined types are represented by
-//! [`EnumType`] and [`CompositeType`].
+//! [`EnumType`] and [`CompositeType`], and strings with a collation by [`CollatedType`].
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::encode::Wire;
 
+use super::collation::CollatedType;
 use super::composite::CompositeType;
 use super::enum_type::EnumType;
 
 /// The `pg_type` properties of a type.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypeInfo {
     pub oid: u32,
     /// The internal name (`typname`), such as `int4`.
@@ -53,8 +54,13 @@ macro_rules! sql_types {
             /// A user-defined enum type.
             Enum(EnumType),
             EnumArray(EnumType),
-            /// A user-defined composite type.
+            /// A user-defined composite type, the row type of a relation, or a `record` whose fields
+            /// are known.
             Composite(CompositeType),
+            /// An array of a named composite type. Other rows are elements of `RecordArray`.
+            CompositeArray(CompositeType),
+            /// A string type, or an array of one, with a collation other than its default.
+            Collated(CollatedType),
         }
 
         static TYPES: [TypeInfo; [$($tag),*].len()] = [$($info),*];
@@ -76,6 +82,8 @@ macro_rules! sql_types {
                     SqlType::Enum(ty) => ty.info(),
                     SqlType::EnumArray(ty) => ty.array_info(),
                     SqlType::Composite(ty) => ty.info(),
+                    SqlType::CompositeArray(ty) => ty.array_info(),
+                    SqlType::Collated(ty) => ty.info(),
                 }
             }
 
@@ -94,12 +102,16 @@ macro_rules! sql_types {
                     SqlType::Enum(_) => ENUM_TAG,
                     SqlType::EnumArray(_) => ENUM_ARRAY_TAG,
                     SqlType::Composite(_) => COMPOSITE_TAG,
+                    SqlType::CompositeArray(_) => COMPOSITE_ARRAY_TAG,
+                    SqlType::Collated(_) => COLLATED_TAG,
                 }
             }
         }
     };
 }
 
+const COLLATED_TAG: u8 = 251;
+const COMPOSITE_ARRAY_TAG: u8 = 252;
 const COMPOSITE_TAG: u8 = 253;
 const ENUM_TAG: u8 = 254;
 const ENUM_ARRAY_TAG: u8 = 255;
@@ -176,8 +188,8 @@ sql_types! {
     Cidr = 57: row(650, "cidr", "cidr", -1, 'I', false, 651),
     InetArray = 58: row(1041, "_inet", "inet[]", -1, 'A', false, 0),
     CidrArray = 59: row(651, "_cidr", "cidr[]", -1, 'A', false, 0),
-    /// An anonymous record, represented by its text output.
-    Record = 60: row(2249, "record", "record", -1, 'P', false, 0),
+    /// A row whose fields are known only at run time. Each value has its own type.
+    Record = 60: row(2249, "record", "record", -1, 'P', false, 2287),
     /// An operator OID that is displayed with its operand types.
     Regoperator = 61: row(2204, "regoperator", "regoperator", 4, 'N', false, 2209),
     /// A transaction id, as exposed by the system catalogs.
@@ -202,6 +214,32 @@ sql_types! {
     PgLsnArray = 151: row(3221, "_pg_lsn", "pg_lsn[]", -1, 'A', false, 0),
     Xid8 = 152: row(5069, "xid8", "xid8", 8, 'U', false, 271),
     Xid8Array = 153: row(271, "_xid8", "xid8[]", -1, 'A', false, 0),
+    /// A fixed-length bit string. See [`super::bit_string`], also for `varbit`.
+    Bit = 154: row(1560, "bit", "bit", -1, 'V', false, 1561),
+    BitArray = 155: row(1561, "_bit", "bit[]", -1, 'A', false, 0),
+    Varbit = 156: row(1562, "varbit", "bit varying", -1, 'V', true, 1563),
+    VarbitArray = 157: row(1563, "_varbit", "bit varying[]", -1, 'A', false, 0),
+    Macaddr = 158: row(829, "macaddr", "macaddr", 6, 'U', false, 1040),
+    MacaddrArray = 159: row(1040, "_macaddr", "macaddr[]", -1, 'A', false, 0),
+    Macaddr8 = 160: row(774, "macaddr8", "macaddr8", 8, 'U', false, 775),
+    Macaddr8Array = 161: row(775, "_macaddr8", "macaddr8[]", -1, 'A', false, 0),
+    Money = 162: row(790, "money", "money", 8, 'N', false, 791),
+    MoneyArray = 163: row(791, "_money", "money[]", -1, 'A', false, 0),
+    Point = 164: row(600, "point", "point", 16, 'G', false, 1017),
+    PointArray = 165: row(1017, "_point", "point[]", -1, 'A', false, 0),
+    Int4Multirange = 166: row(4451, "int4multirange", "int4multirange", -1, 'R', false, 6150),
+    Int4MultirangeArray = 167: row(6150, "_int4multirange", "int4multirange[]", -1, 'A', false, 0),
+    Int8Multirange = 168: row(4536, "int8multirange", "int8multirange", -1, 'R', false, 6157),
+    Int8MultirangeArray = 169: row(6157, "_int8multirange", "int8multirange[]", -1, 'A', false, 0),
+    NumMultirange = 170: row(4532, "nummultirange", "nummultirange", -1, 'R', false, 6151),
+    NumMultirangeArray = 171: row(6151, "_nummultirange", "nummultirange[]", -1, 'A', false, 0),
+    DateMultirange = 172: row(4535, "datemultirange", "datemultirange", -1, 'R', false, 6155),
+    DateMultirangeArray = 173: row(6155, "_datemultirange", "datemultirange[]", -1, 'A', false, 0),
+    TsMultirange = 174: row(4533, "tsmultirange", "tsmultirange", -1, 'R', false, 6152),
+    TsMultirangeArray = 175: row(6152, "_tsmultirange", "tsmultirange[]", -1, 'A', false, 0),
+    TstzMultirange = 176: row(4534, "tstzmultirange", "tstzmultirange", -1, 'R', false, 6153),
+    TstzMultirangeArray = 177: row(6153, "_tstzmultirange", "tstzmultirange[]", -1, 'A', false, 0),
+    RecordArray = 178: row(2287, "_record", "record[]", -1, 'A', false, 0),
     /// The name of a cursor.
     Refcursor = 76: row(1790, "refcursor", "refcursor", -1, 'U', false, 0),
     /// The result type of a trigger function. It and the polymorphic types that follow occur only
@@ -212,6 +250,7 @@ sql_types! {
     AnyNonArray = 80: row(2776, "anynonarray", "anynonarray", 4, 'P', false, 0),
     AnyEnum = 81: row(3500, "anyenum", "anyenum", 4, 'P', false, 0),
     AnyRange = 82: row(3831, "anyrange", "anyrange", -1, 'P', false, 0),
+    AnyMultirange = 179: row(4537, "anymultirange", "anymultirange", -1, 'P', false, 0),
     AnyCompatible = 83: row(5077, "anycompatible", "anycompatible", 4, 'P', false, 0),
     AnyCompatibleArray = 84: row(5078, "anycompatiblearray", "anycompatiblearray", -1, 'P', false, 0),
     RegclassArray = 87: row(2210, "_regclass", "regclass[]", -1, 'A', false, 0),
@@ -222,6 +261,40 @@ sql_types! {
     RegnamespaceArray = 92: row(4090, "_regnamespace", "regnamespace[]", -1, 'A', false, 0),
     RegroleArray = 93: row(4097, "_regrole", "regrole[]", -1, 'A', false, 0),
 }
+
+/// A range type with its multirange type and the type of their bounds.
+#[derive(Debug, PartialEq, Eq)]
+pub struct RangeFamily {
+    pub range: SqlType,
+    pub multirange: SqlType,
+    pub subtype: SqlType,
+}
+
+impl RangeFamily {
+    /// Returns the member that the polymorphic type `declared` stands for, or else `declared`.
+    pub fn resolve(&self, declared: SqlType) -> SqlType {
+        match declared {
+            SqlType::AnyRange => self.range,
+            SqlType::AnyMultirange => self.multirange,
+            SqlType::AnyElement => self.subtype,
+            SqlType::AnyArray => self.range.array().unwrap_or(declared),
+            other => other,
+        }
+    }
+}
+
+const fn family(range: SqlType, multirange: SqlType, subtype: SqlType) -> RangeFamily {
+    RangeFamily { range, multirange, subtype }
+}
+
+pub static RANGE_FAMILIES: [RangeFamily; 6] = [
+    family(SqlType::Int4Range, SqlType::Int4Multirange, SqlType::Int4),
+    family(SqlType::Int8Range, SqlType::Int8Multirange, SqlType::Int8),
+    family(SqlType::NumRange, SqlType::NumMultirange, SqlType::Numeric),
+    family(SqlType::DateRange, SqlType::DateMultirange, SqlType::Date),
+    family(SqlType::TsRange, SqlType::TsMultirange, SqlType::Timestamp),
+    family(SqlType::TstzRange, SqlType::TstzMultirange, SqlType::TimestampTz),
+];
 
 impl SqlType {
     /// Returns the built-in type with this OID, or `None` if there is none.
@@ -269,6 +342,21 @@ impl SqlType {
             SqlType::CidrArray => Some(SqlType::Cidr),
             SqlType::PgLsnArray => Some(SqlType::PgLsn),
             SqlType::Xid8Array => Some(SqlType::Xid8),
+            SqlType::BitArray => Some(SqlType::Bit),
+            SqlType::VarbitArray => Some(SqlType::Varbit),
+            SqlType::MacaddrArray => Some(SqlType::Macaddr),
+            SqlType::Macaddr8Array => Some(SqlType::Macaddr8),
+            SqlType::MoneyArray => Some(SqlType::Money),
+            SqlType::PointArray => Some(SqlType::Point),
+            SqlType::Int4MultirangeArray => Some(SqlType::Int4Multirange),
+            SqlType::Int8MultirangeArray => Some(SqlType::Int8Multirange),
+            SqlType::NumMultirangeArray => Some(SqlType::NumMultirange),
+            SqlType::DateMultirangeArray => Some(SqlType::DateMultirange),
+            SqlType::TsMultirangeArray => Some(SqlType::TsMultirange),
+            SqlType::TstzMultirangeArray => Some(SqlType::TstzMultirange),
+            SqlType::RecordArray => Some(SqlType::Record),
+            SqlType::CompositeArray(ty) => Some(SqlType::Composite(ty)),
+            SqlType::Collated(ty) => ty.element(),
             SqlType::Int4RangeArray => Some(SqlType::Int4Range),
             SqlType::Int8RangeArray => Some(SqlType::Int8Range),
             SqlType::NumRangeArray => Some(SqlType::NumRange),
@@ -283,24 +371,33 @@ impl SqlType {
     /// Returns the array type with this element type, or `None` if it is not supported.
     #[inline]
     pub fn array(self) -> Option<SqlType> {
-        if let SqlType::Enum(ty) = self {
-            return Some(SqlType::EnumArray(ty));
+        match self {
+            SqlType::Enum(ty) => return Some(SqlType::EnumArray(ty)),
+            SqlType::Composite(ty) if ty.is_anonymous() => return Some(SqlType::RecordArray),
+            SqlType::Composite(ty) => return Some(SqlType::CompositeArray(ty)),
+            SqlType::Collated(ty) => return Some(ty.base().array()?.collated_like(self)),
+            _ => {}
         }
         Self::ALL.into_iter().find(|t| t.element() == Some(self) && !t.is_vector())
     }
 
-    /// Returns the subtype of a range type, or `None` for other types.
+    /// Returns the type of the bounds of a range or multirange type, or `None` for other types.
     #[inline]
     pub fn subtype(self) -> Option<SqlType> {
-        match self {
-            SqlType::Int4Range => Some(SqlType::Int4),
-            SqlType::Int8Range => Some(SqlType::Int8),
-            SqlType::NumRange => Some(SqlType::Numeric),
-            SqlType::DateRange => Some(SqlType::Date),
-            SqlType::TsRange => Some(SqlType::Timestamp),
-            SqlType::TstzRange => Some(SqlType::TimestampTz),
-            _ => None,
+        self.range_family().map(|family| family.subtype)
+    }
+
+    /// Returns the family of a range or multirange type, or `None` for other types.
+    #[inline]
+    pub fn range_family(self) -> Option<&'static RangeFamily> {
+        if self.info().category != 'R' {
+            return None;
         }
+        RANGE_FAMILIES.iter().find(|family| family.range == self || family.multirange == self)
+    }
+
+    pub fn is_multirange(self) -> bool {
+        self.range_family().is_some_and(|family| family.multirange == self)
     }
 
     /// Returns whether this is `int2vector` or `oidvector`, whose subscripts start at 0.
@@ -327,6 +424,30 @@ impl SqlType {
         matches!(self, SqlType::Record | SqlType::Composite(_))
     }
 
+    /// Returns whether this is `record`, a composite type, or an array of either.
+    #[inline]
+    pub fn has_rows(self) -> bool {
+        self.is_row() || matches!(self, SqlType::RecordArray | SqlType::CompositeArray(_))
+    }
+
+    /// Returns the OID of the enum, composite type or collation whose definition this type embeds.
+    pub fn definition_oid(self) -> Option<u32> {
+        match self {
+            SqlType::Enum(ty) | SqlType::EnumArray(ty) => Some(ty.def().oid),
+            SqlType::Composite(ty) | SqlType::CompositeArray(ty) if !ty.is_anonymous() => {
+                Some(ty.def().oid)
+            }
+            SqlType::Collated(ty) => Some(ty.collation().def().oid),
+            _ => None,
+        }
+    }
+
+    /// Returns a number that identifies the type together with its definition. Equal types differ
+    /// in it if one has been altered. It varies between runs, so it must not determine any order.
+    pub fn definition_address(self) -> usize {
+        std::ptr::from_ref(self.info()).addr()
+    }
+
     /// Returns whether this is an enum type or an array of one.
     #[inline]
     pub fn is_enum(self) -> bool {
@@ -351,7 +472,10 @@ impl Wire for SqlType {
         if let SqlType::Enum(ty) | SqlType::EnumArray(ty) = self {
             ty.write(w);
         }
-        if let SqlType::Composite(ty) = self {
+        if let SqlType::Composite(ty) | SqlType::CompositeArray(ty) = self {
+            ty.write(w);
+        }
+        if let SqlType::Collated(ty) = self {
             ty.write(w);
         }
     }
@@ -360,6 +484,8 @@ impl Wire for SqlType {
             ENUM_TAG => SqlType::Enum(Wire::read(r)?),
             ENUM_ARRAY_TAG => SqlType::EnumArray(Wire::read(r)?),
             COMPOSITE_TAG => SqlType::Composite(Wire::read(r)?),
+            COMPOSITE_ARRAY_TAG => SqlType::CompositeArray(Wire::read(r)?),
+            COLLATED_TAG => SqlType::Collated(Wire::read(r)?),
             tag => match SqlType::from_tag(tag) {
                 Some(ty) => ty,
                 None => return r.unknown_tag(tag),

@@ -15,6 +15,9 @@
 
 use std::ops::Range;
 
+use basalt_base::TableId;
+
+use super::collation::CollationDef;
 use super::{SqlType, quote_identifier, typmod};
 
 const PREFIX: &str = "\"$";
@@ -40,7 +43,16 @@ pub fn type_name(ty: SqlType, typmod: i32) -> String {
         SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
         SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
         SqlType::Composite(of) if !of.is_anonymous() => reference(of.def().oid, &of.def().name),
+        SqlType::CompositeArray(of) => reference(of.def().oid, &of.def().name) + "[]",
         ty => typmod::format_type(ty, typmod),
+    }
+}
+
+/// Returns the name of a collation, as a reference if it is user-defined.
+pub fn collation_name(def: &CollationDef) -> String {
+    match def.oid >= TableId::FIRST_USER.0 {
+        true => reference(def.oid, &def.name),
+        false => quote_identifier(&def.name),
     }
 }
 

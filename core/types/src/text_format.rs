@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 
-use super::range::{self, Range};
+use super::point::Point;
 use super::{
-    Array, Datum, FormatSettings, Numeric, SqlType, TextContext, array_text, datetime, float, json,
-    typmod,
+    Array, Datum, FormatSettings, Numeric, Record, SqlType, TextContext, array_text, datetime,
+    float, json, range_format, typmod,
 };
 
 /// Parses `text` as type `ty` under default format settings, and applies `typmod` (-1 for none) as
@@ -82,6 +82,7 @@ fn parse_plain(
         | SqlType::AnyNonArray
         | SqlType::AnyEnum
         | SqlType::AnyRange
+        | SqlType::AnyMultirange
         | SqlType::AnyCompatible
         | SqlType::AnyCompatibleArray => return Err(no_values(ty)),
         SqlType::Record => {
@@ -89,7 +90,8 @@ fn parse_plain(
             return Err(SqlError::new(SqlState::FeatureNotSupported, message));
         }
         SqlType::Enum(ty) => ty.value_by_label(text)?,
-        SqlType::Composite(ty) => ty.parse(text, context)?,
+        SqlType::Composite(ty) => Datum::Record(Record::parse(ty, text, context)?),
+        SqlType::Collated(ty) => parse_plain(ty.base(), typmod, text, context)?,
         ty if ty.is_oid_alias() => {
             let oid = parse_oid(text)?;
             Datum::Object { oid, name: oid.to_string().into() }
@@ -100,13 +102,8 @@ fn parse_plain(
                 text.split_ascii_whitespace().map(|part| parse_plain(element, -1, part, context));
             Datum::Array(parts.collect::<SqlResult<_>>()?)
         }
-        other => match other.subtype() {
-            Some(subtype) => {
-                let range = Range::parse(subtype, text, context)?;
-                Datum::text(range.to_text(subtype, FormatSettings::defaults()))
-            }
-            None => parse_array(other.element().unwrap_or(SqlType::Text), text, context)?,
-        },
+        range if range.subtype().is_some() => range_format::parse(range, text, context)?,
+        other => parse_array(other.element().unwrap_or(SqlType::Text), text, context)?,
     })
 }
 
@@ -128,14 +125,13 @@ pub fn write_in(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut Ve
         Datum::Float4(v) => float::write_f32(*v, style.float_digits, out),
         Datum::Float8(v) => float::write_f64(*v, style.float_digits, out),
         Datum::Numeric(v) => out.extend_from_slice(v.to_string().as_bytes()),
-        Datum::Text(v) if matches!(ty, SqlType::Composite(_)) => {
-            let SqlType::Composite(ty) = ty else { return };
-            out.extend_from_slice(ty.format(v, style).as_bytes());
-        }
-        Datum::Text(v) if ty.subtype().is_some() => {
-            out.extend_from_slice(range::format(ty, v, style).as_bytes());
-        }
+        Datum::Record(record) => out.extend_from_slice(record.to_text(style).as_bytes()),
+        Datum::Ranges(ranges) => range_format::write(ty, ranges, style, out),
         Datum::Text(v) | Datum::Object { name: v, .. } => out.extend_from_slice(v.as_bytes()),
+        Datum::Bytea(v) if ty == SqlType::Point => {
+            let text = Point::from_bytes(v).map(|point| point.format(style));
+            out.extend_from_slice(text.unwrap_or_default().as_bytes());
+        }
         Datum::Bytea(v) => match ty.byte_codec() {
             Some(codec) => out.extend_from_slice((codec.format)(v).unwrap_or_default().as_bytes()),
             None if style.bytea_escape => write_escaped(v, out),

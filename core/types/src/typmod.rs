@@ -4,6 +4,7 @@
 //! | type | modifier |
 //! |---|---|
 //! | `varchar(n)`, `char(n)` | n + 4, with n in characters |
+//! | `bit(n)`, `varbit(n)` | n |
 //! | `numeric(p,s)` | (p << 16 \| s & 0x7ff) + 4 |
 //! | `timestamp(p)`, `timestamptz(p)`, `time(p)`, `timetz(p)` | p |
 //! | `interval` with fields or a precision | see [`interval_fields`] |
@@ -15,13 +16,17 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 
 use super::datetime::{self, interval_fields};
-use super::{Datum, SqlType, numeric};
+use super::{Datum, SqlType, bit_string, numeric};
 
 /// Coerces `value` of type `ty` to the type modifier `typmod`, such as the length in `varchar(3)`,
 /// by rounding, padding or truncating it. An `explicit` cast truncates strings silently. Otherwise
 /// only trailing spaces may be removed, and a longer string fails with 22001.
 pub fn apply(ty: SqlType, typmod: i32, value: Datum, explicit: bool) -> SqlResult<Datum> {
+    let ty = ty.uncollated();
     match value {
+        Datum::Bytea(bits) if typmod > 0 && matches!(ty, SqlType::Bit | SqlType::Varbit) => {
+            bit_string::fit(ty, typmod as usize, &bits, explicit)
+        }
         Datum::Text(text) if ty == SqlType::Varchar || ty == SqlType::Bpchar => {
             fit_text(ty, typmod, text, explicit).map(Datum::Text)
         }
@@ -71,16 +76,23 @@ fn fit_text(ty: SqlType, typmod: i32, text: Arc<str>, explicit: bool) -> SqlResu
 /// Formats a type and its modifier like PostgreSQL's `format_type`, for example
 /// `character varying(3)`.
 pub fn format_type(ty: SqlType, typmod: i32) -> String {
-    let name = ty.info().sql_name;
+    let (ty, name) = (ty.uncollated(), ty.info().sql_name);
     if let Some(element) = ty.element().filter(|_| typmod >= 0) {
         return format!("{}[]", format_type(element, typmod));
     }
     if typmod < 0 {
-        // Plain `character` would mean `character(1)`.
-        return if ty == SqlType::Bpchar { "bpchar".to_owned() } else { name.to_owned() };
+        // Plain `character` and `bit` would mean `character(1)` and `bit(1)`.
+        return match ty {
+            SqlType::Bpchar => "bpchar",
+            SqlType::Bit => "\"bit\"",
+            SqlType::BitArray => "\"bit\"[]",
+            _ => name,
+        }
+        .to_owned();
     }
     match ty {
         SqlType::Varchar | SqlType::Bpchar => format!("{name}({})", typmod - 4),
+        SqlType::Bit | SqlType::Varbit => format!("{name}({typmod})"),
         SqlType::Numeric => match numeric::typmod_parts(typmod) {
             Some((precision, scale)) => format!("numeric({precision},{scale})"),
             None => name.to_owned(),

@@ -1,4 +1,5 @@
-//! Catalog definitions of user-defined types: enums, domains and composite types.
+//! Catalog definitions of user-defined types: enums, domains and composite types. A collation is
+//! stored in the same way, because column types embed its definition too.
 
 use std::sync::Arc;
 
@@ -7,6 +8,7 @@ use basalt_base::encode::Wire;
 use basalt_base::ids::{CatalogVersion, UserId};
 use basalt_base::wire_struct;
 
+use super::collation::{Collation, CollationDef};
 use super::composite::{CompositeDef, CompositeType};
 use super::enum_type::{EnumDef, EnumType};
 use super::schema::CheckDef;
@@ -27,6 +29,7 @@ pub enum TypeKind {
     Enum(EnumDef),
     Domain(Arc<DomainDef>),
     Composite(CompositeDef),
+    Collation(CollationDef),
 }
 
 /// A domain: a base type with optional constraints and a default.
@@ -50,15 +53,17 @@ impl TypeDef {
             TypeKind::Enum(def) => def.oid,
             TypeKind::Domain(def) => def.oid,
             TypeKind::Composite(def) => def.oid,
+            TypeKind::Collation(def) => def.oid,
         }
     }
 
-    /// Returns the OID of the corresponding array type.
+    /// Returns the OID of the corresponding array type. A collation has none, and returns its own.
     pub fn array_oid(&self) -> u32 {
         match &self.kind {
             TypeKind::Enum(def) => def.array_oid,
             TypeKind::Domain(def) => def.array_oid,
             TypeKind::Composite(def) => def.array_oid,
+            TypeKind::Collation(def) => def.oid,
         }
     }
 
@@ -67,6 +72,7 @@ impl TypeDef {
             TypeKind::Enum(def) => &def.name,
             TypeKind::Domain(def) => &def.name,
             TypeKind::Composite(def) => &def.name,
+            TypeKind::Collation(def) => &def.name,
         }
     }
 
@@ -75,30 +81,51 @@ impl TypeDef {
             TypeKind::Enum(def) => to.clone_into(&mut def.name),
             TypeKind::Domain(def) => to.clone_into(&mut Arc::make_mut(def).name),
             TypeKind::Composite(def) => to.clone_into(&mut def.name),
+            TypeKind::Collation(def) => to.clone_into(&mut def.name),
         }
     }
 
-    /// Returns the type that represents this type's values. For a domain, this is its base type.
+    /// Returns the type that represents this type's values. For a domain, this is its base type,
+    /// and for a collation it is `text` with that collation.
     pub fn ty(&self) -> SqlType {
-        match &self.kind {
-            TypeKind::Enum(def) => SqlType::Enum(EnumType::intern(def.clone())),
-            TypeKind::Domain(def) => def.ty,
-            TypeKind::Composite(def) => SqlType::Composite(CompositeType::intern(def.clone())),
-        }
+        self.kind.ty()
     }
 
     /// Returns the OID of a composite type's `pg_class` entry, or `None` for other types.
     pub fn relation_oid(&self) -> Option<u32> {
         match &self.kind {
             TypeKind::Composite(def) => Some(def.relation_oid),
-            TypeKind::Enum(_) | TypeKind::Domain(_) => None,
+            TypeKind::Enum(_) | TypeKind::Domain(_) | TypeKind::Collation(_) => None,
         }
+    }
+
+    pub fn collation(&self) -> Option<&CollationDef> {
+        if let TypeKind::Collation(def) = &self.kind { Some(def) } else { None }
+    }
+
+    /// Returns the noun that messages use for the object: `type` or `collation`.
+    pub fn noun(&self) -> &'static str {
+        if self.collation().is_some() { "collation" } else { "type" }
     }
 
     pub fn domain(&self) -> Option<&Arc<DomainDef>> {
         match &self.kind {
-            TypeKind::Enum(_) | TypeKind::Composite(_) => None,
+            TypeKind::Enum(_) | TypeKind::Composite(_) | TypeKind::Collation(_) => None,
             TypeKind::Domain(def) => Some(def),
+        }
+    }
+}
+
+impl TypeKind {
+    /// Implements [`TypeDef::ty`].
+    pub fn ty(&self) -> SqlType {
+        match self {
+            TypeKind::Enum(def) => SqlType::Enum(EnumType::intern(def.clone())),
+            TypeKind::Domain(def) => def.ty,
+            TypeKind::Composite(def) => SqlType::Composite(CompositeType::intern(def.clone())),
+            TypeKind::Collation(def) => {
+                SqlType::Text.with_collation(Some(Collation::intern(def.clone())))
+            }
         }
     }
 }
@@ -118,6 +145,10 @@ impl Wire for TypeKind {
                 w.u8(2);
                 def.write(w);
             }
+            TypeKind::Collation(def) => {
+                w.u8(150);
+                def.write(w);
+            }
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
@@ -125,6 +156,7 @@ impl Wire for TypeKind {
             0 => TypeKind::Enum(Wire::read(r)?),
             1 => TypeKind::Domain(Wire::read(r)?),
             2 => TypeKind::Composite(Wire::read(r)?),
+            150 => TypeKind::Collation(Wire::read(r)?),
             tag => return r.unknown_tag(tag),
         })
     }

@@ -22,6 +22,8 @@ impl Catalog {
             }
             SchemaOp::PutNamespace(schema) if schema.name.starts_with(RESERVED_PREFIX) => {}
             SchemaOp::PutNamespace(schema) => self.put_object(&Securable::schema(schema), ""),
+            // Collations have no privileges.
+            SchemaOp::PutType(def) if def.collation().is_some() => {}
             SchemaOp::PutType(def) => self.put_object(&Securable::user_type(def), &def.schema),
             SchemaOp::PutFunction(def) => self.put_object(&Securable::function(def), &def.schema),
             SchemaOp::DropTable(id) => {
@@ -146,7 +148,7 @@ impl Catalog {
         let all = relations
             .chain(self.databases.iter().map(Securable::database))
             .chain(self.namespaces.iter().map(Securable::schema))
-            .chain(self.types.iter().map(|def| Securable::user_type(def)))
+            .chain(self.types.with_collations().map(|def| Securable::user_type(def)))
             .chain(self.functions.iter().map(|def| Securable::function(def)));
         let mut dependents: Vec<(AclObject, &str)> = all
             .filter(|owned| owned.owner == role)
@@ -195,7 +197,7 @@ impl Catalog {
             }
             AclObject::Type(oid) => {
                 let def = self.types.by_oid(oid)?;
-                format!("type {}", qualified_name(&def.schema, def.name()))
+                format!("{} {}", def.noun(), qualified_name(&def.schema, def.name()))
             }
             AclObject::Role(id) => format!("role {}", self.users.name(id)),
             AclObject::Default(DefaultAcl { creator, schema, kind }) => {

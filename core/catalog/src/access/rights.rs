@@ -222,7 +222,7 @@ pub(super) fn denial_message(catalog: &Catalog, access: Access<'_>) -> String {
             format!("permission denied for type {}", qualified_name(&def.schema, def.name()))
         }
         Access::OwnType(def) => {
-            format!("must be owner of type {}", qualified_name(&def.schema, def.name()))
+            format!("must be owner of {} {}", def.noun(), qualified_name(&def.schema, def.name()))
         }
         Access::Execute(def) => format!("permission denied for {} {}", def.noun(), def.name),
         Access::OwnFunction(def) => {

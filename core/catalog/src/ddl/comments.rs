@@ -30,6 +30,7 @@ pub const PG_PROC: u32 = 1_255;
 pub const PG_PUBLICATION: u32 = 6_104;
 pub const PG_SUBSCRIPTION: u32 = 6_100;
 pub const PG_EXTENSION: u32 = 3_079;
+pub const PG_COLLATION: u32 = 3_456;
 /// The OID of `pg_authid`. It and `pg_database` are shared catalogs, so comments on their objects
 /// appear in `pg_shdescription`.
 pub const PG_AUTHID: u32 = 1_260;
@@ -167,6 +168,10 @@ impl Resolver<'_> {
         let (catalog, user) = (self.catalog, self.requester);
         let message = match class {
             _ if catalog.is_superuser(user) => return Ok(()),
+            PG_COLLATION => match catalog.types.by_oid(oid) {
+                Some(def) => return catalog.check(user, Access::OwnType(def)),
+                None => "must be owner of a predefined collation".to_owned(),
+            },
             PG_PROC => {
                 let def = catalog.functions.by_oid(oid);
                 return catalog

@@ -12,19 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
+use basalt_expr::Expr;
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
-use basalt_types::schema::{
-    CheckDef, ColumnDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef,
-};
+use basalt_types::schema::{CheckDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::TriggerDef;
-use basalt_types::user_type::TypeDef;
+use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 
 use super::constraints::disable_unused_expression_columns;
 use super::namespaces::{self, Namespace};
 use super::table_builder::TableBuilder;
+use super::type_dependents::stored_expressions;
 use super::{
     DependentView, DropRequest, ObjectName, PUBLIC_SCHEMA, Relation, Resolver, SchemaOp, sequences,
 };
@@ -131,6 +131,7 @@ impl<'a> Resolver<'a> {
             gone.extend(self.owned_sequences(table.id).map(|sequence| sequence.id));
         }
         let (mut dependents, mut columns) = (named, Vec::new());
+        self.add_domains(&mut dropped, &mut dependents);
         self.add_functions_of_row_types(&mut dropped, &mut dependents);
         let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
         let DropSet { functions, types, .. } = dropped;
@@ -139,10 +140,10 @@ impl<'a> Resolver<'a> {
         gone.extend(types.iter().map(|def| TableId(def.oid())));
         let mut dependent_views = Vec::new();
         self.add_views(&mut gone, &mut dependent_views);
-        let dependent_columns = self.columns_of_types(&types, &gone);
+        let dependent_columns = self.columns_of_types(&gone);
         if cascade && !dependent_columns.is_empty() {
             return Err(SqlError::unsupported(
-                "dropping a type together with the columns that use it",
+                "dropping a type or collation together with the columns that use it",
             )
             .with_hint("Drop the columns first."));
         }
@@ -174,6 +175,22 @@ impl<'a> Resolver<'a> {
         Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
     }
 
+    /// Adds the domains whose base type or collation is dropped to `dropped` and `dependents`.
+    fn add_domains(&self, dropped: &mut DropSet<'a>, dependents: &mut Vec<Dependent>) {
+        for def in self.catalog.types.iter() {
+            let Some(base) = def.domain().and_then(|domain| domain.ty.definition_oid()) else {
+                continue;
+            };
+            let is_lost = dropped.types.iter().any(|other| other.oid() == base)
+                || dropped.relations.iter().any(|table| table.id.0 == base);
+            if is_lost && !dropped.types.contains(&def) {
+                let object = format!("type {}", def.name());
+                dependents.push(Dependent { object, depends_on: describe_definition(def.ty()) });
+                dropped.types.push(def);
+            }
+        }
+    }
+
     /// Adds the functions whose signatures mention the row type of a dropped relation to
     /// `dropped` and `dependents`.
     fn add_functions_of_row_types(
@@ -184,7 +201,7 @@ impl<'a> Resolver<'a> {
         let types: Vec<(u32, &str)> =
             dropped.relations.iter().map(|table| (table.id.0, &*table.name)).collect();
         for def in self.catalog.functions.iter() {
-            let named = def.signature_types().map(|ty| ty.element().unwrap_or(ty).info().oid);
+            let named = def.signature_types().filter_map(SqlType::definition_oid);
             let returned =
                 def.returns.relation.iter().flat_map(|text| stored_name::referenced_oids(text));
             let used =
@@ -354,7 +371,7 @@ impl<'a> Resolver<'a> {
         let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
         match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
             (Some(table), _) => describe_relation(table),
-            (None, Some(def)) => format!("type {}", def.name()),
+            (None, Some(def)) => format!("{} {}", def.noun(), def.name()),
             (None, None) => format!("function {}", function().unwrap_or_default()),
         }
     }
@@ -507,9 +524,9 @@ impl<'a> Resolver<'a> {
         let relations = relations.filter(|t| t.sequence().is_none_or(|s| s.owner.is_none()));
         gone.relations
             .extend(relations.filter(|t| is_dropped(t.owner, &t.schema, describe_relation(t))));
-        gone.types.extend(catalog.types.iter().filter(|def| {
+        gone.types.extend(catalog.types.with_collations().filter(|def| {
             let name = qualified_name(&def.schema, def.name());
-            is_dropped(def.owner, &def.schema, format!("type {name}"))
+            is_dropped(def.owner, &def.schema, format!("{} {name}", def.noun()))
         }));
         gone.functions.extend(catalog.functions.iter().filter(|def| {
             let name = qualified_name(&def.schema, &def.signature());
@@ -583,7 +600,7 @@ impl<'a> Resolver<'a> {
             depends_on: format!("schema {}", table.schema),
         });
         let named = named.chain(types.iter().map(|def| Dependent {
-            object: format!("type {}", def.name()),
+            object: format!("{} {}", def.noun(), def.name()),
             depends_on: format!("schema {}", def.schema),
         }));
         let functions = catalog.functions.iter();
@@ -605,34 +622,65 @@ impl<'a> Resolver<'a> {
         let mut dropped: Vec<&Arc<TypeDef>> = Vec::with_capacity(request.names.len());
         for object in &request.names {
             match self.catalog.types.get(&object.schema, &object.name) {
-                Some(found) => {
-                    self.check_drop(&found.schema, Access::OwnType(found))?;
-                    dropped.push(found);
-                }
+                Some(found) => dropped.push(found),
                 None => self.handle_missing_object(request, object)?,
             }
         }
+        self.drop_definitions(dropped, request.cascade)
+    }
+
+    /// Returns the changes that drop the types or collations `dropped`.
+    pub(super) fn drop_definitions(
+        &mut self,
+        dropped: Vec<&'a Arc<TypeDef>>,
+        cascade: bool,
+    ) -> SqlResult<Vec<SchemaOp>> {
+        dropped.iter().try_for_each(|def| self.check_drop(&def.schema, Access::OwnType(def)))?;
         let description = match dropped.as_slice() {
-            [one] => format!("type {}", one.name()),
+            [one] => format!("{} {}", one.noun(), one.name()),
             _ => SEVERAL_OBJECTS.into(),
         };
         let gone = DropSet { types: dropped, ..DropSet::default() };
-        self.drop_with_dependents(gone, &description, request.cascade, Vec::new())
+        self.drop_with_dependents(gone, &description, cascade, Vec::new())
     }
 
-    /// Describes each table column that uses one of `types`, for the error or `CASCADE` notice of a
-    /// statement that drops those types. Skips the tables in `dropped`.
-    fn columns_of_types(
-        &self,
-        types: &[&Arc<TypeDef>],
-        dropped: &BTreeSet<TableId>,
-    ) -> Vec<Dependent> {
+    /// Describes each remaining column, attribute and stored expression whose type or collation is
+    /// `dropped`, for the error or `CASCADE` notice.
+    fn columns_of_types(&self, dropped: &BTreeSet<TableId>) -> Vec<Dependent> {
+        let is_dropped = |oid: u32| dropped.contains(&TableId(oid));
+        let lost = |ty: SqlType| {
+            ty.definition_oid().is_some_and(is_dropped).then(|| describe_definition(ty))
+        };
+        let types = &self.catalog.types;
+        let drops_collation =
+            types.with_collations().any(|def| def.collation().is_some() && is_dropped(def.oid()));
         let mut dependents = Vec::new();
-        for def in types {
-            let columns = self.columns_of_type(def, dropped);
-            dependents.extend(columns.map(|(column, table)| Dependent {
-                object: format!("column {} of {}", column.name, describe_relation(table)),
-                depends_on: format!("type {}{}", def.name(), array_suffix(column)),
+        for table in self.catalog.tables.iter().filter(|table| !is_dropped(table.id.0)) {
+            for column in table.columns.iter().filter(|column| !column.hidden) {
+                let domain = column.domain.as_ref().filter(|domain| is_dropped(domain.oid));
+                let domain = domain.map(|domain| format!("type {}", domain.name));
+                let Some(depends_on) = domain.or_else(|| lost(column.ty)) else { continue };
+                let object = format!("column {} of {}", column.name, describe_relation(table));
+                dependents.push(Dependent { object, depends_on });
+            }
+            let mut found = None;
+            for expr in drops_collation.then(|| stored_expressions(table)).into_iter().flatten() {
+                expr.walk(&mut |node| {
+                    if let Expr::Collate { ty, explicit: true, .. } = node {
+                        found = found.take().or_else(|| lost(*ty));
+                    }
+                });
+            }
+            dependents.extend(found.map(|depends_on| Dependent {
+                object: format!("an index or constraint of {}", describe_relation(table)),
+                depends_on,
+            }));
+        }
+        for def in types.iter().filter(|def| !is_dropped(def.oid())) {
+            let TypeKind::Composite(def) = &def.kind else { continue };
+            dependents.extend(def.fields.iter().filter_map(|field| {
+                let object = format!("column {} of composite type {}", field.name, def.name);
+                Some(Dependent { object, depends_on: lost(field.ty)? })
             }));
         }
         dependents
@@ -654,10 +702,12 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// Returns the suffix for a column's type name: `[]` for an array of an enum, and otherwise
-/// nothing.
-fn array_suffix(column: &ColumnDef) -> &'static str {
-    if matches!(column.ty, SqlType::EnumArray(_)) { "[]" } else { "" }
+/// Describes the user-defined type or collation that `ty` refers to.
+fn describe_definition(ty: SqlType) -> String {
+    match ty.collation() {
+        Some(collation) => format!("collation {}", collation.def().name),
+        None => format!("type {}", ty.info().sql_name),
+    }
 }
 
 /// Returns the 2BP01 error for dropping an index that backs a constraint.

@@ -307,6 +307,12 @@ pub(super) fn check_types(key: &str, own: &ColumnDef, parent_column: &ColumnDef)
     if comparison_type(own.ty, parent_column.ty).is_some() {
         return Ok(());
     }
+    if comparison_type(own.ty.uncollated(), parent_column.ty.uncollated()).is_some() {
+        let feature = "a foreign key between a nondeterministic collation and another collation";
+        return Err(
+            SqlError::unsupported(feature).with_hint("Give both columns the same collation.")
+        );
+    }
     let message = format!("foreign key constraint \"{key}\" cannot be implemented");
     Err(SqlError::new(SqlState::DatatypeMismatch, message).with_detail(format!(
         "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",

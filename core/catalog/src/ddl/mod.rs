@@ -6,6 +6,8 @@
 //! the catalog, and the ring applies it when the transaction commits.
 
 mod alter;
+mod attributes;
+mod collations;
 mod comments;
 mod constraints;
 mod databases;
@@ -31,6 +33,7 @@ mod table_builder;
 mod tables;
 mod template;
 mod triggers;
+mod type_dependents;
 mod user_types;
 mod views;
 
@@ -49,9 +52,12 @@ use bytes::Bytes;
 use crate::databases::DatabaseDef;
 use crate::plugins::PluginChange;
 use crate::replication::ReplicationChange;
+pub use attributes::AttributeChange;
+pub use collations::CollationRequest;
 pub use comments::{
-    Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_CONSTRAINT,
-    PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_PUBLICATION, PG_SUBSCRIPTION, PG_TYPE,
+    Comment, CommentRequest, CommentTarget, Comments, PG_AUTHID, PG_CLASS, PG_COLLATION,
+    PG_CONSTRAINT, PG_DATABASE, PG_EXTENSION, PG_NAMESPACE, PG_PROC, PG_PUBLICATION,
+    PG_SUBSCRIPTION, PG_TYPE,
 };
 pub use constraints::{
     check_condition, column_dependents, dependent_generated_columns, generation_expr, remap_columns,

@@ -115,7 +115,7 @@ impl Resolver<'_> {
             rights.check(Access::CreateNamespace)?;
             ops.push(SchemaOp::PutNamespace(Namespace { owner, ..schema.clone() }));
         }
-        for def in catalog.types.iter().filter(|def| from.contains(&def.owner)) {
+        for def in catalog.types.with_collations().filter(|def| from.contains(&def.owner)) {
             ops.push(SchemaOp::PutType(Arc::new(TypeDef {
                 owner,
                 version,

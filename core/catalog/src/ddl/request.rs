@@ -19,6 +19,8 @@ use bytes::Bytes;
 use crate::plugins::PluginChange;
 
 use super::CommentRequest;
+use super::attributes::AttributeChange;
+use super::collations::CollationRequest;
 use super::policy_request::{DependentPolicy, PolicyChange};
 use super::replication_request::{IdentityRequest, ReplicationRequest};
 
@@ -97,6 +99,7 @@ pub enum DdlRequest {
         name: ObjectName,
         fields: Vec<CompositeField>,
     },
+    Collation(CollationRequest),
     /// `CREATE FUNCTION`. The definition has no OID yet.
     CreateFunction {
         def: FunctionDef,
@@ -179,6 +182,7 @@ pub enum TypeAlteration {
     OwnerTo(UserId),
     SetSchema(String),
     Domain(DomainAlteration),
+    Attributes(Vec<AttributeChange>),
 }
 
 /// An action that only `ALTER DOMAIN` has.
@@ -703,6 +707,10 @@ impl Wire for DdlRequest {
                 name.write(w);
                 fields.write(w);
             }
+            DdlRequest::Collation(request) => {
+                w.u8(150);
+                request.write(w);
+            }
             DdlRequest::ReassignOwned { from, to } => {
                 w.u8(40);
                 from.write(w);
@@ -778,6 +786,7 @@ impl Wire for DdlRequest {
             },
             71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
+            150 => DdlRequest::Collation(Wire::read(r)?),
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
             40 => DdlRequest::ReassignOwned { from: Wire::read(r)?, to: Wire::read(r)? },
             41 => DdlRequest::DropOwned { roles: Wire::read(r)?, cascade: Wire::read(r)? },
@@ -922,6 +931,7 @@ wire_enum!(TypeAlteration {
     3 = OwnerTo(owner),
     4 = SetSchema(schema),
     5 = Domain(alteration),
+    150 = Attributes(changes),
 });
 wire_enum!(DomainAlteration {
     0 = SetDefault(default),

@@ -59,7 +59,8 @@ impl Resolver<'_> {
     /// Resolves a request into a schema change. Returns `None` if the request is a no-op, in which
     /// case `notices` may explain why. All errors are deterministic.
     pub fn resolve(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
-        let Some(mut op) = self.resolve_request(request)? else { return Ok(None) };
+        let Some(op) = self.resolve_request(request)? else { return Ok(None) };
+        let mut op = self.with_type_dependents(op)?;
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
         self.catalog.check_names(&op)?;
@@ -101,6 +102,7 @@ impl Resolver<'_> {
             }
             DdlRequest::CreateDomain(request) => self.create_domain(request),
             DdlRequest::CreateComposite { name, fields } => self.create_composite(name, fields),
+            DdlRequest::Collation(request) => self.change_collation(request),
             DdlRequest::CreateFunction { def, or_replace } => {
                 self.create_function(def, *or_replace)
             }
@@ -572,15 +574,21 @@ pub(super) fn check_columns(columns: &[ColumnDef]) -> SqlResult<()> {
 
 pub(super) fn check_column(column: &ColumnDef) -> SqlResult<()> {
     check_name(&column.name)?;
-    if matches!(column.ty, SqlType::Unknown | SqlType::Void)
+    if matches!(column.ty, SqlType::Unknown | SqlType::Void | SqlType::RecordArray)
         || column.ty.info().oid == SqlType::Record.info().oid
     {
         return Err(SqlError::new(
             SqlState::InvalidTableDefinition,
-            format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().name),
+            format!("column \"{}\" has pseudo-type {}", column.name, column.ty.info().sql_name),
         ));
     }
-
+    if column.ty.collation().is_some_and(|collation| collation.is_indeterminate()) {
+        let (name, ty) = (&column.name, column.ty.info().sql_name);
+        let message =
+            format!("no collation was derived for column \"{name}\" with collatable type {ty}");
+        return Err(SqlError::new(SqlState::IndeterminateCollation, message)
+            .with_hint("Use the COLLATE clause to set the collation explicitly."));
+    }
     Ok(())
 }
 

@@ -1,74 +1,94 @@
 //! User-defined types: their catalog storage, `CREATE TYPE` and `ALTER TYPE`.
 //!
 //! A table's definition embeds the types of its columns, so that its rows can be decoded without
-//! the catalog. Altering a type therefore also updates every table that uses it.
+//! the catalog. Altering a type therefore also [updates](super::type_dependents) its users.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId, Wire};
-use basalt_expr::Expr;
 use basalt_types::composite::{CompositeDef, CompositeField};
-use basalt_types::enum_type::{EnumDef, EnumLabel, EnumType, LABELS_MAX};
+use basalt_types::enum_type::{EnumDef, EnumLabel, LABELS_MAX};
 use basalt_types::schema::{CheckDef, ColumnDef, TableDef};
 use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
-use basalt_types::{Datum, SqlType, stored_name};
+use basalt_types::{SqlType, stored_name};
 
-use super::constraints::generation_expr;
-use super::resolve::{check_column, check_column_count};
+use super::type_dependents::with_definition;
 use super::{CreateDomainRequest, ObjectName, Resolver, SchemaOp, TypeAlteration, check_name};
 use crate::catalog::Access;
 
-/// All user-defined types, by schema and name.
+type ByName = BTreeMap<(String, String), Arc<TypeDef>>;
+
+/// All user-defined types and collations, by schema and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Types(BTreeMap<(String, String), Arc<TypeDef>>);
+pub struct Types {
+    types: ByName,
+    collations: ByName,
+}
 
 impl Types {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.types.is_empty() && self.collations.is_empty()
     }
 
     pub fn get(&self, schema: &str, name: &str) -> Option<&Arc<TypeDef>> {
-        self.0.get(&(schema.to_owned(), name.to_owned()))
+        self.types.get(&(schema.to_owned(), name.to_owned()))
     }
 
-    /// Returns the type with this OID, or the element type if the OID is that of its array type.
+    pub fn collation(&self, schema: &str, name: &str) -> Option<&Arc<TypeDef>> {
+        self.collations.get(&(schema.to_owned(), name.to_owned()))
+    }
+
+    /// Returns the type or collation with this OID, or the element type if the OID is that of its
+    /// array type.
     pub fn by_oid(&self, oid: u32) -> Option<&Arc<TypeDef>> {
-        let has_oid = |def: &&Arc<TypeDef>| def.oid() == oid || def.array_oid() == oid;
-        self.0.values().find(has_oid)
+        self.with_collations().find(|def| def.oid() == oid || def.array_oid() == oid)
     }
 
     /// Iterates over all types, ordered by schema and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<TypeDef>> {
-        self.0.values()
+        self.types.values()
     }
 
+    /// Iterates over all types and then over all collations.
+    pub fn with_collations(&self) -> impl Iterator<Item = &Arc<TypeDef>> {
+        self.types.values().chain(self.collations.values())
+    }
+
+    /// Iterates over the types and collations in `schema`.
     pub fn in_schema(&self, schema: &str) -> impl Iterator<Item = &Arc<TypeDef>> {
-        self.iter().filter(move |def| def.schema == schema)
+        self.with_collations().filter(move |def| def.schema == schema)
     }
 
-    /// Adds a type or replaces its definition.
+    /// Adds a type or collation, or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<TypeDef>) {
         self.remove(def.oid());
-        self.0.insert((def.schema.clone(), def.name().to_owned()), def);
+        self.insert(def);
+    }
+
+    fn insert(&mut self, def: Arc<TypeDef>) {
+        let all = if def.collation().is_some() { &mut self.collations } else { &mut self.types };
+        all.insert((def.schema.clone(), def.name().to_owned()), def);
     }
 
     pub(crate) fn remove(&mut self, oid: u32) {
-        self.0.retain(|_, existing| existing.oid() != oid);
+        self.types.retain(|_, existing| existing.oid() != oid);
+        self.collations.retain(|_, existing| existing.oid() != oid);
     }
 }
 
 impl Wire for Types {
     fn write(&self, w: &mut Writer) {
-        w.varint(self.0.len() as u64);
-        for def in self.0.values() {
+        w.varint((self.types.len() + self.collations.len()) as u64);
+        for def in self.with_collations() {
             def.write(w);
         }
     }
     fn read(r: &mut Reader) -> CodecResult<Self> {
-        let all = r.list(Arc::<TypeDef>::read)?.into_iter();
-        Ok(Types(all.map(|def| ((def.schema.clone(), def.name().to_owned()), def)).collect()))
+        let mut types = Types::default();
+        r.list(Arc::<TypeDef>::read)?.into_iter().for_each(|def| types.insert(def));
+        Ok(types)
     }
 }
 
@@ -144,15 +164,12 @@ impl Resolver<'_> {
         let namespace = self.catalog.namespaces.require(&name.schema)?;
         self.catalog.check(self.requester, Access::CreateIn(namespace))?;
         self.check_new_type(&name.schema, &name.name)?;
-        check_column_count(fields.len())?;
-        for field in fields {
-            check_column(&ColumnDef::plain(&field.name, field.ty, field.typmod))?;
-            self.check_type_usage(field.ty)?;
-        }
         let (oid, array_oid, relation_oid) =
             (self.allocate_oid(), self.allocate_oid(), self.allocate_oid());
-        let (name, fields) = (name.clone(), fields.to_vec());
-        let def = CompositeDef { oid, array_oid, relation_oid, name: name.name, fields };
+        let (name, empty) = (name.clone(), CompositeDef::anonymous(Vec::new()));
+        let mut def = CompositeDef { oid, array_oid, relation_oid, name: name.name, ..empty };
+        fields.iter().try_for_each(|field| self.add_attribute(&mut def, field))?;
+        def.check_size()?;
         let (schema, owner, version) = (name.schema, self.requester, self.version);
         let def = TypeDef { schema, owner, version, kind: TypeKind::Composite(def) };
         Ok(Some(SchemaOp::PutType(def.into())))
@@ -206,19 +223,23 @@ impl Resolver<'_> {
         })
     }
 
-    fn current_type(&self, ty: SqlType) -> SqlResult<SqlType> {
-        if let SqlType::Composite(requested) = ty {
-            if requested.def().relation_oid == requested.def().oid {
-                return Err(SqlError::unsupported("storing the row type of a table"));
+    /// Returns `ty` with the current definition of its enum, composite type or collation.
+    pub(super) fn current_type(&self, ty: SqlType) -> SqlResult<SqlType> {
+        let Some(oid) = ty.definition_oid().filter(|oid| *oid >= TableId::FIRST_USER.0) else {
+            return Ok(ty);
+        };
+        let current = match self.catalog.tables.get(TableId(oid)) {
+            // The end of the table's session could not drop it.
+            Some(table) if table.schema.starts_with("pg_temp") => {
+                return Err(SqlError::unsupported("storing the row type of a temporary table"));
             }
-            return Ok(self.current_def(requested.def().oid, &requested.def().name)?.ty());
-        }
-        let (SqlType::Enum(requested) | SqlType::EnumArray(requested)) = ty else { return Ok(ty) };
-        let def = self.current_def(requested.def().oid, &requested.def().name)?;
-        Ok(match ty {
-            SqlType::Enum(_) => def.ty(),
-            _ => def.ty().array().unwrap_or(ty),
-        })
+            Some(table) => {
+                table.row_type_def().check_size()?;
+                SqlType::Composite(table.row_type())
+            }
+            None => self.current_def(oid, ty.element().unwrap_or(ty).info().name)?.ty(),
+        };
+        Ok(with_definition(ty, current))
     }
 
     /// Looks up a type and checks that the user owns it.
@@ -244,6 +265,7 @@ impl Resolver<'_> {
                 }
             }
             TypeAlteration::Domain(alteration) => return self.alter_domain(def, alteration),
+            TypeAlteration::Attributes(changes) => self.alter_attributes(&mut def, changes)?,
             TypeAlteration::RenameValue { from, to } => {
                 rename_value(&mut def, from, to)?;
                 self.check_label_is_unused(&def, from)?;
@@ -272,15 +294,6 @@ impl Resolver<'_> {
                 with_altered_type(table, &def).map(|table| SchemaOp::AlterTable(table.into())),
             );
         }
-        if let SqlType::Enum(ty) = def.ty()
-            && !matches!(alteration, TypeAlteration::OwnerTo(_) | TypeAlteration::SetSchema(_))
-            && def.domain().is_none()
-            && let Some(domain) = self.domain_over(ty)
-        {
-            let feature =
-                format!("altering an enum that is the base type of domain {}", domain.name());
-            return Err(SqlError::unsupported(feature));
-        }
         ops.insert(0, SchemaOp::PutType(def.into()));
         Ok(SchemaOp::batch(ops))
     }
@@ -307,11 +320,6 @@ impl Resolver<'_> {
             }
         }
         Ok(())
-    }
-
-    fn domain_over(&self, ty: EnumType) -> Option<&Arc<TypeDef>> {
-        let is_over = |def: &&Arc<TypeDef>| def.domain().is_some() && def.ty() == SqlType::Enum(ty);
-        self.catalog.types.iter().find(is_over)
     }
 
     /// Implements `ALTER TYPE … ADD VALUE` by adding `label` to the enum `def`. `next_to` places it
@@ -344,20 +352,6 @@ impl Resolver<'_> {
         };
         self.add_label(def, label, index)?;
         Ok(true)
-    }
-
-    /// Returns the columns whose type is `def` or an array of it, each with its table. Skips the
-    /// tables in `dropped` and columns that are pending drop.
-    pub(super) fn columns_of_type<'t>(
-        &'t self,
-        def: &'t TypeDef,
-        dropped: &'t BTreeSet<TableId>,
-    ) -> impl Iterator<Item = (&'t ColumnDef, &'t TableDef)> {
-        let tables = self.catalog.tables.iter().filter(|table| !dropped.contains(&table.id));
-        tables.flat_map(move |table| {
-            let of_type = table.columns.iter().filter(move |column| uses_type(column, def));
-            of_type.map(move |column| (column, &**table))
-        })
     }
 }
 
@@ -405,16 +399,16 @@ fn check_label(label: &str) -> SqlResult<()> {
         .with_detail("Labels must be 63 bytes or less."))
 }
 
-/// Returns whether a column's type is `def` or an array of it.
+/// Returns whether a column's type is `def` or contains it.
 pub(super) fn uses_type(column: &ColumnDef, def: &TypeDef) -> bool {
     match def.domain() {
         Some(domain) => column.domain.as_ref().is_some_and(|existing| existing.oid == domain.oid),
-        None => column.ty == def.ty() || column.ty.element() == Some(def.ty()),
+        None => column.ty.contains(&|ty| ty.definition_oid() == Some(def.oid())),
     }
 }
 
-/// Returns a table's definition updated for the altered type `def`, or `None` if no column uses the
-/// type.
+/// Returns a table's definition with the domains and defaults of its columns updated for the altered
+/// type `def`, or `None` if no column uses the type.
 pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<TableDef> {
     if !table.columns.iter().any(|column| uses_type(column, def)) {
         return None;
@@ -425,55 +419,15 @@ pub(super) fn with_altered_type(table: &TableDef, def: &TypeDef) -> Option<Table
             column.domain = Some(domain.clone());
             continue;
         }
-        let ty = def.ty();
-        let now = if column.ty == ty { Some(ty) } else { ty.array() };
-        let before = std::mem::replace(&mut column.ty, now.unwrap_or(ty));
-        column.default = column.default.take().map(|text| with_renamed_labels(text, before, ty));
-    }
-    if let SqlType::Enum(ty) = def.ty() {
-        for column in &mut table.columns {
-            if let Ok(Some(value)) = generation_expr(column) {
-                column.generated = Some(with_altered_enum(value, ty).to_bytes());
-            }
-        }
-        for check in &mut table.constraints.checks {
-            if let Ok(condition) = Expr::from_bytes(check.condition.clone()) {
-                check.condition = with_altered_enum(condition, ty).to_bytes();
-            }
-        }
+        let renamed = |text| with_renamed_labels(text, column.ty, def.ty());
+        column.default = column.default.take().map(renamed);
     }
     Some(table)
 }
 
-/// Returns `expr` with every reference to an altered enum type updated to `now`, the type's new
-/// definition.
-fn with_altered_enum(mut expr: Expr, now: EnumType) -> Expr {
-    let refresh = |ty: &mut SqlType| match ty {
-        SqlType::Enum(existing) | SqlType::EnumArray(existing)
-            if existing.def().oid == now.def().oid =>
-        {
-            *existing = now;
-        }
-        _ => {}
-    };
-    expr.rewrite(&mut |node| match node {
-        Expr::Constant { value, ty } => {
-            refresh(ty);
-            if let (Datum::Object { oid, .. }, SqlType::Enum(ty)) = (&*value, &*ty)
-                && let Ok(refreshed) = ty.value_by_position(*oid)
-            {
-                *value = refreshed;
-            }
-        }
-        Expr::Column { ty, .. } | Expr::Cast { ty, .. } | Expr::Array { ty, .. } => refresh(ty),
-        _ => {}
-    });
-    expr
-}
-
 /// Returns the SQL `text` of a column default, updated for a change of the column's type from
 /// `before` to `now`: a constant such as `'label'::type` gets the new name of its enum label.
-fn with_renamed_labels(mut text: String, before: SqlType, now: SqlType) -> String {
+pub(super) fn with_renamed_labels(mut text: String, before: SqlType, now: SqlType) -> String {
     let (SqlType::Enum(before) | SqlType::EnumArray(before), SqlType::Enum(now)) = (before, now)
     else {
         return text;

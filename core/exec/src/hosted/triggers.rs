@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use basalt_base::{SqlResult, TableId};
 use basalt_plan::hosted::{BoundTrigger, ChangedTable, RowChange};
-use basalt_types::Datum;
 use basalt_types::schema::ColumnIndex;
 use basalt_types::trigger::{TriggerEvent, TriggerTiming};
+use basalt_types::{Datum, Record};
 
 use super::interface::{DeferredTrigger, TransitionTable, TriggerCall, visible};
 use super::runner::Runner;
@@ -261,7 +261,7 @@ impl Runner<'_> {
                 .iter()
                 .flat_map(|change| if is_new { &change.new } else { &change.old })
             {
-                let value = row_type.encode(&visible(table, row));
+                let value = Datum::Record(Record::new(*row_type, visible(table, row)));
                 self.statement.memory.reserve(value.memory_bytes())?;
                 self.statement.host.charge(1)?;
                 rows.push(value);

@@ -38,6 +38,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(2080, "pg_type_is_visible", &[OID], BOOL),
     Function::catalog(2081, "pg_function_is_visible", &[OID], BOOL),
     Function::catalog(3815, "pg_collation_is_visible", &[OID], BOOL),
+    Function::catalog(3448, "pg_collation_actual_version", &[OID], TEXT),
     Function::catalog(2093, "pg_conversion_is_visible", &[OID], BOOL),
     Function::catalog(2083, "pg_opclass_is_visible", &[OID], BOOL),
     Function::catalog(2082, "pg_operator_is_visible", &[OID], BOOL),

@@ -2,7 +2,9 @@
 //! entries of the function table and implements them.
 
 mod array;
+pub mod bit_string;
 mod catalog;
+pub mod collated_case;
 pub mod domain;
 mod encode;
 mod format;
@@ -12,7 +14,10 @@ mod inet;
 mod introspection;
 pub mod json;
 mod lsn;
+pub mod macaddr;
 mod math;
+pub mod money;
+pub mod point;
 mod privileges;
 pub mod range;
 pub mod record;
@@ -67,12 +72,11 @@ pub(super) static TABLES: &[&[Function]] = &[
     record::ROWS,
     inet::ROWS,
     lsn::ROWS,
-    range::INT4,
-    range::INT8,
-    range::NUMERIC,
-    range::DATE,
-    range::TIMESTAMP,
-    range::TIMESTAMPTZ,
+    bit_string::ROWS,
+    macaddr::ROWS,
+    money::ROWS,
+    point::ROWS,
+    range::ROWS,
     hash::ROWS,
     size_functions::ROWS,
 ];

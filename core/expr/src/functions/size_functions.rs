@@ -24,6 +24,11 @@ pub(super) static ROWS: &[Function] = &[
     row(16_022, "pg_size_bytes", &[SqlType::Text], SqlType::Int8, |a, _| size_bytes(text(a, 0)?)),
 ];
 
+/// The bytes that precede the fields of a row, after its length.
+const RECORD_HEADER: usize = 20;
+/// The bytes of the type OID and the flags of a range.
+const RANGE_HEADER: usize = 5;
+
 fn column_size(value: &Datum) -> usize {
     let with_header = |bytes| bytes + if bytes <= SHORT_BYTES_MAX { 1 } else { 4 };
     match value {
@@ -40,6 +45,13 @@ fn column_size(value: &Datum) -> usize {
         Datum::Interval(_) | Datum::Uuid(_) => 16,
         Datum::Text(text) => with_header(text.len()),
         Datum::Bytea(bytes) => with_header(bytes.len()),
+        Datum::Record(record) => {
+            with_header(RECORD_HEADER + record.fields().iter().map(column_size).sum::<usize>())
+        }
+        Datum::Ranges(ranges) => {
+            let bounds = ranges.iter().flat_map(|range| range.values());
+            with_header(RANGE_HEADER + bounds.map(column_size).sum::<usize>())
+        }
         Datum::Numeric(number) => with_header(NUMERIC_HEADER + 2 * numeric_digit_groups(number)),
         Datum::Array(array) => {
             // Variable-length elements have a four-byte header and are aligned to four bytes.

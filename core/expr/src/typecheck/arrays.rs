@@ -167,7 +167,10 @@ impl ExprBuilder {
             return Ok(Err((left, right)));
         };
         let ty = if is_array(types[0]) { types[0] } else { types[1] };
-        if types.iter().any(|side| *side != ty && *side != SqlType::Unknown) {
+        if types
+            .iter()
+            .any(|side| side.uncollated() != ty.uncollated() && *side != SqlType::Unknown)
+        {
             return Err(overload::no_operator(name, Some(types[0]), types[1]));
         }
         let left = self.coerce(left, ty, -1, CastContext::Implicit)?;

@@ -1,147 +1,177 @@
-//! Type checking of composite values: field selection and row comparison.
+//! Type checking of rows: constructors, casts, field selection and NULL tests.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::composite::CompositeType;
-use basalt_types::{Datum, SqlType};
+use basalt_types::composite::{CompositeField, CompositeType};
+use basalt_types::{Datum, Record, SqlType};
 
-use super::{CastContext, ExprBuilder};
+use super::{CastContext, ExprBuilder, cast};
 use crate::function;
-use crate::functions::record::{FIELD_OF, RECORD_OF};
-use crate::tree::{CaseArm, Expr, Truth};
+use crate::functions::json::{POPULATE_RECORD, POPULATE_RECORDSET};
+use crate::functions::record::{IS_NOT_NULL, IS_NULL};
+use crate::tree::Expr;
 
 /// The maximum number of expression nodes that row expansion may copy per statement. Without a
 /// limit, nested rows would grow exponentially with their depth.
 const COPIED_NODES_MAX: usize = 100_000;
 
+fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
+    let function = function::by_oid(oid);
+    let function =
+        function.ok_or_else(|| SqlError::internal(format!("function {oid} is missing")))?;
+    Ok(Expr::Call { function, args })
+}
+
 impl ExprBuilder {
-    /// Builds an expression that extracts the field at the 0-based index `at` from `row`, a value
-    /// of the composite type `ty`.
-    fn field_at(&mut self, row: &Expr, ty: CompositeType, at: usize) -> SqlResult<Expr> {
-        let field = &ty.def().fields[at];
-        self.field_of_record(row, at, field.ty, field.typmod)
+    /// Builds `ROW(fields)`, whose fields are called `f1`, `f2` and so on.
+    pub fn record(&mut self, fields: Vec<Expr>) -> SqlResult<Expr> {
+        self.named_record((1..).map(|number| format!("f{number}")).zip(fields).collect())
     }
 
-    /// Builds an expression that extracts the field at the 0-based index `at` from `row`, a record
-    /// or composite value, and casts the field to `ty` with `typmod` (-1 for none).
-    pub fn field_of_record(
-        &mut self,
-        row: &Expr,
-        at: usize,
-        ty: SqlType,
-        typmod: i32,
-    ) -> SqlResult<Expr> {
-        let Some(function) = function::named(FIELD_OF).next() else {
-            return Err(SqlError::internal("field selection function is missing"));
+    /// Builds an anonymous row from the name and value of each field.
+    ///
+    /// # Errors
+    /// As [`CompositeType::anonymous`].
+    pub fn named_record(&mut self, fields: Vec<(String, Expr)>) -> SqlResult<Expr> {
+        let describe = |(name, value): (String, Expr)| {
+            let ty = if value.ty() == SqlType::Unknown { SqlType::Text } else { value.ty() };
+            (CompositeField { name, ty, typmod: -1 }, value)
         };
-        let at = Expr::constant(Datum::Int4(at as i32), SqlType::Int4);
-        let text = Expr::Call { function, args: vec![row.clone(), at] };
-        self.coerce(text, ty, typmod, CastContext::Explicit)
+        let (described, fields) = fields.into_iter().map(describe).unzip();
+        Ok(Expr::Row { fields, ty: CompositeType::anonymous(described)? })
+    }
+
+    /// Coerces a row constructor of the anonymous type `from` to the row type `to`.
+    pub(super) fn coerce_row(
+        &mut self,
+        fields: Vec<Expr>,
+        from: CompositeType,
+        to: SqlType,
+        context: CastContext,
+    ) -> SqlResult<Expr> {
+        let SqlType::Composite(ty) = to else {
+            let input = Box::new(Expr::Row { fields, ty: from });
+            return Ok(Expr::Cast { input, ty: to, typmod: -1, explicit: false });
+        };
+        if ty == from {
+            return Ok(Expr::Row { fields, ty });
+        }
+        if fields.len() != ty.def().fields.len() {
+            return Err(cast::wrong_field_count(fields.len(), ty));
+        }
+        let context = context.max(CastContext::Assignment);
+        let mut coerced = Vec::with_capacity(fields.len());
+        for (at, (value, field)) in fields.into_iter().zip(&ty.def().fields).enumerate() {
+            if !cast::can_coerce(value.ty(), field.ty, context) {
+                return Err(cast::cannot_cast_field(value.ty(), ty, at));
+            }
+            coerced.push(self.coerce(value, field.ty, field.typmod, context)?);
+        }
+        Ok(Expr::Row { fields: coerced, ty })
+    }
+
+    /// Builds `ARRAY[elements]` as the type `ty`, which is an array of rows.
+    pub(super) fn coerce_rows(
+        &mut self,
+        elements: Vec<Expr>,
+        ty: SqlType,
+        context: CastContext,
+    ) -> SqlResult<Expr> {
+        let coerce = |element: Expr| {
+            let element = match element {
+                Expr::Cast { input, ty: SqlType::Record, .. } => *input,
+                element => element,
+            };
+            let target = ty.element().filter(|_| element.ty().is_row()).unwrap_or(ty);
+            self.coerce(element, target, -1, context)
+        };
+        Ok(Expr::Array {
+            elements: elements.into_iter().map(coerce).collect::<SqlResult<_>>()?,
+            ty,
+        })
+    }
+
+    /// Builds the field at the zero-based position `at` of `row`, which has the type `ty`.
+    fn field_at(&mut self, row: &Expr, ty: CompositeType, at: usize) -> SqlResult<Expr> {
+        if let Expr::Row { fields, .. } = row {
+            return self.output(fields[at].clone());
+        }
+        let (field, id) = (&ty.def().fields[at], ty.def().field_ids[at]);
+        Ok(Expr::Field { input: Box::new(row.clone()), id, ty: field.ty, typmod: field.typmod })
     }
 
     /// Builds `(row).name`.
     ///
     /// # Errors
-    /// 42703 if there is no such field, 42809 if `row` is not of a composite type.
+    /// 42703 if there is no such field, 42809 if `row` is not a row.
     pub fn field(&mut self, row: &Expr, name: &str) -> SqlResult<Expr> {
-        let SqlType::Composite(ty) = row.ty() else {
-            let ty = row.ty().info().sql_name;
+        let type_name = row.ty().info().sql_name;
+        if let SqlType::Composite(ty) = row.ty()
+            && let Some(at) = ty.def().fields.iter().position(|field| field.name == name)
+        {
+            return self.field_at(row, ty, at);
+        }
+        if !row.ty().is_row() {
             let message = format!(
-                "column notation .{name} applied to type {ty}, which is not a composite type"
+                "column notation .{name} applied to type {type_name}, which is not a composite type"
             );
             return Err(SqlError::new(SqlState::WrongObjectType, message));
-        };
-        match ty.def().fields.iter().position(|field| field.name == name) {
-            Some(at) => self.field_at(row, ty, at),
-            None => {
-                let ty = ty.info().sql_name;
-                let message = format!("column \"{name}\" not found in data type {ty}");
-                Err(SqlError::new(SqlState::UndefinedColumn, message))
-            }
         }
+        let message = match row.ty().definition_oid() {
+            Some(_) => format!("column \"{name}\" not found in data type {type_name}"),
+            None => format!("could not identify column \"{name}\" in record data type"),
+        };
+        Err(SqlError::new(SqlState::UndefinedColumn, message))
     }
 
     /// Expands a composite value into its field names and expressions. Returns an empty list for
     /// any other type, and fails with 54001 if the expansion grows too large.
     pub fn fields(&mut self, row: &Expr) -> SqlResult<Vec<(String, Expr)>> {
         let SqlType::Composite(ty) = row.ty() else { return Ok(Vec::new()) };
-        self.copied_nodes += row.node_count().saturating_mul(ty.def().fields.len());
+        let copies = if matches!(row, Expr::Row { .. }) { 1 } else { ty.def().fields.len() };
+        self.copied_nodes += row.node_count().saturating_mul(copies);
         if self.copied_nodes > COPIED_NODES_MAX {
             return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded")
-                .with_detail("Nested rows are compared field by field."));
+                .with_detail("A row is evaluated once for each of its fields."));
         }
         let names = ty.def().fields.iter().map(|field| field.name.clone()).enumerate();
         names.map(|(at, name)| Ok((name, self.field_at(row, ty, at)?))).collect()
     }
 
-    /// Builds an expression that renders the composite value `row` as a JSON object, or yields NULL
-    /// if the row is NULL.
-    pub fn row_as_json(&mut self, row: Expr) -> SqlResult<Expr> {
-        let fields = self.fields(&row)?;
-        let then = self.json_record(fields)?;
-        let when = Expr::IsNull { input: Box::new(row), negated: true };
-        let arms = vec![CaseArm { when, then }];
-        Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Json })
+    /// Builds `input IS [NOT] NULL`. A row is null if all its fields are, and not null if none is.
+    pub fn is_null(&mut self, input: Expr, negated: bool) -> SqlResult<Expr> {
+        let test = |input| Expr::IsNull { input: Box::new(input), negated };
+        match input {
+            // A nested row is tested only for being NULL itself, which this cannot express in SQL.
+            Expr::Row { fields, .. } if !fields.iter().any(|field| field.ty().is_row()) => {
+                Ok(Expr::and(fields.into_iter().map(test)))
+            }
+            row if row.ty().is_row() => {
+                call(if negated { IS_NOT_NULL } else { IS_NULL }, vec![row])
+            }
+            value => Ok(test(value)),
+        }
     }
 
-    /// Builds `a = b` or `a <> b` field by field when either operand is of a composite type. NULL
-    /// fields compare as equal. Returns the operands in the inner `Err` for other types and
-    /// operators.
-    pub(super) fn compare_rows(
+    /// Builds a call of `name`, which is `json_populate_record` or a related function. Its rows have
+    /// the type `ty`, and take the fields that `json` lacks from `base`. The result of a function
+    /// that returns a set is an array.
+    pub fn populate_record(
         &mut self,
         name: &str,
-        left: Expr,
-        right: Expr,
-    ) -> SqlResult<Result<Expr, (Expr, Expr)>> {
-        let is_composite = |ty| matches!(ty, SqlType::Composite(_));
-        let Some(ty) = [left.ty(), right.ty()].into_iter().find(|ty| is_composite(*ty)) else {
-            return Ok(Err((left, right)));
-        };
-        if !matches!(name, "=" | "<>" | "!=") {
-            return Ok(Err((left, right)));
-        }
-        let left = self.coerce(left, ty, -1, CastContext::Implicit)?;
-        let right = self.coerce(right, ty, -1, CastContext::Implicit)?;
-        let pairs = self.fields(&left)?.into_iter().zip(self.fields(&right)?);
-        let all_equal = pairs.map(|((_, left), (_, right))| self.is_distinct(left, right, true));
-        let all_equal = Expr::and(all_equal.collect::<SqlResult<Vec<Expr>>>()?);
-        let then = if name == "=" { all_equal } else { self.not(all_equal)? };
-        let is_not_null = |side| Expr::IsNull { input: Box::new(side), negated: true };
-        let when = Expr::and([is_not_null(left), is_not_null(right)]);
-        let arms = vec![CaseArm { when, then }];
-        Ok(Ok(Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Bool }))
-    }
-
-    /// Builds `left IS [NOT] DISTINCT FROM right` where either operand is of a composite type.
-    pub(super) fn rows_are_distinct(
-        &mut self,
-        left: Expr,
-        right: Expr,
-        negated: bool,
+        ty: CompositeType,
+        base: Expr,
+        json: Expr,
     ) -> SqlResult<Expr> {
-        let is_null = |side: &Expr| Expr::IsNull { input: Box::new(side.clone()), negated: false };
-        let both_null = Expr::and([is_null(&left), is_null(&right)]);
-        let input = Box::new(self.binary("=", left, right)?);
-        let equal = Expr::IsTruth { input, truth: Truth::True, negated: false };
-        let is_same = Expr::or([equal, both_null]);
-        if negated { Ok(is_same) } else { self.not(is_same) }
-    }
-
-    /// Fails with 42846 if `row` is a row constructor whose field count differs from that of
-    /// composite type `ty`.
-    pub(super) fn check_field_count(row: &Expr, ty: SqlType) -> SqlResult<()> {
-        let (SqlType::Composite(to), Expr::Call { function, args }) = (ty, row) else {
-            return Ok(());
-        };
-        let (RECORD_OF, [Expr::Array { elements, .. }]) = (function.name, args.as_slice()) else {
-            return Ok(());
-        };
-        let expected = to.def().fields.len();
-        if elements.len() == expected {
-            return Ok(());
+        let json_type = if name.starts_with("jsonb") { SqlType::Jsonb } else { SqlType::Json };
+        let json = self.coerce(json, json_type, -1, CastContext::Implicit)?;
+        let row = SqlType::Composite(ty);
+        let base = self.coerce(base, row, -1, CastContext::Implicit)?;
+        // A NULL base does not tell the function its type, so a row of NULLs does.
+        let nulls = Expr::constant(Datum::Record(Record::new(ty, Vec::new())), row);
+        let args = vec![base, json, nulls, Expr::constant(Datum::text(name), SqlType::Text)];
+        if name.ends_with("set") {
+            return call(POPULATE_RECORDSET, args);
         }
-        let few = if elements.len() < expected { "few" } else { "many" };
-        let message = format!("cannot cast type record to {}", to.info().sql_name);
-        Err(SqlError::new(SqlState::CannotCoerce, message)
-            .with_detail(format!("Input has too {few} columns.")))
+        self.coerce(call(POPULATE_RECORD, args)?, row, -1, CastContext::Implicit)
     }
 }

@@ -9,9 +9,7 @@ use basalt_types::{Datum, SqlType};
 use super::{CastContext, ExprBuilder};
 use crate::aggregate::Aggregate;
 use crate::function::{self, Function};
-use crate::functions::json::{
-    ARRAY_TO_JSON, PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
-};
+use crate::functions::json::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE};
 use crate::tree::Expr;
 
 /// The OID of `array_to_json(array, pretty)`, which can put each element on its own line.
@@ -20,15 +18,6 @@ const BUILD_ARRAY: [u32; 2] = [3198, 3271];
 const BUILD_OBJECT: [u32; 2] = [3200, 3273];
 const OBJECT_AGGREGATES: [u32; 2] = [3197, 3270];
 const ARRAY_AGGREGATES: [u32; 2] = [3175, 3267];
-
-/// Returns whether `expr` is a row built by [`ExprBuilder::json_record`].
-fn is_record(expr: &Expr) -> bool {
-    match expr {
-        Expr::Call { function, .. } => function.oid == RECORD,
-        Expr::Case { arms, .. } => arms.first().is_some_and(|arm| is_record(&arm.then)),
-        _ => false,
-    }
-}
 
 /// Returns the 42804 error for an untyped argument of a polymorphic function.
 pub(crate) fn untyped_argument_error() -> SqlError {
@@ -109,13 +98,19 @@ impl ExprBuilder {
             }
             _ => self.output(value)?,
         };
-        let ty = if is_record(&value) { RECORD_TYPE } else { value.ty().info().oid };
+        // A row has its own type.
+        let ty = match value.ty() {
+            SqlType::Composite(_) => SqlType::Record,
+            SqlType::CompositeArray(_) => SqlType::RecordArray,
+            ty => ty,
+        };
+        let ty = ty.info().oid;
         call(oid, vec![value, Expr::constant(Datum::Oid(ty), SqlType::Oid)])
     }
 
     fn json_key(&mut self, key: Expr) -> SqlResult<Expr> {
         let ty = key.ty();
-        if ty.element().is_some() || matches!(ty, SqlType::Json | SqlType::Jsonb) {
+        if ty.element().is_some() || ty.is_row() || matches!(ty, SqlType::Json | SqlType::Jsonb) {
             let message = "key value must be scalar, not array, composite, or json";
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
@@ -129,17 +124,6 @@ impl ExprBuilder {
             }
             _ => self.cast_to_output_text(key),
         }
-    }
-
-    /// Builds an expression that renders `columns`, given as (name, value) pairs, as a JSON object,
-    /// like `row_to_json`.
-    pub fn json_record(&mut self, columns: Vec<(String, Expr)>) -> SqlResult<Expr> {
-        let mut args = Vec::with_capacity(columns.len() * 2);
-        for (name, value) in columns {
-            args.push(Expr::constant(Datum::text(name), SqlType::Text));
-            args.push(self.call_with_type_oid(TO_VALUE, value)?);
-        }
-        call(RECORD, args)
     }
 
     /// Rewrites the arguments of a JSON aggregate into the form that the accumulator expects, with

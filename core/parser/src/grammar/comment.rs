@@ -61,6 +61,9 @@ fn object(cursor: &mut Cursor<'_>) -> SqlResult<CommentOn> {
     if ["FUNCTION", "PROCEDURE", "ROUTINE"].iter().any(|word| cursor.consume_keyword(word)) {
         return Ok(CommentOn::Function(signature(cursor)?));
     }
+    if cursor.consume_keyword("COLLATION") {
+        return Ok(CommentOn::Collation(cursor.qualified_name()?));
+    }
     if cursor.consume_keyword("ROLE") {
         return Ok(CommentOn::Role(cursor.name()?));
     }

@@ -31,7 +31,6 @@ const OBJECTS: &[&str] = &[
     "ACCESS METHOD",
     "AGGREGATE",
     "CAST",
-    "COLLATION",
     "CONVERSION",
     "EVENT TRIGGER",
     "FOREIGN DATA WRAPPER",
@@ -54,7 +53,6 @@ const OBJECTS: &[&str] = &[
 /// holds the statement's leading keywords, the token sequence within which the syntax error must
 /// occur, and the feature name for the message. `_` matches any token.
 const CLAUSES: &[(&str, &str, &str)] = &[
-    ("ALTER TABLE", "COLLATE _", "ALTER COLUMN … COLLATE"),
     ("ALTER TABLE", "SET TABLESPACE", "SET TABLESPACE"),
     ("ALTER TABLE", ", SET ACCESS METHOD", "SET ACCESS METHOD with other actions"),
     ("ALTER TABLE", "SET ACCESS METHOD _ ,", "SET ACCESS METHOD with other actions"),
@@ -86,7 +84,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("", ") . * _", "the fields of a row"),
     ("", "_ ) . *", "the fields of a row"),
     ("", ". * IS _", "a test of table.*"),
-    ("", "COLLATION FOR (", "COLLATION FOR"),
     ("", "USING ( _ ) AS", "an alias of JOIN … USING"),
     ("CREATE", "AS EXECUTE", "CREATE TABLE AS EXECUTE"),
     ("CREATE TABLE", ") WITH (", "a storage parameter of a key"),

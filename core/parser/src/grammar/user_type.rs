@@ -1,11 +1,11 @@
 //! Parsing of `CREATE`, `ALTER` and `DROP` for enum types, composite types and domains.
 
 use basalt_base::{SqlError, SqlResult};
-use sqlparser::ast::{ColumnOptionDef, DataType};
+use sqlparser::ast::ColumnOptionDef;
 use sqlparser::tokenizer::Token;
 
 use super::schema::role;
-use crate::ast::{Definition, DomainChange, TypeChange, TypeStmt};
+use crate::ast::{AttributeAction, AttributeDef, Definition, DomainChange, TypeChange, TypeStmt};
 use crate::identifiers::QualifiedName;
 use crate::token_cursor::Cursor;
 
@@ -53,7 +53,7 @@ fn create(cursor: &mut Cursor<'_>) -> SqlResult<TypeStmt> {
 }
 
 /// Parses the field list of a composite type: `(name type, …)`.
-fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
+fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<AttributeDef>> {
     cursor.expect_token(&Token::LParen)?;
     let mut fields = Vec::new();
     while !cursor.consume_token(&Token::RParen) {
@@ -61,12 +61,40 @@ fn fields(cursor: &mut Cursor<'_>) -> SqlResult<Vec<(String, DataType)>> {
             cursor.expect_token(&Token::Comma)?;
         }
         let name = cursor.name()?;
-        fields.push((name, cursor.with_sqlparser(|parser| parser.parse_data_type())?));
-        if cursor.peek_keywords(&["COLLATE"]) {
-            return Err(SqlError::unsupported("a collation of a field"));
-        }
+        fields.push(attribute(cursor, name)?);
     }
     Ok(fields)
+}
+
+/// Parses `type [COLLATE collation]` after the name of an attribute.
+fn attribute(cursor: &mut Cursor<'_>, name: String) -> SqlResult<AttributeDef> {
+    let data_type = cursor.with_sqlparser(|parser| parser.parse_data_type())?;
+    let collation = cursor.consume_keyword("COLLATE").then(|| cursor.qualified_name());
+    Ok(AttributeDef { name, data_type, collation: collation.transpose()? })
+}
+
+fn attribute_action(cursor: &mut Cursor<'_>) -> SqlResult<AttributeAction> {
+    let action = if cursor.consume_keywords(&["ADD", "ATTRIBUTE"]) {
+        let name = cursor.name()?;
+        AttributeAction::Add(attribute(cursor, name)?)
+    } else if cursor.consume_keywords(&["DROP", "ATTRIBUTE"]) {
+        let if_exists = cursor.consume_keywords(&["IF", "EXISTS"]);
+        AttributeAction::Drop { name: cursor.name()?, if_exists }
+    } else if cursor.consume_keywords(&["ALTER", "ATTRIBUTE"]) {
+        let name = cursor.name()?;
+        cursor.consume_keywords(&["SET", "DATA"]);
+        cursor.expect_keyword("TYPE")?;
+        AttributeAction::SetType(attribute(cursor, name)?)
+    } else if cursor.consume_keywords(&["RENAME", "ATTRIBUTE"]) {
+        let from = cursor.name()?;
+        cursor.expect_keyword("TO")?;
+        AttributeAction::Rename { from, to: cursor.name()? }
+    } else {
+        return Err(cursor.unexpected());
+    };
+    // These words concern only typed tables, which do not exist.
+    let _ = cursor.consume_keyword("CASCADE") || cursor.consume_keyword("RESTRICT");
+    Ok(action)
 }
 
 /// Parses the rest of `CREATE DOMAIN`: `name [AS] type`, followed by column options such as
@@ -107,6 +135,18 @@ fn change(cursor: &mut Cursor<'_>, is_domain: bool) -> SqlResult<TypeChange> {
         cursor.expect_keyword("TO")?;
         return Ok(TypeChange::RenameValue { from, to: cursor.string()? });
     }
+    if !is_domain && cursor.peek_keywords_at(1, &["ATTRIBUTE"]) {
+        let mut actions = vec![attribute_action(cursor)?];
+        while cursor.consume_token(&Token::Comma) {
+            actions.push(attribute_action(cursor)?);
+        }
+        return Ok(TypeChange::Attributes(actions));
+    }
+    name_or_owner_change(cursor)
+}
+
+/// Parses `RENAME TO`, `OWNER TO` or `SET SCHEMA`.
+pub(super) fn name_or_owner_change(cursor: &mut Cursor<'_>) -> SqlResult<TypeChange> {
     if cursor.consume_keywords(&["RENAME", "TO"]) {
         return Ok(TypeChange::Rename(cursor.name()?));
     }
@@ -161,7 +201,7 @@ fn add_check(cursor: &mut Cursor<'_>) -> SqlResult<DomainChange> {
 
 /// Parses the names in `DROP TYPE` or `DROP DOMAIN`, and returns them with whether `CASCADE` was
 /// given.
-fn drop_list(cursor: &mut Cursor<'_>) -> SqlResult<(Vec<QualifiedName>, bool)> {
+pub(super) fn drop_list(cursor: &mut Cursor<'_>) -> SqlResult<(Vec<QualifiedName>, bool)> {
     let mut names = vec![cursor.qualified_name()?];
     while cursor.consume_token(&Token::Comma) {
         names.push(cursor.qualified_name()?);

@@ -8,12 +8,15 @@ use crate::physical::TableScan;
 
 /// Returns whether equal values of the types `a` and `b` hash to the same bucket.
 pub fn hashes_alike(a: SqlType, b: SqlType) -> bool {
-    let class = |ty| match ty {
+    let class = |ty: SqlType| match ty.uncollated() {
         SqlType::Int2 | SqlType::Int4 => SqlType::Int8,
         SqlType::Varchar => SqlType::Text,
         other => other,
     };
-    memcomparable::is_orderable(a) && a != SqlType::Unknown && class(a) == class(b)
+    memcomparable::is_orderable(a)
+        && a != SqlType::Unknown
+        && class(a) == class(b)
+        && a.nondeterministic_collation() == b.nondeterministic_collation()
 }
 
 /// Returns whether rows can be repartitioned by `key`. The receiver evaluates it a second time.
@@ -32,7 +35,7 @@ pub fn is_same_key(a: &Expr, b: &Expr) -> bool {
 /// Removes the casts that change neither a value nor its bucket.
 pub fn without_casts(expr: &Expr) -> &Expr {
     match expr {
-        Expr::Cast { input, ty, typmod: -1, .. }
+        Expr::Cast { input, ty, typmod: -1, .. } | Expr::Collate { input, ty, .. }
             if input.ty() != *ty && hashes_alike(input.ty(), *ty) =>
         {
             without_casts(input)

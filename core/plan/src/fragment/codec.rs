@@ -218,11 +218,15 @@ impl Code for TableRef {
 impl Code for &'static Aggregate {
     fn put(&self, e: &mut Encoder<'_>) {
         e.w.u32(self.oid);
+        Wire::write(&self.input, &mut e.w);
     }
-
     fn get(d: &mut Decoder<'_>) -> CodecResult<&'static Aggregate> {
         let oid = d.r.u32()?;
-        aggregate::by_oid(oid).map_or_else(|| d.r.unknown_tag(oid), Ok)
+        let found = match <Option<SqlType> as Wire>::read(&mut d.r)? {
+            Some(input) => aggregate::by_oid(oid).and_then(|entry| entry.specialize(input)),
+            None => aggregate::by_oid(oid).filter(|entry| !entry.result.is_polymorphic()),
+        };
+        found.map_or_else(|| d.r.unknown_tag(oid), Ok)
     }
 }
 

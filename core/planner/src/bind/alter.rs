@@ -369,7 +369,7 @@ impl Binder<'_> {
         data_type: &ast::DataType,
         using: Option<&ast::Expr>,
     ) -> SqlResult<TableAlteration> {
-        let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
+        let ResolvedType { ty, typmod, domain } = self.new_column_type(data_type)?;
         check_no_generated_dependency(&state.table, at)?;
         if domain.is_some() {
             return Err(SqlError::unsupported("changing the type of a column to a domain"));
@@ -405,6 +405,21 @@ impl Binder<'_> {
             conditions: self.rebind_checks(state, at)?,
             expressions: self.rebind_index_expressions(state, at)?,
         }))
+    }
+
+    /// Resolves the type of `ALTER COLUMN … TYPE`. The parser represents one with a `COLLATE` clause
+    /// as a `TABLE` type with one column.
+    fn new_column_type(&mut self, data_type: &ast::DataType) -> SqlResult<ResolvedType> {
+        if let ast::DataType::Table(Some(columns)) = data_type
+            && let [ast::ColumnDef { data_type, options, .. }] = &columns[..]
+            && let [ast::ColumnOptionDef { option: ast::ColumnOption::Collation(name), .. }] =
+                &options[..]
+        {
+            let resolved = self.resolve_type(data_type)?;
+            let ty = self.collated_type(resolved.ty, &object_name(name)?)?;
+            return Ok(ResolvedType { ty, ..resolved });
+        }
+        self.resolve_type(data_type)
     }
 
     /// Returns the SQL text to store as a column's default after its type changes to `ty` and
@@ -638,7 +653,10 @@ fn uses_column_indexes(alteration: &TableAlteration) -> bool {
 /// Returns whether a column's stored values remain valid for the new type without a rewrite: the
 /// type is unchanged, or it is a text type whose length limit is raised or removed.
 fn is_binary_compatible(old: &ColumnDef, ty: SqlType, typmod: i32) -> bool {
-    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar);
+    let is_text = |ty: SqlType| {
+        matches!(ty.uncollated(), SqlType::Text | SqlType::Varchar)
+            && ty.collation() == old.ty.collation()
+    };
     let is_wider = typmod < 0 || (old.typmod >= 0 && typmod >= old.typmod && old.ty == ty);
     (is_text(old.ty) && is_text(ty) && is_wider) || (old.ty == ty && old.typmod == typmod)
 }

@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::{
     CommentRequest, CommentTarget, DatabaseAction, DatabaseRequest, DdlRequest, ObjectName,
-    PG_AUTHID, PG_EXTENSION, PG_PROC,
+    PG_AUTHID, PG_COLLATION, PG_EXTENSION, PG_PROC,
 };
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CommentOn, CommentStmt, RoleName};
@@ -53,6 +53,9 @@ impl Binder<'_> {
                     basalt_parser::RoutineKind::Routine,
                 )?;
                 CommentTarget::Oid { class: PG_PROC, oid: oids.first().copied().unwrap_or(0) }
+            }
+            CommentOn::Collation(name) => {
+                CommentTarget::Oid { class: PG_COLLATION, oid: self.collation(name)?.def().oid }
             }
             CommentOn::Role(name) => {
                 let role = self.role(&RoleName::Named(name.clone()))?;

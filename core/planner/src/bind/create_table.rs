@@ -162,11 +162,7 @@ impl Binder<'_> {
             ColumnOption::PrimaryKey(key) => set_primary_key(table, key, vec![index], name)?,
             ColumnOption::Unique(unique) => add_unique(table, unique, vec![index], name)?,
             ColumnOption::Collation(collation) => {
-                let collation = object_name(collation)?.name;
-                if !matches!(collation.as_str(), "default" | "C" | "POSIX") {
-                    let feature = format!("collation \"{collation}\"");
-                    return Err(SqlError::unsupported(feature));
-                }
+                column.ty = self.collated_type(column.ty, &object_name(collation)?)?;
             }
             ColumnOption::ForeignKey(key) => self.foreign_key(key, vec![index], name, table)?,
             // Bound later, because the condition may reference columns that are declared after this
@@ -318,6 +314,7 @@ impl Binder<'_> {
         let mut methods = Vec::new();
         for column in &create.columns {
             let key = &column.column.expr;
+            let key = self.without_own_collation(key, &table)?;
             let (name, expression) = match without_parens(key) {
                 ast::Expr::Identifier(ident) => (fold(ident), None),
                 expr => {
@@ -383,6 +380,18 @@ impl Binder<'_> {
         Ok(ddl)
     }
 
+    /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
+    fn without_own_collation<'k>(
+        &mut self,
+        key: &'k ast::Expr,
+        table: &TableRef,
+    ) -> SqlResult<&'k ast::Expr> {
+        let ast::Expr::Collate { expr, collation } = without_parens(key) else { return Ok(key) };
+        let ast::Expr::Identifier(column) = without_parens(expr) else { return Ok(key) };
+        let ty = self.index_column_type(table, column)?;
+        Ok(if self.collated_type(ty, &object_name(collation)?)? == ty { expr } else { key })
+    }
+
     fn index_table(&mut self, create: &CreateIndex) -> SqlResult<(String, TableRef)> {
         let name = object_name(&create.table_name)?;
         match self.relation(&name)? {
@@ -441,9 +450,9 @@ pub(super) fn already_exists(name: &str, if_not_exists: bool, tag: &'static str)
 }
 
 /// Checks that a B-tree index supports the operator class `name` for type `ty`. The `*_pattern_ops`
-/// classes are accepted, because text is always compared bytewise, which makes them equivalent to
-/// the default class.
+/// classes are accepted, but the index is sorted by the collation of its column.
 fn check_operator_class(name: &str, ty: SqlType) -> SqlResult<()> {
+    let ty = ty.uncollated();
     let is_text = matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name);
     let default = format!("{}_ops", if ty.element().is_some() { "array" } else { ty.info().name });
     let is_default = name == default || (name == "text_ops" && ty == SqlType::Varchar);
@@ -471,8 +480,8 @@ pub(super) fn without_parens(expr: &ast::Expr) -> &ast::Expr {
 }
 
 fn not_orderable(ty: SqlType) -> SqlError {
-    if ty.is_row() {
-        return SqlError::unsupported("an index on a row value");
+    if ty.has_rows() {
+        return basalt_types::memcomparable::not_orderable(ty);
     }
     let name = ty.info().name;
     SqlError::new(

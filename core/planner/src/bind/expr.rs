@@ -14,7 +14,6 @@ use sqlparser::ast::{
 };
 use sqlparser::tokenizer::Span;
 
-use super::json_record::fields_of_record;
 use super::row_comparison::check_same_width;
 use super::scope::{ColumnLookup, Scope, ScopeTable, ambiguous, no_column};
 use super::stored_expression::column_type_mismatch;
@@ -123,11 +122,9 @@ impl Binder<'_> {
                 self.subscripts(root, access_chain, at)
             }
             E::Collate { expr, collation } => {
-                let name = object_name(collation)?;
-                match name.name.as_str() {
-                    "default" | "C" | "POSIX" | "ucs_basic" => self.expr(expr, at),
-                    other => Err(SqlError::unsupported(format_args!("collation \"{other}\""))),
-                }
+                let (input, name) = (self.expr(expr, at)?, object_name(collation)?);
+                let collation = self.collation(&name)?;
+                self.exprs.collate(input, collation)
             }
             _ => self.special_function(expr, at),
         }
@@ -170,13 +167,8 @@ impl Binder<'_> {
                     {
                         return Ok(outer);
                     }
-                    // A whole-row reference to a scalar function in `FROM` is the function's value.
-                    if let Some(table) = at.scope.table(None, &name).filter(|t| t.is_scalar) {
-                        let first = table.first;
-                        return Ok(column_ref(at, first, parts[0].span));
-                    }
-                    if let Some(table) = at.scope.table(None, &name).cloned() {
-                        return self.whole_row_record(&table, parts[0].span, at);
+                    if let Some(row) = self.whole_row(&name, parts[0].span, at)? {
+                        return Ok(row);
                     }
                     if let [only] = at.scope.tables.as_slice()
                         && only.count > 0
@@ -216,7 +208,7 @@ impl Binder<'_> {
                 return Err(SqlError::internal("qualified name has too few parts"));
             };
             if let Ok(row) = self.column_or_variable(row, at)
-                && matches!(row.ty(), SqlType::Composite(_))
+                && row.ty().is_row()
             {
                 let field = self.exprs.field(&row, &fold(name));
                 return field.map_err(|error| self.with_position(error, table.span));
@@ -279,8 +271,15 @@ impl Binder<'_> {
             Value::Boolean(value) => Ok(Expr::bool(*value)),
             Value::Null => Ok(Expr::null(SqlType::Unknown)),
             Value::Placeholder(name) => self.param(name, span),
-            _ => Err(self.with_position(SqlError::unsupported("a bit string literal"), span)),
+            Value::SingleQuotedByteStringLiteral(digits) => self.bits(&format!("b{digits}"), span),
+            Value::HexStringLiteral(digits) => self.bits(&format!("x{digits}"), span),
+            _ => Err(self.with_position(SqlError::unsupported("this kind of literal"), span)),
         }
+    }
+
+    fn bits(&mut self, text: &str, span: Span) -> SqlResult<Expr> {
+        let bits = self.exprs.coerce(Expr::literal(text), SqlType::Bit, -1, CastContext::Explicit);
+        bits.map_err(|error| self.with_position(error, span))
     }
 
     fn text(&mut self, text: &str, span: Span) -> SqlResult<Expr> {
@@ -460,6 +459,8 @@ impl Binder<'_> {
 
     pub(super) fn cast(&mut self, input: Expr, ty: &ast::DataType) -> SqlResult<Expr> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
+        // A cast keeps the collation, unless it is to a domain that has its own.
+        let ty = ty.with_collation(ty.collation().or(input.ty().collation()));
         let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
         // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
         // a `varchar(5)`.
@@ -533,17 +534,7 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         let input = self.expr(input, at)?;
-        if let Some(fields) = fields_of_record(&input) {
-            // A row `IS NULL` if all its fields are null, and `IS NOT NULL` if none is.
-            let is_null = |field: &Expr| Expr::IsNull { input: Box::new(field.clone()), negated };
-            return Ok(Expr::and(fields.iter().map(is_null)));
-        }
-        if matches!(input.ty(), SqlType::Composite(_)) {
-            let fields = self.exprs.fields(&input)?.into_iter();
-            let is_null = |(_, field)| Expr::IsNull { input: Box::new(field), negated };
-            return Ok(Expr::and(fields.map(is_null)));
-        }
-        Ok(Expr::IsNull { input: Box::new(input), negated })
+        self.exprs.is_null(input, negated)
     }
 
     fn is_truth(
@@ -596,10 +587,10 @@ impl Binder<'_> {
         if let Some(parts) = row_fields(input) {
             let mut any = Vec::with_capacity(list.len());
             for element in list {
-                let Some(element) = row_fields(element) else {
-                    return Err(SqlError::unsupported("IN with a row and a scalar"));
-                };
-                any.push(self.compare_rows(parts, &BinaryOperator::Eq, element, at)?);
+                any.push(match row_fields(element) {
+                    Some(element) => self.compare_rows(parts, &BinaryOperator::Eq, element, at)?,
+                    None => self.first_binary(input, &BinaryOperator::Eq, element, at)?,
+                });
             }
             let any = Expr::or(any);
             return if negated { self.exprs.not(any) } else { Ok(any) };
@@ -675,19 +666,30 @@ impl Binder<'_> {
             ast::Expr::Identifier(first) => std::iter::once(first.clone()).chain(names).collect(),
             _ => Vec::new(),
         };
-        let (value, chain) = match names.len() {
-            0 | 1 => (self.row_or_value(root, at)?, chain),
+        let (mut value, chain) = match names.len() {
+            0 | 1 => (self.expr(root, at)?, chain),
             count => (self.column_or_variable(&names, at)?, &chain[count - 1..]),
         };
-        let (mut value, mut chain) = (value, chain);
-        while let ([AccessExpr::Dot(ast::Expr::Identifier(field)), rest @ ..], true) =
-            (chain, matches!(value.ty(), SqlType::Composite(_)))
-        {
-            (value, chain) = (self.exprs.field(&value, &fold(field))?, rest);
+        let is_field = |access: &AccessExpr| matches!(access, AccessExpr::Dot(_));
+        for step in chain.chunk_by(|a, b| !is_field(a) && !is_field(b)) {
+            value = match step {
+                [AccessExpr::Dot(ast::Expr::Identifier(field))] => {
+                    let selected = self.exprs.field(&value, &fold(field));
+                    selected.map_err(|error| self.with_position(error, root.span()))?
+                }
+                subscripts => self.subscripted(value, subscripts, at)?,
+            };
         }
-        if chain.is_empty() {
-            return Ok(value);
-        }
+        Ok(value)
+    }
+
+    /// Applies a `chain` of subscripts or slices to `value`.
+    fn subscripted(
+        &mut self,
+        value: Expr,
+        chain: &[AccessExpr],
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
         let is_index =
             |access: &&AccessExpr| matches!(access, AccessExpr::Subscript(Subscript::Index { .. }));
         if chain.iter().all(|access| is_index(&access)) {
@@ -800,13 +802,13 @@ pub(super) fn column_ref(at: &mut ExprBinder<'_>, index: usize, span: Span) -> E
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
 }
 
-/// Returns a `0A000` error if an unresolved name would be a system column or a whole-row reference
-/// in PostgreSQL, and `None` otherwise.
+/// Returns a `0A000` error if an unresolved name would be a system column in PostgreSQL, and
+/// `None` otherwise.
 fn unsupported_reference(name: &str, scope: &Scope) -> Option<SqlError> {
     if is_system_column(name) && scope.tables.iter().any(|table| is_stored(table, scope)) {
         return Some(system_column(name));
     }
-    scope.table(None, name).map(|_| SqlError::unsupported("a whole-row reference"))
+    None
 }
 
 fn is_stored(table: &ScopeTable, scope: &Scope) -> bool {
@@ -916,6 +918,13 @@ pub(super) fn operator_name(op: &BinaryOperator) -> SqlResult<String> {
         B::AtAt => "@@",
         B::AndLt => "&<",
         B::AndGt => "&>",
+        B::LtDashGt => "<->",
+        B::TildeEq => "~=",
+        B::LtLtPipe => "<<|",
+        B::PipeGtGt => "|>>",
+        B::LtCaret => "<^",
+        B::GtCaret => ">^",
+        B::QuestionDash => "?-",
         B::Custom(name) => name,
         B::PGCustomBinaryOperator(parts) => {
             return match parts.as_slice() {

@@ -2,8 +2,9 @@
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::{is_aggregate, resolve_aggregate};
+use basalt_expr::typecheck::check_sort_collation;
 use basalt_expr::window::is_window_function;
-use basalt_expr::{CastContext, Expr, enum_aggregates, function};
+use basalt_expr::{CastContext, Expr, function};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
 use basalt_plan::logical::{AggregateCall, SortKey};
@@ -15,6 +16,7 @@ use sqlparser::tokenizer::Span;
 
 use super::arguments::Arguments;
 use super::expr::row_fields;
+use super::row_functions::is_json_record_function;
 use super::subquery::PendingMark;
 use super::{
     Binder, CATALOG_SCHEMA, ExprBinder, GROUPING_COLUMN, MARK_COLUMN, sequence, set_returning,
@@ -130,7 +132,7 @@ impl Binder<'_> {
             let marks = at.marks.len();
             args.push(match name.name == "coalesce" && !args.is_empty() {
                 true => self.branch(arg, at)?,
-                false => self.argument(&name.name, arg, at)?,
+                false => self.expr(arg, at)?,
             });
             if let ("coalesce", [before @ .., _]) = (&name.name[..], &args[..]) {
                 let is_null =
@@ -139,6 +141,12 @@ impl Binder<'_> {
             }
         }
         let args = Arguments::strip_void_params(args);
+        if is_json_record_function(&name.name) {
+            if name.name.ends_with("set") {
+                at.flag_call_arguments(first_mark);
+            }
+            return self.json_rows_in_expr(&name.name, args, at);
+        }
         let known = self.sql_functions(name);
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
         if !known.is_empty() && (is_user_schema || !is_built_in(&name.name)) {
@@ -280,37 +288,27 @@ impl Binder<'_> {
         let references_outer = self.outermost < self.outer.len();
         self.outermost = self.outermost.min(saved);
         let mark_exprs = at.marks[marks..].iter_mut().flat_map(PendingMark::exprs_mut);
-        let call_exprs = bound.iter_mut().flat_map(|(call, _)| call.exprs_mut());
+        let call_exprs = bound.iter_mut().flat_map(AggregateCall::exprs_mut);
         let references_local =
             call_exprs.chain(mark_exprs).any(|expr| expr.columns().any(|at| at < MARK_COLUMN));
-        let (bound, enum_type) = bound?;
-        let value = if !references_outer || references_local {
-            at.add_aggregate(bound)?
-        } else if at.marks.len() == marks && self.subqueries.len() == subqueries {
-            self.add_outer_aggregate(bound, &outer_arguments, at)?
-        } else {
-            return Err(SqlError::unsupported(
-                "a subquery in an aggregate of an outer query's columns",
-            ));
-        };
-        Ok(match enum_type {
-            Some(ty) => enum_aggregates::from_ordinals(value, ty),
-            None => value,
-        })
+        let bound = bound?;
+        if !references_outer || references_local {
+            return at.add_aggregate(bound);
+        }
+        if at.marks.len() == marks && self.subqueries.len() == subqueries {
+            return self.add_outer_aggregate(bound, &outer_arguments, at);
+        }
+        Err(SqlError::unsupported("a subquery in an aggregate of an outer query's columns"))
     }
 
     /// Resolves an aggregate call and binds its arguments, `FILTER` and `ORDER BY`.
-    ///
-    /// Aggregates such as `min` process an enum as its sort position. In that case the second
-    /// result is the enum (or enum array) type to which the caller must convert the aggregate's
-    /// value.
     pub(super) fn aggregate_call(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
         arguments: &Arguments<'_>,
         at: &mut ExprBinder<'_>,
-    ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
+    ) -> SqlResult<AggregateCall> {
         if let ("count", true, [arg]) = (&*name.name, arguments.distinct, &arguments.exprs[..])
             && let Some(fields) = self.row_constructor(arg, at)?
         {
@@ -318,7 +316,7 @@ impl Binder<'_> {
         }
         let mut args = Vec::with_capacity(arguments.exprs.len());
         for arg in &arguments.exprs {
-            args.push(self.argument(&name.name, arg, at)?);
+            args.push(self.expr(arg, at)?);
         }
         for key in &call.within_group {
             args.push(self.expr(&key.expr, at)?);
@@ -329,9 +327,11 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let uncoerced = args.clone();
-        let enum_type = enum_aggregates::rewrite_aggregate_args(&name.name, &mut args);
         let types: Vec<_> = args.iter().map(Expr::ty).collect();
         let aggregate = resolve_aggregate(&name.name, &types)?;
+        if aggregate.min_max_ordering().is_some() {
+            check_sort_collation(aggregate.result)?;
+        }
         if aggregate.is_ordered_set() != (call.within_group.len() == 1) {
             let name = &name.name;
             let message = if aggregate.is_ordered_set() {
@@ -358,7 +358,7 @@ impl Binder<'_> {
             _ => self.aggregate_order(arguments, &uncoerced, &args, at)?,
         };
         let distinct = arguments.distinct;
-        Ok((AggregateCall { aggregate, args, distinct, filter, order }, enum_type))
+        Ok(AggregateCall { aggregate, args, distinct, filter, order })
     }
 
     fn aggregate_filter(
@@ -373,14 +373,13 @@ impl Binder<'_> {
 
     /// Binds `count(DISTINCT (a, b))`, given the row's bound `fields`. A row constructor is never
     /// NULL, so the call counts a constant and passes the fields as extra arguments that only
-    /// determine distinctness. The second result, an enum type to convert the aggregate's value to,
-    /// is always `None` because a count needs no conversion.
+    /// determine distinctness.
     fn count_distinct_rows(
         &mut self,
         call: &ast::Function,
         fields: Vec<Expr>,
         at: &mut ExprBinder<'_>,
-    ) -> SqlResult<(AggregateCall, Option<SqlType>)> {
+    ) -> SqlResult<AggregateCall> {
         let aggregate = resolve_aggregate("count", &[SqlType::Bool])?;
         let mut args = vec![Expr::bool(true)];
         for mut field in fields {
@@ -388,7 +387,7 @@ impl Binder<'_> {
             args.push(field);
         }
         let filter = self.aggregate_filter(call, at)?;
-        Ok((AggregateCall { aggregate, args, distinct: true, filter, order: Vec::new() }, None))
+        Ok(AggregateCall { aggregate, args, distinct: true, filter, order: Vec::new() })
     }
 
     fn aggregate_order(

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::{CastContext, cast};
+use basalt_types::collation::Collation;
 use basalt_types::composite::CompositeType;
 use basalt_types::function_def::FunctionDef;
+use basalt_types::sql_type::RangeFamily;
 use basalt_types::{SqlType, stored_name};
 
 use super::Binder;
@@ -15,7 +17,7 @@ use super::Binder;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Polymorphs {
     element: Option<SqlType>,
-    range: Option<SqlType>,
+    family: Option<&'static RangeFamily>,
     compatible: Option<SqlType>,
 }
 
@@ -32,9 +34,17 @@ impl Polymorphs {
                 SqlType::AnyArray | SqlType::AnyCompatibleArray => given.element()?,
                 SqlType::AnyNonArray => Some(*given).filter(|ty| ty.element().is_none())?,
                 SqlType::AnyEnum => Some(*given).filter(|ty| matches!(ty, SqlType::Enum(_)))?,
-                SqlType::AnyRange => found.range.insert(*given).subtype()?,
+                SqlType::AnyRange if given.is_multirange() => return None,
+                SqlType::AnyRange => given.subtype()?,
+                SqlType::AnyMultirange if given.is_multirange() => given.subtype()?,
+                SqlType::AnyMultirange => return None,
                 _ => continue,
             };
+            if matches!(declared, SqlType::AnyRange | SqlType::AnyMultirange) {
+                found.family = given.range_family();
+            }
+            // The collation of the call applies to all its arguments.
+            let element = element.uncollated();
             if !is_compatible_family(*declared) {
                 (*found.element.get_or_insert(element) == element).then_some(())?;
             } else if found
@@ -53,7 +63,7 @@ impl Polymorphs {
         match declared {
             SqlType::AnyElement | SqlType::AnyNonArray | SqlType::AnyEnum => self.element,
             SqlType::AnyArray => self.element?.array(),
-            SqlType::AnyRange => self.range,
+            SqlType::AnyRange | SqlType::AnyMultirange => Some(self.family?.resolve(declared)),
             SqlType::AnyCompatible => Some(compatible),
             SqlType::AnyCompatibleArray => compatible.array(),
             ty => Some(ty),
@@ -70,8 +80,9 @@ pub(super) fn check_result(def: &FunctionDef) -> SqlResult<()> {
     let is_determined = |result: SqlType| {
         let mut inputs = def.inputs().map(|input| input.ty).filter(|ty| ty.is_polymorphic());
         inputs.any(|ty| {
-            if result == SqlType::AnyRange {
-                ty == result
+            let is_range = |ty| matches!(ty, SqlType::AnyRange | SqlType::AnyMultirange);
+            if is_range(result) {
+                is_range(ty)
             } else {
                 is_compatible_family(ty) == is_compatible_family(result)
             }
@@ -89,22 +100,22 @@ pub(super) fn check_result(def: &FunctionDef) -> SqlResult<()> {
 }
 
 impl Binder<'_> {
-    /// Returns `def` with the types of one call: the actual ones for polymorphic types, and the
-    /// current columns for the row types of tables.
+    /// Returns `def` with the types of one call: the actual ones for polymorphic types, the current
+    /// columns for the row types of tables, and `collation` for strings.
     pub(super) fn specialize(
         &mut self,
         def: Arc<FunctionDef>,
         polymorphs: &Polymorphs,
+        collation: Option<Collation>,
     ) -> SqlResult<Arc<FunctionDef>> {
         let varies = |ty: SqlType| ty.is_polymorphic() || matches!(ty, SqlType::Composite(_));
-        if def.returns.relation.is_none() && !def.signature_types().any(varies) {
+        if collation.is_none()
+            && def.returns.relation.is_none()
+            && !def.signature_types().any(varies)
+        {
             return Ok(def);
         }
         let mut def = Arc::unwrap_or_clone(def);
-        if let Some(row) = self.returned_row_type(&def) {
-            def.returns.columns =
-                row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
-        }
         let columns = def.returns.columns.iter_mut().map(|(_, ty)| ty);
         for ty in
             def.parameters.iter_mut().map(|of| &mut of.ty).chain(&mut def.returns.ty).chain(columns)
@@ -118,6 +129,13 @@ impl Binder<'_> {
                     .resolve(ty)
                     .ok_or_else(|| SqlError::new(SqlState::DatatypeMismatch, message))?,
             };
+            if collation.is_some() {
+                *ty = ty.with_collation(collation);
+            }
+        }
+        if let Some(row) = self.returned_row_type(&def) {
+            def.returns.columns =
+                row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
         }
         Ok(Arc::new(def))
     }

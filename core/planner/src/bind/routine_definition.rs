@@ -319,8 +319,7 @@ impl Binder<'_> {
         }
         Ok(match ty {
             SqlType::Composite(row)
-                if row.def().oid == row.def().relation_oid
-                    && !parameters.iter().any(|of| of.mode.is_output()) =>
+                if row.is_row_type() && !parameters.iter().any(|of| of.mode.is_output()) =>
             {
                 let columns =
                     row.def().fields.iter().map(|field| (field.name.clone(), field.ty)).collect();
@@ -339,12 +338,10 @@ impl Binder<'_> {
     fn signature_type(&mut self, type_name: &ast::DataType) -> SqlResult<SqlType> {
         if let ast::DataType::Custom(name, modifiers) = type_name {
             if modifiers == &["%TYPE"] {
-                return self.column_type(name);
+                return self.column_type(name).map(SqlType::uncollated);
             }
             let name = object_name(name)?;
-            let is_pseudo = |ty: &SqlType| {
-                (ty.is_signature_only() || *ty == SqlType::Record) && ty.info().name == name.name
-            };
+            let is_pseudo = |ty: &SqlType| ty.is_signature_only() && ty.info().name == name.name;
             if let Some(ty) = SqlType::ALL.into_iter().find(is_pseudo) {
                 return Ok(ty);
             }

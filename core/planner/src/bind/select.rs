@@ -9,12 +9,14 @@ use std::collections::BTreeMap;
 
 use basalt_base::limits::TARGETS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_expr::typecheck::check_sort_collation;
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::{QualifiedName, reject_string_ident};
 use basalt_parser::{fold, object_name, sentinels};
 use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
+use basalt_types::memcomparable;
 use basalt_types::schema::TableRef;
 use sqlparser::ast::{self, Distinct, Select, SelectItem, SelectItemQualifiedWildcardKind};
 use sqlparser::tokenizer::Span;
@@ -476,10 +478,7 @@ impl Binder<'_> {
         let bound = match self.row_constructor(expr, at)? {
             Some(fields) => {
                 outputs.fields.insert(outputs.exprs.len(), fields.clone());
-                let named =
-                    (1..).zip(&fields).map(|(at, field)| (format!("f{at}"), field.ty())).collect();
-                let record = self.exprs.record(fields)?;
-                if self.depth == 1 { self.typed_record(record, named)? } else { record }
+                self.exprs.record(fields)?
             }
             None => self.expr(expr, at)?,
         };
@@ -557,7 +556,7 @@ impl Binder<'_> {
         outputs: &mut SelectList,
     ) -> SqlResult<()> {
         let Some((row, span)) = sentinels::expanded_row(item) else { return Ok(()) };
-        let row = self.row_or_value(row, at)?;
+        let row = self.expr(row, at)?;
         if !matches!(row.ty(), SqlType::Composite(_)) {
             let message = match row.ty() {
                 SqlType::Record => "record type has not been registered".to_owned(),
@@ -726,9 +725,11 @@ fn group(
 /// Builds the sort key for an `ORDER BY` item. By default, NULLs sort last in ascending order and
 /// first in descending order.
 pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey> {
-    if expr.ty().is_row() {
-        return Err(SqlError::unsupported("ordering by a row value"));
+    if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
+        return Err(memcomparable::not_orderable(expr.ty()));
     }
+    check_sort_collation(expr.ty())?;
+    let expr = expr.without_equivalent_collation().clone();
     let descending = is_descending(&item.options)?;
     let nulls_first = item.options.nulls_first.unwrap_or(descending);
     Ok(SortKey { expr, descending, nulls_first })

@@ -21,8 +21,8 @@ use basalt_types::SqlType;
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
 use super::arguments::Arguments;
-use super::json_record::is_json_record_function;
 use super::query::apply_column_aliases;
+use super::row_functions::{JsonRows, is_json_record_function};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::{Binder, BoundQuery, ExprBinder, SET_COLUMN};
 
@@ -148,15 +148,13 @@ impl Binder<'_> {
         if !returns_records(name) {
             return self.expansion_in_expr(at, |binder| binder.srf_array(name, args));
         }
-        let (mut values, mut fields) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
         for field in output_names(name) {
             let value =
                 self.expansion_in_expr(at, |binder| binder.srf_column(name, &args, field))?;
-            fields.push(((*field).to_owned(), value.ty()));
-            values.push(value);
+            fields.push(((*field).to_owned(), value));
         }
-        let record = self.exprs.record(values)?;
-        self.record_with_fields(record, fields)
+        self.exprs.named_record(fields)
     }
 
     /// Records the set that `bind` returns in the clause `at`, and returns its placeholder column.
@@ -221,6 +219,9 @@ impl Binder<'_> {
     /// yields an array with one element per output row, and the type of those elements.
     fn srf_array(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<SetExpansion> {
         let array = match name {
+            "unnest" if args.len() == 1 && args[0].ty().is_multirange() => {
+                self.exprs.call("multirange_unnest", args)?
+            }
             "unnest" if args.len() == 1 => args.swap_remove(0),
             // `int2vector` and `oidvector` subscripts start at 0.
             "generate_subscripts" if args.len() == 2 && args[0].ty().is_vector() => {
@@ -260,13 +261,10 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         if call.name == sentinels::ROWS_FROM {
             let (plan, columns) = self.rows_from(call, left, left_scope, is_left_join)?;
-            return Ok((plan, function_scope(columns, call)?));
+            let is_scalar = columns.len() == 1 + usize::from(call.with_ordinality);
+            return Ok((plan, function_scope(columns, call, is_scalar)?));
         }
         let mut at = ExprBinder::new(left_scope, "FROM");
-        if is_json_record_function(&call.name) {
-            let (plan, columns) = self.record_in_from(call, left, is_left_join, &mut at)?;
-            return Ok((plan, function_scope(columns, call)?));
-        }
         let mut args = Vec::with_capacity(call.args.len());
         for arg in &call.args {
             args.push(self.expr(arg, &mut at)?);
@@ -278,7 +276,13 @@ impl Binder<'_> {
             columns.push(ResultColumn { name: name.to_owned(), ty, typmod: -1, origin: None });
         };
         let mut sets = Vec::new();
-        if call.name == "unnest" && !args.is_empty() {
+        let mut value = None;
+        if is_json_record_function(&call.name) {
+            match self.json_rows(&call.name, args, Some(call))? {
+                JsonRows::One(row) => value = Some(row),
+                JsonRows::Set(rows) => sets.push(rows),
+            }
+        } else if call.name == "unnest" && !args.is_empty() {
             for arg in args {
                 sets.push(self.srf_array(&call.name, vec![arg])?);
             }
@@ -289,18 +293,27 @@ impl Binder<'_> {
         } else if returns_set(&call.name) {
             sets.push(self.srf_array(&call.name, args)?);
         } else {
-            // A scalar function appends its value to each input row.
             self.require_built_in(&call.name);
-            let value = self.exprs.call(&call.name, args)?;
+            value = Some(self.exprs.call(&call.name, args)?);
+        }
+        // A scalar function appends its value to each input row.
+        if let Some(value) = value {
             column(&call.name, value.ty());
+            let ordinality = call.with_ordinality.then(|| {
+                column("ordinality", SqlType::Int8);
+                Expr::constant(basalt_types::Datum::Int8(1), SqlType::Int8)
+            });
             let runs_once = is_uncorrelated_volatile(&[&value]);
             let plan = join_call(left, runs_once, |input| {
                 let inputs = input.types().into_iter().enumerate();
-                let exprs =
-                    inputs.map(|(index, ty)| Expr::column(index, ty)).chain([value]).collect();
+                let exprs = inputs
+                    .map(|(index, ty)| Expr::column(index, ty))
+                    .chain([value])
+                    .chain(ordinality)
+                    .collect();
                 Logical::Project { input: Box::new(input), exprs }
             });
-            return Ok((plan, function_scope(columns, call)?));
+            return self.function_result(plan, columns, call);
         }
         for (at, row) in sets.iter().enumerate() {
             column(output_names(&call.name).get(at).unwrap_or(&call.name.as_str()), row.ty);
@@ -322,7 +335,22 @@ impl Binder<'_> {
             Some(fields) => self.expand_record(plan, fields, &mut columns)?,
             None => plan,
         };
-        Ok((plan, function_scope(columns, call)?))
+        self.function_result(plan, columns, call)
+    }
+
+    /// Returns the plan and scope of a `call` in `FROM` that has appended `columns` to `plan`.
+    fn function_result(
+        &mut self,
+        plan: Logical,
+        columns: Vec<ResultColumn>,
+        call: &TableFunction<'_>,
+    ) -> SqlResult<(Logical, Scope)> {
+        if returns_records(&call.name) || !columns.iter().any(|column| column.ty.is_row()) {
+            let is_scalar = columns.len() == 1 + usize::from(call.with_ordinality);
+            return Ok((plan, function_scope(columns, call, is_scalar)?));
+        }
+        let (plan, columns) = self.expand_row_columns(plan, columns, call)?;
+        Ok((plan, function_scope(columns, call, false)?))
     }
 
     /// Binds the output column `field` of the record-returning function `name`, called with the
@@ -381,15 +409,17 @@ fn join_call(left: Logical, runs_once: bool, append: impl FnOnce(Logical) -> Log
 }
 
 /// Returns the scope that exposes the output `columns` of a function `call` in `FROM`, with the
-/// call's table and column aliases applied. A single unnamed column takes the table alias as its
-/// name.
-fn function_scope(mut columns: Vec<ResultColumn>, call: &TableFunction<'_>) -> SqlResult<Scope> {
+/// call's table and column aliases applied. The unnamed column of a scalar function takes the table
+/// alias as its name.
+fn function_scope(
+    mut columns: Vec<ResultColumn>,
+    call: &TableFunction<'_>,
+    is_scalar: bool,
+) -> SqlResult<Scope> {
     let own = || {
         if call.name == sentinels::ROWS_FROM { columns[0].name.clone() } else { call.name.clone() }
     };
     let name = call.alias.map_or_else(own, |alias| fold(&alias.name));
-    let value_columns = columns.len() - usize::from(call.with_ordinality);
-    let is_scalar = value_columns == 1 && !is_json_record_function(&call.name);
     if is_scalar && output_names(&call.name).is_empty() {
         columns[0].name.clone_from(&name);
     }

@@ -133,7 +133,8 @@ impl Binder<'_> {
                     return Err(overload::ambiguous_function(&name.name, &types));
                 }
             };
-        let def = self.specialize(def, &polymorphs)?;
+        let def =
+            self.specialize(def, &polymorphs, basalt_expr::ExprBuilder::input_collation(&args)?)?;
         let mut all = Vec::with_capacity(args.len());
         let mut given: Vec<(usize, Expr)> = positions.into_iter().zip(args).collect();
         for (at, Parameter { ty, default, mode, .. }) in

@@ -27,9 +27,9 @@ use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::resolve_aggregate;
-use basalt_expr::{CompareOp, Expr, enum_aggregates};
+use basalt_expr::{CompareOp, Expr};
 use basalt_plan::logical::{AggregateCall, CorrelatedParam, LogicalAggregate, MarkKind};
-use basalt_plan::{Logical, ResultColumn, SubqueryKind};
+use basalt_plan::{Logical, SubqueryKind};
 use basalt_types::SqlType;
 use sqlparser::ast;
 
@@ -44,7 +44,7 @@ use super::{
 
 /// An enclosing scope of the subquery being bound.
 pub(super) struct OuterScope {
-    scope: Rc<Scope>,
+    pub scope: Rc<Scope>,
     /// The columns of this scope that the subquery references, each with the parameter that carries
     /// it.
     pub arguments: Vec<CorrelatedParam>,
@@ -197,13 +197,11 @@ impl Binder<'_> {
         let mut inner = self.bind_subquery(query, at)?;
         let columns = std::mem::take(&mut inner.bound.columns);
         let fields = (0..columns.len()).map(|index| column_expr(&columns, index));
-        let exprs = vec![self.exprs.record(fields.collect())?];
+        let record = self.exprs.record(fields.collect())?;
+        let (ty, exprs) = (record.ty(), vec![record]);
         inner.bound.plan = Logical::Project { input: Box::new(inner.bound.plan), exprs };
-        let row = self.subquery_expr(inner, SubqueryKind::Scalar, SqlType::Record, at);
-        let field = |(position, column): (usize, &ResultColumn)| {
-            self.exprs.field_of_record(&row, position, column.ty, column.typmod)
-        };
-        columns.iter().enumerate().map(field).collect()
+        let row = self.subquery_expr(inner, SubqueryKind::Scalar, ty, at);
+        Ok(self.exprs.fields(&row)?.into_iter().map(|(_, field)| field).collect())
     }
 
     /// Binds `ARRAY(SELECT …)`, which collects a single-column subquery into an array. No rows
@@ -270,17 +268,13 @@ impl Binder<'_> {
             return Err(one_column());
         };
         let value = Expr::Column { index: 0, ty: column.ty, typmod: column.typmod };
-        let mut args = vec![value];
-        let enum_type = enum_aggregates::rewrite_aggregate_args("array_agg", &mut args);
-        let aggregate = resolve_aggregate("array_agg", &[args[0].ty()])?;
+        let aggregate = resolve_aggregate("array_agg", &[value.ty()])?;
+        let ty = aggregate.argument_type(0, value.ty());
+        let args = vec![self.exprs.coerce(value, ty, -1, basalt_expr::CastContext::Implicit)?];
         let call =
             AggregateCall { aggregate, args, distinct: false, filter: None, order: Vec::new() };
         let no_rows = Expr::literal("{}");
         let collected = Expr::column(0, aggregate.result);
-        let collected = match enum_type {
-            Some(ty) => enum_aggregates::from_ordinals(collected, ty),
-            None => collected,
-        };
         let array = self.exprs.coalesce(vec![collected, no_rows])?;
         let ty = array.ty();
         column.ty = ty;

@@ -3,9 +3,11 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::object_name;
 use basalt_types::SqlType;
+use basalt_types::bit_string::BITS_MAX;
 use basalt_types::datetime::interval_fields::IntervalFields;
 use sqlparser::ast::{
-    ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, ObjectName, TimezoneInfo,
+    ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInfo, GeometricTypeKind, ObjectName,
+    TimezoneInfo,
 };
 
 /// The type modifier that means "unspecified", as in PostgreSQL.
@@ -43,6 +45,9 @@ pub fn resolve(ty: &DataType) -> SqlResult<(SqlType, i32)> {
             characters(SqlType::Bpchar, "char", length, Some(1))
         }
         DataType::Bytea => plain(SqlType::Bytea),
+        DataType::Bit(length) => bits(SqlType::Bit, length.or(Some(1))),
+        DataType::BitVarying(length) | DataType::VarBit(length) => bits(SqlType::Varbit, *length),
+        DataType::GeometricType(GeometricTypeKind::Point) => plain(SqlType::Point),
         DataType::Date => plain(SqlType::Date),
         DataType::Timestamp(precision, zone) => timestamp(*precision, zone),
         DataType::Time(precision, zone) => {
@@ -125,6 +130,17 @@ fn characters(
     }
 }
 
+fn bits(ty: SqlType, length: Option<u64>) -> SqlResult<(SqlType, i32)> {
+    let limit = match length {
+        None => return Ok((ty, NO_TYPMOD)),
+        Some(0) => "must be at least 1".to_owned(),
+        Some(length) if length > BITS_MAX as u64 => format!("cannot exceed {BITS_MAX}"),
+        Some(length) => return Ok((ty, length as i32)),
+    };
+    let message = format!("length for type {} {limit}", ty.info().name);
+    Err(SqlError::new(SqlState::InvalidParameterValue, message))
+}
+
 fn timestamp(precision: Option<u64>, zone: &TimezoneInfo) -> SqlResult<(SqlType, i32)> {
     let ty = match zone {
         TimezoneInfo::None | TimezoneInfo::WithoutTimeZone => SqlType::Timestamp,
@@ -196,6 +212,19 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
         "cidr" => Some(SqlType::Cidr),
         "pg_lsn" => Some(SqlType::PgLsn),
         "xid8" => Some(SqlType::Xid8),
+        "bit" => Some(SqlType::Bit),
+        "varbit" => Some(SqlType::Varbit),
+        "macaddr" => Some(SqlType::Macaddr),
+        "macaddr8" => Some(SqlType::Macaddr8),
+        "money" => Some(SqlType::Money),
+        "point" => Some(SqlType::Point),
+        "record" => Some(SqlType::Record),
+        "int4multirange" => Some(SqlType::Int4Multirange),
+        "int8multirange" => Some(SqlType::Int8Multirange),
+        "nummultirange" => Some(SqlType::NumMultirange),
+        "datemultirange" => Some(SqlType::DateMultirange),
+        "tsmultirange" => Some(SqlType::TsMultirange),
+        "tstzmultirange" => Some(SqlType::TstzMultirange),
         "bytea" => Some(SqlType::Bytea),
         "int2" => Some(SqlType::Int2),
         "int4" => Some(SqlType::Int4),
@@ -250,13 +279,7 @@ fn is_unsupported_type(name: &str) -> bool {
         "serial8",
         "bigserial",
         "smallserial",
-        "money",
         "xml",
-        "macaddr",
-        "macaddr8",
-        "bit",
-        "varbit",
-        "point",
         "line",
         "lseg",
         "box",
@@ -267,12 +290,6 @@ fn is_unsupported_type(name: &str) -> bool {
         "tsquery",
         "regoper",
         "regoperator",
-        "int4multirange",
-        "int8multirange",
-        "nummultirange",
-        "tsmultirange",
-        "tstzmultirange",
-        "datemultirange",
         "refcursor",
         "regconfig",
         "regdictionary",
@@ -285,7 +302,6 @@ fn is_unsupported_type(name: &str) -> bool {
         "tid",
         "citext",
         "hstore",
-        "record",
         "anyelement",
         "anycompatiblerange",
         "anymultirange",

@@ -138,7 +138,7 @@ impl Binder<'_> {
 
     /// Returns the type of a function's rows in `FROM`, which `alias` must define if it is
     /// `record`.
-    fn with_column_definitions(
+    pub(super) fn with_column_definitions(
         &mut self,
         declared: SqlType,
         alias: Option<&TableAlias>,

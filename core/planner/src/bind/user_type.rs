@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::ddl::{
-    CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest, DomainAlteration,
-    DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
+    AttributeChange, CheckRequest, CreateDomainRequest, CreateTableRequest, DdlRequest,
+    DomainAlteration, DropOptions, DropRequest, ObjectName, TypeAlteration, check_condition,
 };
 use basalt_expr::{CaseArm, DOMAIN_CHECK, Expr};
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{DomainChange, TypeChange, TypeStmt, fold, object_name};
+use basalt_parser::{
+    AttributeAction, AttributeDef, DomainChange, TypeChange, TypeStmt, fold, object_name,
+};
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::composite::CompositeField;
 use basalt_types::object_kind::ObjectKind;
@@ -36,7 +38,7 @@ impl Binder<'_> {
     /// Resolves the name of a built-in or user-defined type.
     ///
     /// # Errors
-    /// The same as [`type_names::resolve`], and `0A000` for an array of a domain or composite type.
+    /// The same as [`type_names::resolve`], and `0A000` for an array of a domain.
     pub(super) fn resolve_type(&mut self, type_name: &DataType) -> SqlResult<ResolvedType> {
         let error = match type_names::resolve(type_name) {
             Err(error) if error.state == SqlState::UndefinedObject => error,
@@ -54,8 +56,10 @@ impl Binder<'_> {
         let name = object_name(name)?;
         let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
             return match self.row_type_named(&name)? {
-                Some(_) if is_array => Err(SqlError::unsupported("an array of a composite type")),
-                Some(ty) => Ok(ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None }),
+                Some(ty) => {
+                    let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
+                    Ok(ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None })
+                }
                 None => Err(self.with_position(error, name.span)),
             };
         };
@@ -66,9 +70,6 @@ impl Binder<'_> {
             Some(_) if is_array => return Err(SqlError::unsupported("an array of a domain")),
             Some(domain) => {
                 ResolvedType { ty, typmod: domain.typmod, domain: Some(domain.clone()) }
-            }
-            None if is_array && ty.array().is_none() => {
-                return Err(SqlError::unsupported("an array of a composite type"));
             }
             None => {
                 let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
@@ -121,10 +122,10 @@ impl Binder<'_> {
     /// Returns the row type of the relation `name`, or `None` if there is no such relation.
     fn row_type_named(&mut self, name: &QualifiedName) -> SqlResult<Option<SqlType>> {
         use basalt_plan::catalog::Relation;
-        let Some(relation) = self.find_relation(name) else { return Ok(None) };
-        if self.edits.is_some() {
-            return Err(SqlError::unsupported("the row type of a table in a stored definition"));
-        }
+        let referenced =
+            Self::referenced_oid(name).and_then(|oid| self.context.catalog.table(TableId(oid)));
+        let relation = referenced.map(Relation::Table).or_else(|| self.find_relation(name));
+        let Some(relation) = relation else { return Ok(None) };
         let Relation::Table(table) = &relation else {
             let fields = (0..).map_while(|at| relation.column(at));
             let field = |(name, ty, ..): (&str, SqlType, _)| CompositeField {
@@ -136,7 +137,9 @@ impl Binder<'_> {
                 basalt_types::composite::CompositeType::anonymous(fields.map(field).collect())?,
             )));
         };
+        table.row_type_def().check_size()?;
         self.access.definitions.push(table.version);
+        self.record_reference(name, table.id.0);
         Ok(Some(SqlType::Composite(table.row_type())))
     }
 
@@ -165,6 +168,7 @@ impl Binder<'_> {
                 Ok(Ddl::new(tag, DdlRequest::CreateEnum { name, owner, labels }))
             }
             TypeStmt::CreateComposite { name, fields } => self.create_composite(name, fields),
+            TypeStmt::Collation(stmt) => self.collation_statement(stmt),
             TypeStmt::CreateDomain { name, data_type, options } => {
                 self.create_domain(name, data_type, options)
             }
@@ -177,9 +181,13 @@ impl Binder<'_> {
                     TypeChange::RenameValue { from, to } => {
                         TypeAlteration::RenameValue { from, to }
                     }
-                    TypeChange::Rename(to) => TypeAlteration::RenameTo(to),
-                    TypeChange::OwnerTo(owner) => TypeAlteration::OwnerTo(self.role(&owner)?),
-                    TypeChange::SetSchema(to) => TypeAlteration::SetSchema(to),
+                    TypeChange::Rename(_) | TypeChange::OwnerTo(_) | TypeChange::SetSchema(_) => {
+                        self.name_or_owner_alteration(change)?
+                    }
+                    TypeChange::Attributes(actions) => {
+                        let changes = actions.into_iter().map(|of| self.attribute_change(of));
+                        TypeAlteration::Attributes(changes.collect::<SqlResult<_>>()?)
+                    }
                     TypeChange::Domain(change) => {
                         TypeAlteration::Domain(self.domain_alteration(&name, *change)?)
                     }
@@ -198,26 +206,52 @@ impl Binder<'_> {
         }
     }
 
+    /// Binds `RENAME TO`, `OWNER TO` or `SET SCHEMA`.
+    pub(super) fn name_or_owner_alteration(
+        &self,
+        change: &TypeChange,
+    ) -> SqlResult<TypeAlteration> {
+        match change {
+            TypeChange::Rename(to) => Ok(TypeAlteration::RenameTo(to.clone())),
+            TypeChange::OwnerTo(owner) => self.role(owner).map(TypeAlteration::OwnerTo),
+            TypeChange::SetSchema(to) => Ok(TypeAlteration::SetSchema(to.clone())),
+            _ => Err(SqlError::internal("not a change of the name or owner")),
+        }
+    }
+
     fn create_composite(
         &mut self,
         name: &QualifiedName,
-        fields: &[(String, DataType)],
+        fields: &[AttributeDef],
     ) -> SqlResult<Ddl> {
         let name = ObjectName { schema: self.creation_schema(name)?, name: name.name.clone() };
         let mut known: Vec<CompositeField> = Vec::with_capacity(fields.len());
-        for (name, ty) in fields {
-            let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
-            if domain.is_some() || SqlType::from_oid(ty.info().oid).is_none() {
-                let feature = "a composite type with a field of a user-defined type";
-                return Err(SqlError::unsupported(feature));
-            }
-            if known.iter().any(|known| known.name == *name) {
-                let message = format!("column \"{name}\" specified more than once");
+        for field in fields {
+            if known.iter().any(|known| known.name == field.name) {
+                let message = format!("column \"{}\" specified more than once", field.name);
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
-            known.push(CompositeField { name: name.clone(), ty, typmod });
+            known.push(self.attribute(field)?);
         }
         Ok(Ddl::new("CREATE TYPE", DdlRequest::CreateComposite { name, fields: known }))
+    }
+
+    fn attribute(&mut self, def: &AttributeDef) -> SqlResult<CompositeField> {
+        let ResolvedType { ty, typmod, domain } = self.resolve_type(&def.data_type)?;
+        if domain.is_some() {
+            return Err(SqlError::unsupported("a composite type with an attribute of a domain"));
+        }
+        let ty = def.collation.as_ref().map_or(Ok(ty), |name| self.collated_type(ty, name))?;
+        Ok(CompositeField { name: def.name.clone(), ty, typmod })
+    }
+
+    fn attribute_change(&mut self, action: AttributeAction) -> SqlResult<AttributeChange> {
+        Ok(match action {
+            AttributeAction::Add(def) => AttributeChange::Add(self.attribute(&def)?),
+            AttributeAction::Drop { name, if_exists } => AttributeChange::Drop { name, if_exists },
+            AttributeAction::SetType(def) => AttributeChange::SetType(self.attribute(&def)?),
+            AttributeAction::Rename { from, to } => AttributeChange::Rename { from, to },
+        })
     }
 
     fn create_domain(
@@ -227,9 +261,19 @@ impl Binder<'_> {
         options: &[ColumnOptionDef],
     ) -> SqlResult<Ddl> {
         let schema = self.creation_schema(name)?;
-        let ResolvedType { ty, typmod, domain } = self.resolve_type(data_type)?;
-        if domain.is_some() || matches!(ty, SqlType::Composite(_)) {
-            return Err(SqlError::unsupported("a domain over a domain or a composite type"));
+        let ResolvedType { mut ty, typmod, domain } = self.resolve_type(data_type)?;
+        if domain.is_some() {
+            return Err(SqlError::unsupported("a domain over a domain"));
+        }
+        if ty.has_rows() && ty.definition_oid().is_none() {
+            let message =
+                format!("\"{}\" is not a valid base type for a domain", ty.info().sql_name);
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+        }
+        for ColumnOptionDef { option, .. } in options {
+            if let ColumnOption::Collation(name) = option {
+                ty = self.collated_type(ty, &object_name(name)?)?;
+            }
         }
         // Bind the default and constraints against a draft table whose only column is `value`.
         let value = ColumnDef::plain("value", ty, typmod);
@@ -237,7 +281,7 @@ impl Binder<'_> {
         draft.columns.push(value);
         for ColumnOptionDef { name, option } in options {
             match option {
-                ColumnOption::Null => {}
+                ColumnOption::Null | ColumnOption::Collation(_) => {}
                 ColumnOption::NotNull => draft.columns[0].nullable = false,
                 ColumnOption::Default(expr) => {
                     let default = self.default_text(expr, &draft.columns[0])?;
@@ -325,6 +369,13 @@ impl Binder<'_> {
             match self.existing_type(name) {
                 Ok(found) if request.names.contains(&found) => {}
                 Ok(found) => request.names.push(found),
+                Err(_) if self.find_relation(name).is_some() => {
+                    let name = &name.name;
+                    let message =
+                        format!("cannot drop type {name} because table {name} requires it");
+                    return Err(SqlError::new(SqlState::DependentObjectsStillExist, message)
+                        .with_hint(format!("You can drop table {name} instead.")));
+                }
                 Err(error) if if_exists => notices.push(format!("{}, skipping", error.message)),
                 Err(error) => return Err(error),
             }

@@ -7,7 +7,6 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::{VariableConflict, Variables, fold, object_name};
 use basalt_types::SqlType;
-use basalt_types::composite::{CompositeField, CompositeType};
 use sqlparser::ast::{self, Ident};
 use sqlparser::tokenizer::Span;
 
@@ -82,35 +81,6 @@ impl Binder<'_> {
         let (ty, rows) = (self.variable(ty)?.ty(), self.variable(rows)?);
         let rows = self.exprs.coerce(rows, SqlType::TextArray, -1, CastContext::Implicit)?;
         self.expand_rows(super::user_call::elements_of(rows, ty), name).map(Some)
-    }
-
-    /// Gives the anonymous `record` a composite type with `fields`, so that a routine can store it
-    /// in a variable and use its fields. Outside a routine or a `WHEN` condition, returns it as it
-    /// is.
-    pub(super) fn typed_record(
-        &mut self,
-        record: Expr,
-        fields: Vec<(String, SqlType)>,
-    ) -> SqlResult<Expr> {
-        if !self.sees_variables() && !self.forbids_inlining {
-            return Ok(record);
-        }
-        self.record_with_fields(record, fields)
-    }
-
-    /// Casts `record` to the anonymous composite type with `fields`, so that they can be selected.
-    pub(super) fn record_with_fields(
-        &mut self,
-        record: Expr,
-        fields: Vec<(String, SqlType)>,
-    ) -> SqlResult<Expr> {
-        let field = |(name, ty)| CompositeField {
-            name,
-            ty: if ty == SqlType::Unknown { SqlType::Text } else { ty },
-            typmod: -1,
-        };
-        let ty = CompositeType::anonymous(fields.into_iter().map(field).collect())?;
-        self.exprs.coerce(record, SqlType::Composite(ty), -1, CastContext::Implicit)
     }
 
     /// Returns a reference to each field of `name.*`, where `name` is a table or a composite value.

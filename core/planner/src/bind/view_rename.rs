@@ -80,6 +80,9 @@ impl Catalog for CatalogOverlay<'_> {
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
         self.catalog.user_type(schema, name)
     }
+    fn collation(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.catalog.collation(schema, name)
+    }
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         self.catalog.functions(schema, name)
     }

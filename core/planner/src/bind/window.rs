@@ -13,7 +13,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::aggregate::is_aggregate;
 use basalt_expr::cast::can_coerce;
 use basalt_expr::window::{WindowFunction, is_window_function, resolve_window};
-use basalt_expr::{CastContext, Expr, enum_aggregates};
+use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Exclusion, fold, split_frame_exclusion};
 use basalt_plan::logical::SortKey;
@@ -110,7 +110,7 @@ impl Binder<'_> {
         let marks = at.marks.len();
         let bound = self.windowed_function(call, name, at);
         at.in_window = false;
-        let (mut call, enum_type) = bound?;
+        let mut call = bound?;
         let clauses = match over {
             WindowType::NamedWindow(name) => self.named_window(name, at.named_windows)?,
             WindowType::WindowSpec(spec) => self.window_spec(spec, at.named_windows)?,
@@ -129,23 +129,17 @@ impl Binder<'_> {
             at.windows.push(pending);
             at.windows.len() - 1
         });
-        let value = Expr::column(WINDOW_COLUMN + place, ty);
-        Ok(match enum_type {
-            Some(ty) => enum_aggregates::from_ordinals(value, ty),
-            None => value,
-        })
+        Ok(Expr::column(WINDOW_COLUMN + place, ty))
     }
 
     /// Binds the function and arguments of a window call, with a placeholder frame that the caller
-    /// replaces. The second result is set if an aggregate works on the sort positions of enum
-    /// values instead of the values: it is the type to which the aggregate's result must be
-    /// converted back.
+    /// replaces.
     fn windowed_function(
         &mut self,
         call: &ast::Function,
         name: &QualifiedName,
         at: &mut ExprBinder<'_>,
-    ) -> SqlResult<(WindowCall, Option<SqlType>)> {
+    ) -> SqlResult<WindowCall> {
         let wrong = |message: String| Err(SqlError::new(SqlState::WrongObjectType, message));
         let reject = |message: &str| Err(SqlError::new(SqlState::FeatureNotSupported, message));
         let arguments = Arguments::from_call(&call.args)?;
@@ -163,10 +157,10 @@ impl Binder<'_> {
             return reject("aggregate ORDER BY is not implemented for window functions");
         }
         if is_aggregate(&name.name) {
-            let (call, enum_type) = self.aggregate_call(call, name, &arguments, at)?;
+            let call = self.aggregate_call(call, name, &arguments, at)?;
             let (args, filter, ty) = (call.args, call.filter, call.aggregate.result);
             let kind = WindowKind::Aggregate(call.aggregate);
-            return Ok((WindowCall { kind, args, filter, frame, ty }, enum_type));
+            return Ok(WindowCall { kind, args, filter, frame, ty });
         }
         if !is_window_function(&name.name) {
             return wrong(format!(
@@ -187,7 +181,7 @@ impl Binder<'_> {
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
         let (_, ty) = resolve_window(&name.name, &types)?;
         let kind = WindowKind::Function(function);
-        Ok((WindowCall { kind, args, filter: None, frame, ty }, None))
+        Ok(WindowCall { kind, args, filter: None, frame, ty })
     }
 
     /// Coerces, in place, the `args` of a window `function`: offsets and counts to `int4`, and the

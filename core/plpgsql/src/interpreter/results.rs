@@ -3,7 +3,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::typmod::format_type;
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, Record, SqlType};
 
 use super::{Interpreter, Returned};
 use crate::ast::{Query, Sql};
@@ -110,8 +110,11 @@ impl Interpreter<'_> {
         self.set_found(self.row_count > 0);
         for mut row in buffer.rows {
             self.host.charge()?;
-            let datum =
-                if self.result_type.is_row() { given.encode(&row) } else { row.swap_remove(0) };
+            let datum = if self.result_type.is_row() {
+                Datum::Record(Record::new(given, row))
+            } else {
+                row.swap_remove(0)
+            };
             self.add_to_set(datum)?;
         }
         Ok(())

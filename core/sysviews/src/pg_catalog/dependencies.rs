@@ -9,7 +9,7 @@ use basalt_catalog::ddl::sequences::referenced_sequences;
 use basalt_catalog::ddl::{PG_CLASS, PG_NAMESPACE};
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::schema::{CheckDef, TableDef, ViewDef};
-use basalt_types::user_type::DomainDef;
+use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
 
 use super::relations::{default_oid, rule_oid};
@@ -18,6 +18,7 @@ use crate::virtual_table::{VirtualTableContext, letter, user_relations};
 
 const PG_TYPE: u32 = 1247;
 const PG_PROC: u32 = 1255;
+const PG_COLLATION: u32 = 3456;
 const PG_ATTRDEF: u32 = 2604;
 const PG_CONSTRAINT: u32 = 2606;
 const PG_REWRITE: u32 = 2618;
@@ -54,6 +55,12 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     for domain in catalog.types.iter().filter_map(|def| def.domain()) {
         all.add_domain(domain);
     }
+    for def in catalog.types.iter() {
+        if let TypeKind::Composite(def) = &def.kind {
+            let used = def.fields.iter().filter_map(|field| field.ty.definition_oid());
+            all.add_normal(Address::new(PG_TYPE, def.oid), used);
+        }
+    }
     for function in catalog.functions.iter() {
         all.add_function(function);
     }
@@ -81,6 +88,9 @@ impl Dependencies<'_> {
             let class = match oid {
                 _ if catalog.by_id(TableId(oid)).is_some() => PG_CLASS,
                 _ if catalog.functions.by_oid(oid).is_some() => PG_PROC,
+                _ if catalog.types.by_oid(oid).is_some_and(|def| def.collation().is_some()) => {
+                    PG_COLLATION
+                }
                 _ if catalog.types.by_oid(oid).is_some() => PG_TYPE,
                 _ => continue,
             };
@@ -115,8 +125,11 @@ impl Dependencies<'_> {
             self.add_normal(Address::new(PG_TRIGGER, trigger.oid), [trigger.function]);
         }
         for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
-            let ty = column.domain.as_ref().map(|domain| domain.oid).or(user_type(column.ty));
-            self.add_normal(Address::column(relation.id.0, position), ty);
+            let ty = column.domain.as_ref().map(|domain| domain.oid).into_iter();
+            self.add_normal(
+                Address::column(relation.id.0, position),
+                ty.chain(column.ty.definition_oid()),
+            );
             let text = column.default.iter().filter(|_| column.identity.is_none());
             let used = text.flat_map(|text| referenced(text)).chain(column.calls.iter().copied());
             self.add_normal(Address::new(PG_ATTRDEF, default_oid(relation, position)), used);
@@ -148,7 +161,8 @@ impl Dependencies<'_> {
 
     fn add_domain(&mut self, domain: &DomainDef) {
         let default = domain.default.iter().flat_map(|text| referenced(text));
-        self.add_normal(Address::new(PG_TYPE, domain.oid), default.chain(user_type(domain.ty)));
+        self.add_normal(Address::new(PG_TYPE, domain.oid), default);
+        self.add_normal(Address::new(PG_TYPE, domain.oid), domain.ty.definition_oid());
         self.add_checks(&domain.checks);
     }
 
@@ -158,7 +172,7 @@ impl Dependencies<'_> {
         let body = Some(&function.query).filter(|_| function.body != FunctionBody::Text);
         let texts = defaults.chain(&function.returns.relation).chain(body);
         let mut used: Vec<u32> = texts.flat_map(|text| referenced(text)).collect();
-        used.extend(function.signature_types().filter_map(user_type));
+        used.extend(function.signature_types().filter_map(SqlType::definition_oid));
         if let Some(body) = body {
             // All relation names in the body are qualified.
             let body = body.replace('"', "").to_lowercase();
@@ -175,10 +189,4 @@ impl Dependencies<'_> {
 /// Returns the OIDs of the objects that the stored `text` refers to.
 fn referenced(text: &str) -> impl Iterator<Item = u32> {
     stored_name::referenced_oids(text).chain(referenced_sequences(text).map(|id| id.0))
-}
-
-/// Returns the OID of `ty` or of its element type, if that is user-defined.
-fn user_type(ty: SqlType) -> Option<u32> {
-    let ty = ty.element().unwrap_or(ty);
-    matches!(ty, SqlType::Enum(_) | SqlType::Composite(_)).then(|| ty.info().oid)
 }

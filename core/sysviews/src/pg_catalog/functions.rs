@@ -98,10 +98,15 @@ impl RingFunctions<'_> {
                 let def = self.ring.catalog.functions.by_oid(*oid);
                 Ok(Datum::Bool(def.is_none_or(|def| self.function_is_visible(def))))
             }
+            ("pg_collation_is_visible", [Datum::Oid(oid)]) => {
+                Ok(Datum::Bool(self.collation_is_visible(*oid)))
+            }
+            ("pg_collation_actual_version", [Datum::Oid(oid)]) => {
+                Ok(super::collations::version(&self.ring.catalog, *oid))
+            }
             // All objects of these kinds are in `pg_catalog`, so they are always visible.
             (
-                "pg_collation_is_visible"
-                | "pg_conversion_is_visible"
+                "pg_conversion_is_visible"
                 | "pg_opclass_is_visible"
                 | "pg_operator_is_visible"
                 | "pg_opfamily_is_visible"

@@ -456,7 +456,7 @@ fn identity<'a>(
 
 fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     let info = c.ty.info();
-    let (length, octets) = character_lengths(c.ty, c.typmod);
+    let (length, octets) = character_lengths(c.ty.uncollated(), c.typmod);
     let [precision, radix, scale] = numeric_sizes(c.ty, c.typmod);
     let mut row = vec![
         text(view.database()),
@@ -478,6 +478,11 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
         scale,
         datetime_precision(c.ty),
     ];
+    if let Some(def) = c.ty.collation().map(|collation| collation.def()) {
+        let schema = super::collations::schema(&view.ring.catalog, def.oid);
+        row.resize(22, Datum::Null);
+        row.extend([text(view.database()), text(schema), text(&*def.name)]);
+    }
     row.resize(25, Datum::Null);
     let type_schema = c.type_schema.unwrap_or(basalt_catalog::ddl::namespaces::PG_CATALOG);
     row.extend([text(view.database()), text(type_schema), text(info.name)]);

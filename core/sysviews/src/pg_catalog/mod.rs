@@ -10,7 +10,8 @@
 //! - [`constraints`]: the rows of `pg_constraint`
 //! - [`sequences`]: `pg_sequence`, `pg_rewrite`
 //! - [`dependencies`]: the rows of `pg_depend`
-//! - [`types_and_functions`]: `pg_type`, `pg_proc`, `pg_collation`
+//! - [`types_and_functions`]: `pg_type`, `pg_proc`
+//! - `collations`: the rows of `pg_collation`
 //! - [`operator_classes`]: the rows of `pg_opclass`
 //! - [`operators`]: the rows of `pg_operator` and `pg_aggregate`
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
@@ -26,6 +27,7 @@
 
 mod acl;
 mod cold_storage;
+mod collations;
 mod constraints;
 mod cumulative_stats;
 pub mod deparse;
@@ -66,9 +68,6 @@ const HEAP: u32 = 2;
 const VINYL: u32 = 9_000;
 const BTREE: u32 = 403;
 const GIN: u32 = 2742;
-/// The OID of the database's default collation. `C_COLLATION` is the byte-order collation.
-const DEFAULT_COLLATION: u32 = 100;
-const C_COLLATION: u32 = 950;
 
 /// Returns all virtual tables in `pg_catalog` and `information_schema`, except the `_pico_*`
 /// tables.
@@ -200,9 +199,11 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
 fn alignment(ty: SqlType) -> char {
     match (ty, ty.info().len) {
         (SqlType::Name | SqlType::Uuid, _) | (_, 1 | -2) => 'c',
+        (SqlType::Macaddr8, _) => 'i',
         (_, 2) => 's',
         (_, 8) | (SqlType::TimeTz | SqlType::Interval, _) => 'd',
-        (SqlType::Int8Range | SqlType::TsRange | SqlType::TstzRange, _) => 'd',
+        (SqlType::Point | SqlType::Record | SqlType::Composite(_), _) => 'd',
+        _ if ty.subtype().is_some_and(|subtype| subtype.info().len == 8) => 'd',
         _ => 'i',
     }
 }
@@ -217,15 +218,5 @@ fn storage(ty: SqlType) -> char {
 }
 
 fn is_by_value(ty: SqlType) -> bool {
-    matches!(ty.info().len, 1 | 2 | 4 | 8)
-}
-
-fn collation(ty: SqlType) -> u32 {
-    match ty {
-        SqlType::Name => C_COLLATION,
-        SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::TextArray => {
-            DEFAULT_COLLATION
-        }
-        _ => 0,
-    }
+    matches!(ty.info().len, 1 | 2 | 4 | 8) && ty != SqlType::Macaddr8
 }

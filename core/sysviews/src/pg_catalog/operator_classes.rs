@@ -75,7 +75,7 @@ pub(super) fn operator_class(ty: SqlType, method: IndexMethod) -> u32 {
         (IndexMethod::Gin, SqlType::Jsonb) => return JSONB_GIN,
         (IndexMethod::Gin | IndexMethod::GinPaths, _) => return ARRAY_GIN,
     }
-    let ty = match ty {
+    let ty = match ty.uncollated() {
         SqlType::Varchar => SqlType::Text.info().oid,
         array if array.element().is_some() && !array.is_vector() => ANY_ARRAY,
         ty => ty.info().oid,

@@ -23,8 +23,8 @@ use super::deparse::{create_index, view_definition};
 use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, IndexInfo, access_method, alignment, collation, constraints, is_by_value, schema_oid,
-    storage, table, visible_indexes,
+    HEAP, IndexInfo, access_method, alignment, constraints, is_by_value, schema_oid, storage,
+    table, visible_indexes,
 };
 use crate::virtual_table::{
     VirtualTable, VirtualTableContext, all, array, int, letter, small, text, text_or_null,
@@ -561,7 +561,7 @@ fn attribute(a: &AttributeRow<'_>) -> Vec<Datum> {
         no,
         Datum::Bool(true),
         Datum::Int4(0),
-        Datum::Oid(collation(a.ty)),
+        Datum::Oid(a.ty.collation_oid()),
         Datum::Null,
         Datum::Null,
         Datum::Null,
@@ -652,7 +652,7 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         .map(|(table, index)| {
             let key_type = |k: u16| table.columns[usize::from(k)].ty;
             let collations =
-                index.columns.iter().map(|k| Datum::Oid(collation(key_type(k.column))));
+                index.columns.iter().map(|k| Datum::Oid(key_type(k.column).collation_oid()));
             let options = index
                 .columns
                 .iter()

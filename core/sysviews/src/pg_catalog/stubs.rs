@@ -14,6 +14,7 @@ use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_types::function_def::{FunctionDef, ParameterMode};
 use basalt_types::privilege::AclKind;
 use basalt_types::schema::TableDef;
+use basalt_types::sql_type::{RANGE_FAMILIES, RangeFamily};
 use basalt_types::user_type::TypeDef;
 use basalt_types::{Datum, SqlType, stored_name};
 
@@ -188,16 +189,15 @@ fn available_versions(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let types = SqlType::ALL.into_iter().filter_map(|ty| Some((ty, ty.subtype()?)));
-    let row = |(ty, subtype): (SqlType, SqlType)| {
+    let row = |family: &RangeFamily| {
         vec![
-            ("rngtypid", Datum::Oid(ty.info().oid)),
-            ("rngsubtype", Datum::Oid(subtype.info().oid)),
-            ("rngmultitypid", Datum::Oid(0)),
+            ("rngtypid", Datum::Oid(family.range.info().oid)),
+            ("rngsubtype", Datum::Oid(family.subtype.info().oid)),
+            ("rngmultitypid", Datum::Oid(family.multirange.info().oid)),
             ("rngcollation", Datum::Oid(0)),
         ]
     };
-    types.map(row).collect()
+    RANGE_FAMILIES.iter().map(row).collect()
 }
 
 fn default_acls(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
@@ -289,15 +289,15 @@ fn character_sets(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
 }
 
 fn collations(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let row = |collation| {
+    let row = |entry: super::collations::Entry<'_>| {
         vec![
             ("collation_catalog", text(view.database())),
-            ("collation_schema", text(PG_CATALOG)),
-            ("collation_name", text(collation)),
+            ("collation_schema", text(entry.schema)),
+            ("collation_name", text(&*entry.def.name)),
             ("pad_attribute", text("NO PAD")),
         ]
     };
-    ["default", "C", "POSIX"].into_iter().map(row).collect()
+    super::collations::all(&view.ring.catalog).map(row).collect()
 }
 
 /// Returns the `data_type` and `udt_*` columns that describe a type.

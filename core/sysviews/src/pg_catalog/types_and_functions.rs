@@ -21,10 +21,7 @@ use basalt_types::{Datum, SqlType};
 
 use super::acl::stored_acl;
 use super::functions::stored_text::default_display;
-use super::{
-    C_COLLATION, DEFAULT_COLLATION, PG_CATALOG_OID, alignment, collation, is_by_value, schema_oid,
-    storage, table,
-};
+use super::{PG_CATALOG_OID, alignment, is_by_value, schema_oid, storage, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
 
 pub(super) static TABLES: [VirtualTable; 4] = [
@@ -126,7 +123,7 @@ pub(super) static TABLES: [VirtualTable; 4] = [
             ("colliculocale", Text),
             ("collversion", Text),
         ],
-        collations,
+        super::collations::rows,
     ),
 ];
 
@@ -202,6 +199,14 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Regrole => (4098, 4092, 4094, 4095, "regrole"),
         SqlType::Enum(_) => return ENUM_IO,
         SqlType::Composite(_) => return io(SqlType::Record),
+        SqlType::Collated(ty) => return io(ty.base()),
+        SqlType::Bit => (1564, 1565, 2456, 2457, "bit_"),
+        SqlType::Varbit => (1579, 1580, 2458, 2459, "varbit_"),
+        SqlType::Macaddr => (436, 437, 2494, 2495, "macaddr_"),
+        SqlType::Macaddr8 => (4110, 4111, 3446, 3447, "macaddr8_"),
+        SqlType::Money => (886, 887, 2492, 2493, "cash_"),
+        SqlType::Point => (117, 118, 2428, 2429, "point_"),
+        ty if ty.is_multirange() => (4231, 4232, 4233, 4234, "multirange_"),
         ty if ty.subtype().is_some() => (3834, 3835, 3836, 3837, "range_"),
         SqlType::Int2Vector => (40, 41, 2410, 2411, "int2vector"),
         SqlType::OidVector => (54, 55, 2420, 2421, "oidvector"),
@@ -263,6 +268,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 SqlType::Enum(_) => 'e',
                 SqlType::Composite(_) => 'c',
                 _ if pseudo => 'p',
+                ty if ty.is_multirange() => 'm',
                 ty if ty.subtype().is_some() => 'r',
                 _ => 'b',
             },
@@ -273,7 +279,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             io: io(ty),
             alignment: alignment(ty),
             storage: storage(ty),
-            collation: collation(ty),
+            collation: ty.collation_oid(),
         }));
         if ty.info().array_oid != 0 {
             rows.push(type_row(&TypeRow {
@@ -292,7 +298,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 io: ARRAY_IO,
                 alignment: if alignment(ty) == 'd' { 'd' } else { 'i' },
                 storage: 'x',
-                collation: collation(ty),
+                collation: ty.collation_oid(),
             }));
         }
     }
@@ -332,7 +338,7 @@ fn domain_row(
         io: IoFunctionOids { input: DOMAIN_INPUT, receive: DOMAIN_RECEIVE, ..base },
         alignment: alignment(ty),
         storage: storage(ty),
-        collation: collation(ty),
+        collation: ty.collation_oid(),
     });
     let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
     let default = domain.default.as_deref();
@@ -679,28 +685,4 @@ fn builtin_function_row(f: &'static Function) -> Vec<Datum> {
         result: if f.result == function::SAME_ARRAY { ANY_ARRAY } else { f.result.info().oid },
         args: f.args.iter().map(oid).collect(),
     })
-}
-
-fn collations(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |oid, name: &str, provider, locale: Option<&str>| {
-        let locale = locale.map_or(Datum::Null, text);
-        vec![
-            Datum::Oid(oid),
-            text(name),
-            Datum::Oid(PG_CATALOG_OID),
-            Datum::Oid(ADMIN.0),
-            letter(provider),
-            Datum::Bool(true),
-            Datum::Int4(-1),
-            locale.clone(),
-            locale,
-            Datum::Null,
-            Datum::Null,
-        ]
-    };
-    vec![
-        row(DEFAULT_COLLATION, "default", 'd', None),
-        row(C_COLLATION, "C", 'c', Some("C")),
-        row(951, "POSIX", 'c', Some("POSIX")),
-    ]
 }

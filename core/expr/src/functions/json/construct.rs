@@ -6,8 +6,6 @@
 //!
 //! ```text
 //!   json_build_object('a', x)      json_build_object('a', json_value(x, 23))
-//!   to_json(t), t a row            json_record('id', json_value(t.id, 23),
-//!                                              'name', json_value(t.name, 25))
 //! ```
 
 use std::borrow::Cow;
@@ -34,8 +32,6 @@ pub const TO_VALUE: u32 = 16_370;
 /// The OID of the internal `json_element(value, type)`. It is like [`TO_VALUE`], but starts rows
 /// and arrays on a new line, as `json_agg` does.
 pub const TO_ELEMENT: u32 = 16_371;
-/// The OID of the internal `json_record(name, json, …)`, which renders a row as `row_to_json` does.
-pub const RECORD: u32 = 16_372;
 /// The OID of the internal `json_pair(name, json)`, which renders one field for `json_object_agg`.
 pub const PAIR: u32 = 16_373;
 
@@ -45,12 +41,9 @@ pub(super) static ROWS: &[Function] = &[
     row(TO_JSONB, "to_jsonb", &[ANY], JSONB, |a, c| canonical(&to_json(a, c)?).map(Datum::text)).stable(),
     row(TO_VALUE, "json_value", &[ANY], JSON, |a, c| to_json(a, c).map(Datum::text)).non_strict().stable(),
     row(TO_ELEMENT, "json_element", &[ANY], JSON, |a, c| {
-        let is_nested = !a[0].is_null() && (a[1] == Datum::Oid(RECORD_TYPE) || type_of(a)?.element().is_some());
+        let is_nested = matches!(a[0], Datum::Record(_) | Datum::Array(_));
         Ok(Datum::text(format!("{}{}", if is_nested { "\n " } else { "" }, to_json(a, c)?)))
     }).non_strict().stable(),
-    row(RECORD, "json_record", &[TEXT, JSON], JSON, |a, _| {
-        render_pairs(a, ["{", ",", ":", "}"], |_| null_key_error()).map(Datum::text)
-    }).non_strict().variadic(),
     row(PAIR, "json_pair", &[TEXT, JSON], JSON, |a, _| {
         render_pairs(a, ["", "", " : ", ""], |_| null_key_error()).map(Datum::text)
     }).non_strict(),
@@ -69,10 +62,6 @@ pub(super) static ROWS: &[Function] = &[
     row(3264, "jsonb_object", &[TEXTS, TEXTS], JSONB, |a, _| canonical(&render_string_object(pairs_from_two_arrays(a)?)?).map(Datum::text)),
 ];
 
-/// The OID of PostgreSQL's `record` type. The JSON conversion functions take a value and its type
-/// OID, and this OID tells them that the value is a row that has already been rendered as JSON.
-pub const RECORD_TYPE: u32 = 2249;
-
 /// Returns whether calls of the function `oid` have a type OID after their declared argument.
 pub fn takes_type_oid(oid: u32) -> bool {
     [TO_JSON, TO_JSONB, ARRAY_TO_JSON, TO_VALUE, TO_ELEMENT].contains(&oid)
@@ -88,17 +77,19 @@ fn to_json(args: &[Datum], context: &EvalContext) -> SqlResult<String> {
     if args[0].is_null() {
         return Ok("null".to_owned());
     }
-    if args[1] == Datum::Oid(RECORD_TYPE) {
-        return Ok(text(args, 0)?.to_owned());
-    }
+    Ok(render(type_of(args)?, &args[0], context))
+}
+
+/// Returns `value`, which has the type `ty`, as JSON.
+pub(super) fn render(ty: SqlType, value: &Datum, context: &EvalContext) -> String {
     // JSON always uses ISO dates, regardless of the session's DateStyle.
     let mut style = Cow::Borrowed(context.session.current_style());
     if style.date_style != DateStyle::Iso {
         style.to_mut().date_style = DateStyle::Iso;
     }
     let mut out = String::new();
-    write(type_of(args)?, &args[0], &style, &mut out);
-    Ok(out)
+    write(ty, value, &style, &mut out);
+    out
 }
 
 fn write(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut String) {
@@ -113,6 +104,16 @@ fn write(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut String) {
     }
     let text = match value {
         Datum::Null => return out.push_str("null"),
+        Datum::Record(record) => {
+            out.push('{');
+            for (at, (field, value)) in record.entries().enumerate() {
+                out.push_str(if at == 0 { "" } else { "," });
+                write_string(&field.name, out);
+                out.push(':');
+                write(field.ty, value, style, out);
+            }
+            return out.push('}');
+        }
         Datum::Bool(value) => return out.push_str(if *value { "true" } else { "false" }),
         value => text_format::to_string_in(ty, value, style),
     };

@@ -8,7 +8,7 @@
 //! | [`modify`] | modification of `jsonb`: `jsonb_set`, `-`, `\|\|`, … |
 //! | [`contain`] | containment and existence in `jsonb`: `@>`, `?`, … |
 //! | [`path`] | evaluation of `jsonpath` |
-//! | [`record`] | support functions for `json_to_record` and `row_to_json` |
+//! | [`record`] | conversions from and to rows: `json_populate_record`, `row_to_json`, … |
 //!
 //! A `jsonb` value is stored as canonical text, and each nested value in canonical text is itself
 //! canonical, so most functions serve both types.
@@ -20,10 +20,8 @@ mod modify;
 mod path;
 mod record;
 
-pub use construct::{
-    ARRAY_TO_JSON, PAIR, RECORD, RECORD_TYPE, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE,
-    takes_type_oid,
-};
+pub use construct::{ARRAY_TO_JSON, PAIR, TO_ELEMENT, TO_JSON, TO_JSONB, TO_VALUE, takes_type_oid};
+pub use record::{POPULATE_RECORD, POPULATE_RECORDSET};
 
 use basalt_base::SqlResult;
 use basalt_types::json::unescape;

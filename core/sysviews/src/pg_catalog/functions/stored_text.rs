@@ -32,10 +32,22 @@ impl RingFunctions<'_> {
         stored_name::display(&self.with_relation_names(text), |oid| self.object_display_name(oid))
     }
 
+    pub(super) fn collation_is_visible(&self, oid: u32) -> bool {
+        crate::pg_catalog::collations::is_visible(
+            &self.ring.catalog,
+            self.effective_search_path(),
+            oid,
+        )
+    }
+
     fn object_display_name(&self, oid: u32) -> Option<String> {
         let catalog = &self.ring.catalog;
         let (schema, name, is_visible) = if let Some(def) = catalog.types.by_oid(oid) {
-            (&def.schema, def.name(), self.type_is_visible(oid) == Datum::Bool(true))
+            let is_visible = match def.collation() {
+                Some(_) => self.collation_is_visible(oid),
+                None => self.type_is_visible(oid) == Datum::Bool(true),
+            };
+            (&def.schema, def.name(), is_visible)
         } else if let Some(def) = catalog.functions.by_oid(oid) {
             let is_shadowed = function::named(&def.name).next().is_some();
             (&def.schema, def.name.as_str(), !is_shadowed && self.function_is_visible(def))

@@ -1,0 +1,384 @@
+//! The effects of altering an enum, a composite type, a collation or the row type of a relation on
+//! the objects that use it.
+//!
+//! A type embeds its definition, so that rows and plans can be read without the catalog. After every
+//! schema change, the copies in other types, tables and function signatures are therefore replaced.
+//! No row is rewritten, because stored values refer to labels and fields by ID. Changes that would
+//! make stored values, keys or SQL text invalid are refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_expr::Expr;
+use basalt_types::composite::{CompositeDef, CompositeType};
+use basalt_types::function_def::FunctionDef;
+use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, TableDef};
+use basalt_types::user_type::{DomainDef, TypeDef, TypeKind};
+use basalt_types::{Datum, SqlType, binary_format, stored_name};
+use bytes::Bytes;
+
+use super::user_types::with_renamed_labels;
+use super::{Resolver, SchemaOp};
+use crate::catalog::Catalog;
+
+/// Returns `ty` with the definition that `current` has: an enum, a composite type or a collation.
+pub(super) fn with_definition(ty: SqlType, current: SqlType) -> SqlType {
+    match ty {
+        SqlType::Collated(_) => ty.collated_like(current),
+        SqlType::EnumArray(_) | SqlType::CompositeArray(_) => current.array().unwrap_or(ty),
+        _ => current,
+    }
+}
+
+/// Returns the encoded expressions of a table's generated columns, indexes and `CHECK` constraints.
+pub(super) fn stored_expressions(table: &TableDef) -> impl Iterator<Item = Expr> {
+    let generated = table.columns.iter().filter_map(|column| column.generated.clone());
+    let checks = table.constraints.checks.iter().map(|check| check.condition.clone());
+    generated.chain(checks).filter_map(|bytes| Expr::from_bytes(bytes).ok())
+}
+
+/// The new definitions of the types that a schema change alters, by OID. Those of composite types
+/// may still embed old definitions.
+struct AlteredTypes(BTreeMap<u32, TypeKind>);
+
+impl Resolver<'_> {
+    /// Adds to `op` the updates of all objects that use a type that it alters.
+    pub(super) fn with_type_dependents(&self, op: SchemaOp) -> SqlResult<SchemaOp> {
+        let (catalog, version) = (self.catalog, self.version);
+        let altered = AlteredTypes::by(&op, catalog)?;
+        if altered.0.is_empty() {
+            return Ok(op);
+        }
+        let mut ops = op.ops().to_vec();
+        let written: BTreeSet<u32> = ops.iter().filter_map(object_oid).collect();
+        let is_other = |oid: u32| !written.contains(&oid);
+        for def in
+            catalog.types.iter().filter(|def| is_other(def.oid()) && altered.affect(def.ty()))
+        {
+            ops.push(SchemaOp::PutType(Arc::new(TypeDef { version, ..TypeDef::clone(def) })));
+        }
+        let tables = catalog.tables.iter().filter(|table| is_other(table.id.0));
+        ops.extend(
+            tables.filter(|table| altered.affect_table(table)).cloned().map(SchemaOp::AlterTable),
+        );
+        for def in catalog.functions.iter().filter(|def| is_other(def.oid)) {
+            if def.signature_types().any(|ty| altered.affect(ty)) {
+                let def = altered.function(FunctionDef { version, ..FunctionDef::clone(def) })?;
+                ops.push(SchemaOp::PutFunction(def.into()));
+            }
+        }
+        for op in &mut ops {
+            if let SchemaOp::PutType(def) = op {
+                altered.update_type(Arc::make_mut(def))?;
+            } else if let Some(table) = op.new_definition().filter(|of| altered.affect_table(of)) {
+                let updated = Arc::new(altered.table(table)?);
+                op.change_definitions(&|table| *table = updated.clone());
+            }
+        }
+        Ok(SchemaOp::batch(ops).unwrap_or(op))
+    }
+}
+
+/// Returns the OID of the relation, type or function that `op` creates, alters or drops.
+fn object_oid(op: &SchemaOp) -> Option<u32> {
+    match op {
+        SchemaOp::PutType(def) => Some(def.oid()),
+        SchemaOp::PutFunction(def) => Some(def.oid),
+        SchemaOp::DropType(oid) | SchemaOp::DropFunction(oid) => Some(*oid),
+        op => op.relation().map(|id| id.0),
+    }
+}
+
+impl AlteredTypes {
+    /// Finds the types that `op` alters, and checks that their users permit it.
+    fn by(op: &SchemaOp, catalog: &Catalog) -> SqlResult<AlteredTypes> {
+        let mut altered = BTreeMap::new();
+        for op in op.ops() {
+            let table = op.new_definition().map(|table| &**table);
+            let (old, new) = match (op, table.and_then(|table| catalog.tables.get(table.id)), table)
+            {
+                (SchemaOp::PutType(def), ..) if def.domain().is_none() => {
+                    let Some(old) = catalog.types.by_oid(def.oid()) else { continue };
+                    (old.kind.clone(), def.kind.clone())
+                }
+                (_, Some(old), Some(new)) => (
+                    TypeKind::Composite(old.row_type_def()),
+                    TypeKind::Composite(new.row_type_def()),
+                ),
+                _ => continue,
+            };
+            if let (TypeKind::Composite(old), TypeKind::Composite(new)) = (&old, &new) {
+                ShapeChange { old, new, table }.check(catalog)?;
+            }
+            if let (Some(oid), true) = (object_oid(op), old != new) {
+                altered.insert(oid, new);
+            }
+        }
+        Ok(AlteredTypes(altered))
+    }
+
+    fn affect(&self, ty: SqlType) -> bool {
+        ty.contains(&|ty| ty.definition_oid().is_some_and(|oid| self.0.contains_key(&oid)))
+    }
+
+    fn affect_table(&self, table: &TableDef) -> bool {
+        table.columns.iter().any(|column| self.affect(column.ty))
+    }
+
+    fn ty(&self, ty: SqlType) -> SqlResult<SqlType> {
+        self.nested_type(ty, &mut Vec::new())
+    }
+
+    /// Returns `ty` with all new definitions. `outer` has the OIDs of the types that contain it.
+    fn nested_type(&self, ty: SqlType, outer: &mut Vec<u32>) -> SqlResult<SqlType> {
+        if !self.affect(ty) {
+            return Ok(ty);
+        }
+        let mut def = match (ty.definition_oid().and_then(|oid| self.0.get(&oid)), ty) {
+            (Some(TypeKind::Composite(def)), _) => def.clone(),
+            (Some(kind), _) => return Ok(with_definition(ty, kind.ty())),
+            (None, SqlType::Composite(row) | SqlType::CompositeArray(row)) => row.def().clone(),
+            (None, _) => return Ok(ty),
+        };
+        if def.relation_oid != 0 && outer.contains(&def.oid) {
+            let message = format!("composite type {} cannot be made a member of itself", def.name);
+            return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
+        }
+        outer.push(def.oid);
+        for field in &mut def.fields {
+            field.ty = self.nested_type(field.ty, outer)?;
+        }
+        outer.pop();
+        def.check_size()?;
+        Ok(with_definition(ty, SqlType::Composite(CompositeType::intern(def))))
+    }
+
+    fn update_type(&self, def: &mut TypeDef) -> SqlResult<()> {
+        let ty = self.ty(def.ty())?;
+        match (&mut def.kind, ty) {
+            (TypeKind::Domain(domain), _) => self.update_domain(domain)?,
+            (TypeKind::Composite(def), SqlType::Composite(row)) => def.clone_from(row.def()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn update_domain(&self, domain: &mut Arc<DomainDef>) -> SqlResult<()> {
+        if !self.affect(domain.ty) {
+            return Ok(());
+        }
+        let (ty, domain) = (self.ty(domain.ty)?, Arc::make_mut(domain));
+        let now = ty.element().unwrap_or(ty);
+        domain.default =
+            domain.default.take().map(|text| with_renamed_labels(text, domain.ty, now));
+        domain.ty = ty;
+        self.update_checks(&mut domain.checks)
+    }
+
+    fn update_checks(&self, checks: &mut [CheckDef]) -> SqlResult<()> {
+        checks.iter_mut().try_for_each(|check| self.update_expression(&mut check.condition))
+    }
+
+    fn table(&self, table: &TableDef) -> SqlResult<TableDef> {
+        let mut table = table.clone();
+        for column in &mut table.columns {
+            column.ty = self.ty(column.ty)?;
+            column.domain.iter_mut().try_for_each(|domain| self.update_domain(domain))?;
+            column.generated.iter_mut().try_for_each(|value| self.update_expression(value))?;
+        }
+        self.update_checks(&mut table.constraints.checks)?;
+        Ok(table)
+    }
+
+    fn function(&self, mut def: FunctionDef) -> SqlResult<FunctionDef> {
+        let parameters = def.parameters.iter_mut().map(|parameter| &mut parameter.ty);
+        let columns = def.returns.columns.iter_mut().map(|(_, ty)| ty);
+        for ty in parameters.chain(&mut def.returns.ty).chain(columns) {
+            *ty = self.ty(*ty)?;
+        }
+        Ok(def)
+    }
+
+    fn update_expression(&self, encoded: &mut Bytes) -> SqlResult<()> {
+        let Ok(mut expr) = Expr::from_bytes(encoded.clone()) else { return Ok(()) };
+        let mut result = Ok(());
+        expr.rewrite(&mut |node| {
+            if result.is_ok() {
+                result = self.update_node(node);
+            }
+        });
+        *encoded = expr.to_bytes();
+        result
+    }
+
+    fn update_node(&self, node: &mut Expr) -> SqlResult<()> {
+        let old = node.ty();
+        if !self.affect(old) {
+            return Ok(());
+        }
+        let new = self.ty(old)?;
+        match (&mut *node, new) {
+            // The stored format is the same for both definitions.
+            (Expr::Constant { value, .. }, _) if !value.is_null() => {
+                let mut bytes = Vec::new();
+                binary_format::encode(old, value, &mut bytes)?;
+                *value = binary_format::decode(new, &bytes)?;
+            }
+            (Expr::Row { fields, ty }, SqlType::Composite(row)) => {
+                let wanted = row.def().field_ids.iter().zip(&row.def().fields);
+                let values = wanted.map(|(id, field)| match ty.def().position(*id) {
+                    Some(at) => fields[at].clone(),
+                    None => Expr::constant(Datum::Null, field.ty),
+                });
+                (*fields, *ty) = (values.collect(), row);
+            }
+            _ => {}
+        }
+        node.ty_mut().into_iter().for_each(|ty| *ty = new);
+        Ok(())
+    }
+}
+
+/// A change of the fields of a composite type, or of the columns of a relation.
+struct ShapeChange<'a> {
+    old: &'a CompositeDef,
+    new: &'a CompositeDef,
+    /// The new definition of the relation, if the type is its row type.
+    table: Option<&'a TableDef>,
+}
+
+impl ShapeChange<'_> {
+    fn check(&self, catalog: &Catalog) -> SqlResult<()> {
+        if self.old.fields == self.new.fields && self.old.field_ids == self.new.field_ids {
+            return Ok(());
+        }
+        for user in catalog.tables.iter() {
+            for (position, column) in (0..).zip(&user.columns) {
+                let is_unused = column.hidden && column.generated.is_none();
+                if user.has_rows() && !is_unused && self.is_in(column.ty) {
+                    self.check_column(user, position, column)?;
+                }
+            }
+            if user.columns.iter().any(|column| self.is_in(column.ty)) {
+                stored_expressions(user)
+                    .try_for_each(|expr| self.check_expression(&expr, &user.name))?;
+            }
+            self.check_view(user, catalog)?;
+        }
+        for domain in
+            catalog.types.iter().filter_map(|def| def.domain()).filter(|of| self.is_in(of.ty))
+        {
+            let checks = domain.checks.iter();
+            let mut checks =
+                checks.filter_map(|check| Expr::from_bytes(check.condition.clone()).ok());
+            checks.try_for_each(|check| self.check_expression(&check, &domain.name))?;
+        }
+        Ok(())
+    }
+
+    fn is_in(&self, ty: SqlType) -> bool {
+        ty.contains(&|ty| ty.definition_oid() == Some(self.old.oid))
+    }
+
+    fn is_dropped(&self, id: u32) -> bool {
+        self.new.position(id).is_none()
+    }
+
+    fn is_retyped(&self, id: u32) -> bool {
+        self.old.position(id).zip(self.new.position(id)).is_some_and(|(old, new)| {
+            let (old, new) = (&self.old.fields[old], &self.new.fields[new]);
+            (old.ty, old.typmod) != (new.ty, new.typmod)
+        })
+    }
+
+    /// Returns the 0A000 error for a change that is not possible because of `user`.
+    fn refusal(&self, user: &str) -> SqlError {
+        let name = &self.old.name;
+        let message = match self.table {
+            Some(_) => format!("cannot alter table \"{name}\" because {user} uses its row type"),
+            None => format!("cannot alter type \"{name}\" because {user} uses it"),
+        };
+        SqlError::new(SqlState::FeatureNotSupported, message)
+    }
+
+    /// Checks that the stored values, the keys and the default of a column stay valid.
+    fn check_column(
+        &self,
+        user: &TableDef,
+        position: ColumnIndex,
+        column: &ColumnDef,
+    ) -> SqlResult<()> {
+        let refusal = || self.refusal(&format!("column \"{}.{}\"", user.name, column.name));
+        let old_ids = || self.old.field_ids.iter().copied();
+        let columns =
+            self.table.iter().flat_map(|table| table.columns.iter().zip(table.column_ids()));
+        let mut added = columns.filter(|(of, id)| !of.hidden && self.old.position(*id).is_none());
+        if old_ids().any(|id| self.is_retyped(id))
+            || added.any(|(of, _)| of.default.is_some() || of.generated.is_some())
+        {
+            return Err(refusal());
+        }
+        if self.old.field_ids != self.new.field_ids
+            && column.default.as_ref().is_some_and(|default| default.contains('('))
+        {
+            return Err(refusal().with_hint("Drop the default of the column first."));
+        }
+        let Some(last_dropped) = old_ids().rfind(|id| self.is_dropped(*id)) else { return Ok(()) };
+        let mut keys = user.indexes.iter().flat_map(|index| &index.columns).map(|key| key.column);
+        if user.primary_key.contains(&position) || keys.any(|key| key == position) {
+            return Err(refusal().with_hint("Drop the indexes on the column first."));
+        }
+        // The next new column would get the same ID, and with it the old values.
+        if self.table.is_some_and(|table| table.column_ids().all(|id| id < last_dropped)) {
+            return Err(refusal().with_detail("Its last column cannot be dropped."));
+        }
+        Ok(())
+    }
+
+    /// Checks that a stored expression of the object `owner` reads no field that is lost.
+    fn check_expression(&self, expr: &Expr, owner: &str) -> SqlResult<()> {
+        let mut is_broken = false;
+        expr.walk(&mut |node| {
+            is_broken |= matches!(node, Expr::Field { input, id, .. }
+                if input.ty().definition_oid() == Some(self.old.oid)
+                    && (self.is_dropped(*id) || self.is_retyped(*id)));
+        });
+        if is_broken { Err(self.refusal(&format!("an expression of \"{owner}\""))) } else { Ok(()) }
+    }
+
+    /// Checks that the text of a view does not seem to select a field that changes, or to construct
+    /// a value with the old number of fields.
+    fn check_view(&self, relation: &TableDef, catalog: &Catalog) -> SqlResult<()> {
+        let Some(view) = relation.query() else { return Ok(()) };
+        let qualifier = stored_name::qualifier(self.old.oid);
+        let has_column = |source: &TableId| {
+            let columns = catalog.tables.get(*source).map_or(&[][..], |table| &table.columns);
+            columns.iter().any(|column| self.is_in(column.ty))
+        };
+        if !view.query.contains(&qualifier) && !view.sources.iter().any(has_column) {
+            return Ok(());
+        }
+        let text = view.query.to_lowercase();
+        let selects = |name: &str| {
+            let is_name = |c: char| c.is_alphanumeric() || c == '_';
+            let fields = text.split(").").skip(1).chain(text.split("].").skip(1));
+            let mut rests =
+                fields.filter_map(|rest| rest.trim_start_matches('"').strip_prefix(name));
+            rests.any(|rest| !rest.starts_with(is_name))
+        };
+        let mut fields = self.old.fields.iter().zip(&self.old.field_ids);
+        let loses_field = fields.any(|(old, id)| {
+            self.new.position(*id).is_none_or(|at| self.new.fields[at] != *old)
+                && selects(&old.name.to_lowercase())
+        });
+        let constructs =
+            [")", ")'"].iter().any(|end| text.contains(&format!("{end}::{qualifier}")));
+        if loses_field || constructs && self.old.field_ids != self.new.field_ids {
+            return Err(self
+                .refusal(&format!("view \"{}\"", relation.name))
+                .with_hint("Drop the view first, and recreate it afterward."));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,124 @@
+//! Row values: constructors and whole-row references.
+
+use std::borrow::Cow;
+
+use basalt_base::SqlResult;
+use basalt_expr::Expr;
+use basalt_expr::tree::CaseArm;
+use basalt_parser::object_name;
+use sqlparser::ast;
+use sqlparser::tokenizer::Span;
+
+use super::expr::column_ref;
+use super::query::strip_parens;
+use super::scope::{Scope, ScopeTable};
+use super::{Binder, ExprBinder};
+
+/// The columns that make up a whole-row reference to a table in some scope.
+struct WholeRow {
+    table: ScopeTable,
+    /// The name and scope index of each field.
+    fields: Vec<(String, usize)>,
+    /// The scope indexes of columns that are all NULL only in rows that an outer join has
+    /// null-extended. Empty if there are no such rows.
+    witnesses: Vec<usize>,
+}
+
+impl WholeRow {
+    fn new(scope: &Scope, table: &ScopeTable) -> WholeRow {
+        let columns = scope.expand_star(table);
+        let fields = columns.iter().map(|at| (scope.columns[*at].name.clone(), *at)).collect();
+        // A real row has a non-null primary key. Without a key, a row of all NULLs is treated as
+        // null-extended.
+        let witnesses = match (table.is_nullable_side, table.key.is_empty()) {
+            (false, _) => Vec::new(),
+            (true, false) => table.key.clone(),
+            (true, true) => columns,
+        };
+        WholeRow { table: table.clone(), fields, witnesses }
+    }
+
+    /// Returns the scope indexes of the fields, and then those of the witnesses.
+    fn columns(&self) -> impl Iterator<Item = usize> {
+        self.fields.iter().map(|(_, at)| *at).chain(self.witnesses.iter().copied())
+    }
+}
+
+impl Binder<'_> {
+    /// Binds the fields of a row constructor, `(a, b)` or `ROW(a, b)`. Returns `None` for any other
+    /// expression.
+    pub(super) fn row_constructor(
+        &mut self,
+        expr: &ast::Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Vec<Expr>>> {
+        let parts: Vec<Cow<'_, ast::Expr>> = match strip_parens(expr) {
+            ast::Expr::Tuple(parts) => parts.iter().map(Cow::Borrowed).collect(),
+            ast::Expr::Function(call) if object_name(&call.name).is_ok_and(|n| n.name == "row") => {
+                self.row_call_fields(call, at)?.into_iter().map(Cow::Owned).collect()
+            }
+            _ => return Ok(None),
+        };
+        parts.iter().map(|part| self.expr(part, at)).collect::<SqlResult<_>>().map(Some)
+    }
+
+    /// Binds a whole-row reference to the table `name` of this query or an outer one. Returns `None`
+    /// if there is no such table. `span` locates the reference.
+    pub(super) fn whole_row(
+        &mut self,
+        name: &str,
+        span: Span,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        if let Some(table) = at.scope.table(None, name) {
+            let row = WholeRow::new(at.scope, table);
+            self.require_reads(at.scope, row.fields.iter().map(|(_, index)| *index));
+            let values = row.columns().map(|index| column_ref(at, index, span)).collect();
+            return self.assemble_row(row, values).map(Some);
+        }
+        let mut outer = self.outer.iter().enumerate().rev();
+        let found = outer.find_map(|(level, outer)| {
+            let row = WholeRow::new(&outer.scope, outer.scope.table(None, name)?);
+            Some((level, outer.scope.clone(), row))
+        });
+        let Some((level, scope, row)) = found else { return Ok(None) };
+        self.require_reads(&scope, row.fields.iter().map(|(_, index)| *index));
+        let values = row.columns().map(|index| self.correlated_param(level, index)).collect();
+        self.assemble_row(row, values).map(Some)
+    }
+
+    /// Builds a whole-row value from the `values` of [`WholeRow::columns`].
+    fn assemble_row(&mut self, row: WholeRow, mut values: Vec<Expr>) -> SqlResult<Expr> {
+        // A whole-row reference to a scalar function in `FROM` is the function's value.
+        if row.table.is_scalar {
+            return Ok(values.swap_remove(0));
+        }
+        let witnesses = values.split_off(row.fields.len());
+        let relation = row.table.relation.and_then(|id| self.context.catalog.table(id));
+        let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {
+            let types = ty.def().fields.iter().map(|field| field.ty);
+            types.eq(values.iter().map(Expr::ty)) && ty.def().check_size().is_ok()
+        });
+        let record = match named {
+            Some((ty, version)) => {
+                self.access.definitions.push(version);
+                Expr::Row { fields: values, ty }
+            }
+            None => {
+                let names = row.fields.into_iter().map(|(name, _)| name);
+                self.exprs.named_record(names.zip(values).collect())?
+            }
+        };
+        if witnesses.is_empty() {
+            return Ok(record);
+        }
+        let is_present = |value| Expr::IsNull { input: Box::new(value), negated: true };
+        let (ty, when) = (record.ty(), Expr::or(witnesses.into_iter().map(is_present)));
+        Ok(Expr::Case {
+            operand: None,
+            arms: vec![CaseArm { when, then: record }],
+            otherwise: None,
+            ty,
+        })
+    }
+}

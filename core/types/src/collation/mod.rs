@@ -1,0 +1,374 @@
+//! Collations, which determine the order and equality of strings (PostgreSQL manual, "Collation
+//! Support").
+//!
+//! The collation of a column or expression is part of its [`SqlType`]. Everything that compares,
+//! sorts, groups or hashes by type therefore respects it, on every instance. A plain string type
+//! has the default collation, which compares bytes.
+//!
+//! | collation | order | key | bucket hash |
+//! |---|---|---|---|
+//! | default, `C`, `POSIX` | bytes | the string | the string |
+//! | ICU | ICU, then bytes | the sort key, then the string | the string |
+//! | ICU, nondeterministic | ICU | the sort key | the sort key |
+//!
+//! The ICU rules are those of the ICU4X library, and are compiled in. Sort keys are stored in
+//! indexes, so a release of ICU4X that changes them is a change of the storage format.
+
+mod icu;
+
+use std::cell::RefCell;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::encode::Wire;
+use basalt_base::{SqlResult, wire_struct};
+use icu_collator::CollatorBorrowed;
+
+use crate::compare::trim_padding;
+use crate::sql_type::{SqlType, TypeInfo};
+
+/// The version of the ICU rules, as `pg_collation.collversion` shows it.
+pub const ICU_VERSION: &str = "icu4x-2.4";
+
+pub const DEFAULT_OID: u32 = 100;
+pub const C_OID: u32 = 950;
+/// The OID of the pseudo-collation of a string that combines conflicting collations.
+const INDETERMINATE_OID: u32 = 0;
+/// The OID of the first predefined ICU collation.
+const FIRST_ICU_OID: u32 = 12_400;
+
+/// The locales of the predefined ICU collations. A position determines an OID, so new locales must
+/// be appended.
+static LOCALES: &str = include_str!("locales.txt");
+const ICU_SUFFIX: &str = "-x-icu";
+
+/// The predefined collations that compare bytes, as (OID, name, locale).
+const BYTEWISE: [(u32, &str, &str); 4] = [
+    (DEFAULT_OID, "default", ""),
+    (C_OID, "C", "C"),
+    (951, "POSIX", "POSIX"),
+    (FIRST_ICU_OID - 1, "ucs_basic", "C"),
+];
+
+/// The definition of a collation.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CollationDef {
+    pub oid: u32,
+    pub name: String,
+    /// An ICU locale ID, or `C` or `POSIX`.
+    pub locale: String,
+    /// The version of the ICU rules with which keys were built, or `None` if the collation compares
+    /// bytes.
+    pub icu_version: Option<String>,
+    /// Whether strings are equal only if their bytes are.
+    pub is_deterministic: bool,
+}
+
+wire_struct!(CollationDef { oid, name, locale, icu_version, is_deterministic });
+
+impl CollationDef {
+    fn bytewise(oid: u32, name: &str, locale: &str) -> CollationDef {
+        let (name, locale) = (name.to_owned(), locale.to_owned());
+        CollationDef { oid, name, locale, icu_version: None, is_deterministic: true }
+    }
+
+    fn predefined_icu(oid: u32, locale: &str) -> CollationDef {
+        let def = CollationDef::bytewise(oid, &format!("{locale}{ICU_SUFFIX}"), locale);
+        CollationDef { icu_version: Some(ICU_VERSION.to_owned()), ..def }
+    }
+
+    /// Returns all collations in `pg_catalog`.
+    pub fn predefined() -> impl Iterator<Item = CollationDef> {
+        let bytewise =
+            BYTEWISE.map(|(oid, name, locale)| CollationDef::bytewise(oid, name, locale));
+        let locales = (FIRST_ICU_OID..).zip(LOCALES.split_ascii_whitespace());
+        bytewise.into_iter().chain(locales.map(|(oid, id)| CollationDef::predefined_icu(oid, id)))
+    }
+
+    /// Returns the collation `pg_catalog.name`, if there is one.
+    pub fn predefined_named(name: &str) -> Option<CollationDef> {
+        let Some(locale) = name.strip_suffix(ICU_SUFFIX) else {
+            let (oid, name, locale) = BYTEWISE.into_iter().find(|known| known.1 == name)?;
+            return Some(CollationDef::bytewise(oid, name, locale));
+        };
+        let at = LOCALES.split_ascii_whitespace().position(|known| known == locale)?;
+        Some(CollationDef::predefined_icu(FIRST_ICU_OID + at as u32, locale))
+    }
+
+    /// Checks the locale of an ICU collation.
+    ///
+    /// Errors: 22023 if it is invalid, 0A000 if it has a setting that is not supported.
+    pub fn check_locale(&self) -> SqlResult<()> {
+        self.icu_version.as_ref().map_or(Ok(()), |_| icu::collator(&self.locale).map(drop))
+    }
+}
+
+/// A handle to an interned collation, which is never freed. Equality uses only the OID.
+#[derive(Clone, Copy)]
+pub struct Collation(&'static InternedCollation);
+
+struct InternedCollation {
+    def: CollationDef,
+    /// `None` if the collation compares bytes.
+    collator: Option<CollatorBorrowed<'static>>,
+}
+
+/// The types that can have a collation.
+const COLLATABLE: [SqlType; 8] = [
+    SqlType::Text,
+    SqlType::Varchar,
+    SqlType::Bpchar,
+    SqlType::Name,
+    SqlType::TextArray,
+    SqlType::VarcharArray,
+    SqlType::BpcharArray,
+    SqlType::NameArray,
+];
+
+thread_local! {
+    static INTERNED: RefCell<BTreeMap<CollationDef, Collation>> =
+        const { RefCell::new(BTreeMap::new()) };
+    /// The collated types, by the address of their collation and their base type.
+    static INTERNED_TYPES: RefCell<BTreeMap<(usize, SqlType), CollatedType>> =
+        const { RefCell::new(BTreeMap::new()) };
+}
+
+impl Collation {
+    /// Interns `def`, whose locale must have been [checked](CollationDef::check_locale).
+    pub fn intern(def: CollationDef) -> Collation {
+        if let Some(known) = INTERNED.with_borrow(|all| all.get(&def).copied()) {
+            return known;
+        }
+        let collator = def.icu_version.as_ref().and_then(|_| icu::collator(&def.locale).ok());
+        let interned = InternedCollation { def: def.clone(), collator };
+        let collation = Collation(Box::leak(Box::new(interned)));
+        INTERNED.with_borrow_mut(|all| all.insert(def, collation));
+        collation
+    }
+
+    /// Returns the database's default collation, which types represent by having none.
+    pub fn database_default() -> Collation {
+        let [(oid, name, locale), ..] = BYTEWISE;
+        Collation::intern(CollationDef::bytewise(oid, name, locale))
+    }
+
+    /// Combines the implicit collations of two operands, where `None` is the default, which yields
+    /// to any other. Two different collations give an [indeterminate](Self::is_indeterminate) one.
+    pub fn merge(a: Option<Collation>, b: Option<Collation>) -> Option<Collation> {
+        match (a, b) {
+            (Some(a), Some(b)) if a == b || a.is_indeterminate() => Some(a),
+            (Some(_), Some(b)) if b.is_indeterminate() => Some(b),
+            (Some(a), Some(b)) => {
+                let names = format!("\"{}\" and \"{}\"", a.def().name, b.def().name);
+                Some(Collation::intern(CollationDef::bytewise(INDETERMINATE_OID, &names, "")))
+            }
+            _ => a.or(b),
+        }
+    }
+
+    pub fn def(self) -> &'static CollationDef {
+        &self.0.def
+    }
+
+    /// Returns whether this stands for a conflict between collations. Its name then lists them.
+    pub fn is_indeterminate(self) -> bool {
+        self.def().oid == INDETERMINATE_OID
+    }
+
+    pub fn is_icu(self) -> bool {
+        self.0.collator.is_some()
+    }
+
+    /// Returns whether the language has a dotted and a dotless `i` in both cases.
+    pub fn is_turkic(self) -> bool {
+        matches!(icu::language_tag(&self.def().locale).split('-').next(), Some("tr" | "az"))
+    }
+}
+
+/// A string type, or an array of one, with a collation. Clients see only the base type.
+#[derive(Clone, Copy)]
+pub struct CollatedType(&'static InternedType);
+
+struct InternedType {
+    base: SqlType,
+    collation: Collation,
+    /// A copy of the base type's properties, whose address identifies this definition.
+    info: TypeInfo,
+}
+
+impl CollatedType {
+    /// Returns the type without its collation.
+    #[inline]
+    pub fn base(self) -> SqlType {
+        self.0.base
+    }
+
+    #[inline]
+    pub fn collation(self) -> Collation {
+        self.0.collation
+    }
+
+    pub(crate) fn info(self) -> &'static TypeInfo {
+        &self.0.info
+    }
+
+    pub(crate) fn element(self) -> Option<SqlType> {
+        Some(self.base().element()?.with_collation(Some(self.collation())))
+    }
+
+    /// Returns the part of a string that takes part in comparisons.
+    fn significant(self, text: &str) -> &str {
+        if self.base() == SqlType::Bpchar { trim_padding(text) } else { text }
+    }
+
+    /// Compares two strings of this type.
+    pub(crate) fn compare(self, a: &str, b: &str) -> Ordering {
+        let (a, b, collation) = (self.significant(a), self.significant(b), self.collation().0);
+        match &collation.collator {
+            Some(collator) if a != b => match collator.compare(a, b) {
+                Ordering::Equal if collation.def.is_deterministic => a.cmp(b),
+                order => order,
+            },
+            _ => a.cmp(b),
+        }
+    }
+
+    /// Returns the ICU sort key of a string, or `None` if the collation compares bytes.
+    pub(crate) fn sort_key(self, text: &str) -> Option<Vec<u8>> {
+        let collator = self.collation().0.collator.as_ref()?;
+        let mut key = Vec::with_capacity(text.len() + 8);
+        let Ok(()) = collator.write_sort_key_to(self.significant(text), &mut key);
+        Some(key)
+    }
+
+    fn identity(self) -> (u32, SqlType) {
+        (self.collation().def().oid, self.base())
+    }
+}
+
+impl SqlType {
+    /// Returns whether this is a string type or an array of one.
+    pub fn is_collatable(self) -> bool {
+        COLLATABLE.contains(&self.uncollated())
+    }
+
+    /// Returns the type with its default collation.
+    #[inline]
+    pub fn uncollated(self) -> SqlType {
+        if let SqlType::Collated(ty) = self { ty.base() } else { self }
+    }
+
+    /// Returns the collation, or `None` if it is the default or the type has none.
+    #[inline]
+    pub fn collation(self) -> Option<Collation> {
+        if let SqlType::Collated(ty) = self { Some(ty.collation()) } else { None }
+    }
+
+    /// Returns the collation if it orders strings differently than their bytes do.
+    #[inline]
+    pub fn sort_collation(self) -> Option<Collation> {
+        self.collation().filter(|collation| collation.is_icu())
+    }
+
+    /// Returns the collation if strings with different bytes can be equal in it.
+    #[inline]
+    pub fn nondeterministic_collation(self) -> Option<Collation> {
+        self.collation().filter(|collation| !collation.def().is_deterministic)
+    }
+
+    /// Returns the simplest type whose values are equal exactly when those of this type are.
+    #[inline]
+    pub fn equality_type(self) -> SqlType {
+        if self.nondeterministic_collation().is_some() { self } else { self.uncollated() }
+    }
+
+    /// Returns the type with `collation`, or with its default for `None`. A type that is not
+    /// collatable is returned unchanged.
+    pub fn with_collation(self, collation: Option<Collation>) -> SqlType {
+        let base = self.uncollated();
+        let collation = collation.filter(|collation| collation.def().oid != DEFAULT_OID);
+        let (Some(collation), true) = (collation, base.is_collatable()) else { return base };
+        let key = (std::ptr::from_ref(collation.0).addr(), base);
+        SqlType::Collated(INTERNED_TYPES.with_borrow_mut(|all| {
+            *all.entry(key).or_insert_with(|| {
+                let info = base.info().clone();
+                CollatedType(Box::leak(Box::new(InternedType { base, collation, info })))
+            })
+        }))
+    }
+
+    /// Returns the type with the collation of `other`.
+    pub fn collated_like(self, other: SqlType) -> SqlType {
+        self.with_collation(other.collation())
+    }
+
+    /// Returns the OID of the collation as `pg_attribute.attcollation` shows it, or 0 for none.
+    pub fn collation_oid(self) -> u32 {
+        match self {
+            SqlType::Collated(ty) => ty.collation().def().oid,
+            SqlType::Name | SqlType::NameArray => C_OID,
+            ty if ty.is_collatable() => DEFAULT_OID,
+            _ => 0,
+        }
+    }
+}
+
+impl PartialEq for Collation {
+    fn eq(&self, other: &Collation) -> bool {
+        self.def().oid == other.def().oid
+    }
+}
+
+impl Eq for Collation {}
+
+impl PartialEq for CollatedType {
+    fn eq(&self, other: &CollatedType) -> bool {
+        self.identity() == other.identity()
+    }
+}
+
+impl Eq for CollatedType {}
+
+impl PartialOrd for CollatedType {
+    fn partial_cmp(&self, other: &CollatedType) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for CollatedType {
+    fn cmp(&self, other: &CollatedType) -> Ordering {
+        self.identity().cmp(&other.identity())
+    }
+}
+
+impl Hash for CollatedType {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.identity().hash(state);
+    }
+}
+
+impl std::fmt::Debug for CollatedType {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} {}", self.base(), self.collation().def().name)
+    }
+}
+
+impl Wire for CollatedType {
+    fn write(&self, w: &mut Writer) {
+        w.u32(self.info().oid);
+        self.collation().def().write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let (base, def) = (SqlType::from_oid(r.u32()?), CollationDef::read(r)?);
+        // Keys that other rules have built would be searched in the wrong order.
+        if def.icu_version.as_ref().is_some_and(|version| version != ICU_VERSION) {
+            return r.invalid("collation has another version of the ICU rules");
+        }
+        match base.map(|base| base.with_collation(Some(Collation::intern(def)))) {
+            Some(SqlType::Collated(ty)) => Ok(ty),
+            _ => r.invalid("type cannot have this collation"),
+        }
+    }
+}
