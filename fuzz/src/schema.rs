@@ -66,6 +66,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         },
         has_default_distribution_key: true,
         replica_identity: Default::default(),
+        security: Default::default(),
         global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,

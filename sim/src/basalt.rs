@@ -231,7 +231,7 @@ fn protocol_step(kind: &RequestKind) -> Option<ProtocolStep> {
         Prepare { .. } => ProtocolStep::Prepare,
         Validate { .. } => ProtocolStep::Validate,
         Decide { .. } => ProtocolStep::Decide,
-        End { commit: true, .. } => ProtocolStep::End,
+        End { commit: Some(_), .. } => ProtocolStep::End,
         End { .. } | ResolveOutcome { .. } => ProtocolStep::Resolve,
         Freeze { .. } | Thaw { .. } => ProtocolStep::Snapshot,
         PinSnapshot { .. } => ProtocolStep::PinSnapshot,

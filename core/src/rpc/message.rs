@@ -361,6 +361,7 @@ mod tests {
             RequestedRowLock { transaction, table: TableId(16_384), blockers: vec![transaction] };
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
+            replication: Default::default(),
             table_locks: Vec::new(),
             migrations: Vec::new(),
             cold: [(InstanceId(2), Default::default())].into(),

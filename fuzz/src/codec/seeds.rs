@@ -1,10 +1,9 @@
 //! The seed corpus for the codec target: one value of each kind, in the current encoding.
 
-use basalt_base::DatabaseId;
 use basalt_core::base::codec::Writer;
 use basalt_core::base::{
-    BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, SqlError, SqlState, TableId, Term,
-    Timestamp, TransactionId, UserId,
+    BucketId, CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlState,
+    TableId, Term, Timestamp, TransactionId, UserId,
 };
 use basalt_core::catalog::access::{AccessChange, AccessRequest, CreateRole};
 use basalt_core::catalog::ddl::SchemaOp;
@@ -163,6 +162,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
                 from: id,
                 leaving: false,
                 memory: MemoryUse { limit: 1 << 30, counted: 1 << 20, held: 3 << 20, resident: 0 },
+                disk: Default::default(),
                 groups: vec![group_report()],
             }),
         ),
