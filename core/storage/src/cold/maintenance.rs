@@ -133,10 +133,11 @@ impl Store {
         planned.filter(|next| is_possible(&next.plan)).max_by_key(|next| next.plan.urgency())
     }
 
-    /// Releases the earlier states of cold tables that no reader needs anymore.
-    pub fn release_retained_files(&mut self) {
+    /// Releases the earlier states of cold tables that no reader needs anymore. The state as of
+    /// `applied_at` stays, because a leader can commit staged intents before it has applied their entries.
+    pub fn release_retained_files(&mut self, applied_at: Timestamp) {
         if self.retained_states() > 0 {
-            let readers: Vec<Timestamp> = self.reader_timestamps().collect();
+            let readers: Vec<Timestamp> = self.reader_timestamps().chain([applied_at]).collect();
             for cold in self.tables.values_mut().filter_map(|table| table.cold.as_deref_mut()) {
                 cold.retained.retain(|files| readers.iter().any(|at| files.is_snapshot_at(*at)));
             }

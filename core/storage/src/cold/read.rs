@@ -340,11 +340,13 @@ impl<'a> ColdReader<'a> {
     /// Returns whether `range` of the index `id` has so many entries that scanning the whole table is
     /// cheaper than fetching their rows one by one. Only the files are considered.
     pub fn is_unselective(self, id: IndexId, range: KeyRange<'_>) -> Result<bool, ColdWait> {
-        let index = self.files.index(id).filter(|index| index.unbuilt_from.is_none());
-        let Some(index) = index.filter(|index| index.tree.entries() >= UNSELECTIVE_ENTRIES_MIN)
-        else {
-            return Ok(basalt_runtime::buggify!("cold: a table scan replaces an index scan"));
+        let index = self.files.index(id);
+        let Some(index) = index.filter(|of| of.def.is_tree() && of.unbuilt_from.is_none()) else {
+            return Ok(false);
         };
+        if index.tree.entries() < UNSELECTIVE_ENTRIES_MIN {
+            return Ok(basalt_runtime::buggify!("cold: a table scan replaces an index scan"));
+        }
         let ScanOptions { start, end, .. } = ScanPlan::default().options(&[], range, self.access);
         let entries =
             index.tree.estimate_entries(&start, end.as_deref()).map_err(|miss| vec![miss])?;
