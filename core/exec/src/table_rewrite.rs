@@ -67,6 +67,14 @@ impl TableRewrite {
         })
     }
 
+    /// Returns whether a new value or a constraint calls a user-defined function that is not inlined.
+    pub fn calls_user_code(&self) -> bool {
+        self.columns
+            .iter()
+            .chain(self.checks.iter().map(|check| &check.condition))
+            .any(Expr::calls_user_code)
+    }
+
     /// Converts one encoded row of the old definition, and returns the write that stores the new
     /// row. Returns `None` if rows are only validated.
     ///

@@ -34,6 +34,7 @@ use crate::query::call_context::{CallContext, CallMode};
 use crate::query::distributed::coordinator;
 use crate::query::side_effects::SideEffects;
 use crate::query::statement::Statement;
+use crate::routine::host::SqlHost;
 use crate::rpc::message::{
     Lookup, LookupKind, LookupResult, ResponseKind, ShardRequest, WaitingSession,
 };
@@ -75,8 +76,14 @@ pub async fn run(
     let mut rewrite = plan_rewrite(old, into, spec, ops)?;
     let time = owners.instance.borrow().now.wall.since_2000();
     let mut bucket_rows: BTreeMap<BucketId, u64> = BTreeMap::new();
-    let convert = |rows: &[Bytes]| {
-        let writes = owners.instance.borrow().convert_rows(call, time, &mut rewrite, rows);
+    let convert = async |rows: &[Bytes]| {
+        let writes = if rewrite.calls_user_code() {
+            let convert =
+                |host: &mut SqlHost<'_>| host.convert_rows(call.prepared, &mut rewrite, rows);
+            SqlHost::run(owners.instance, call.interrupt, call.context.clone(), convert).await
+        } else {
+            owners.instance.borrow().convert_rows(call, time, &mut rewrite, rows)
+        };
         let writes = writes.inspect_err(|_| {
             basalt_runtime::sometimes!("schema: existing rows violate the change");
         })?;
@@ -93,7 +100,7 @@ pub async fn run(
 pub async fn fill_from(
     owners: Owners<'_>,
     table: &TableDef,
-    mut convert: impl FnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
+    mut convert: impl AsyncFnMut(&[Bytes]) -> SqlResult<Vec<RowWrite>>,
 ) -> SqlResult<()> {
     let mut groups = owners.groups(&Placement::of(table));
     if table.is_global() {
@@ -111,7 +118,7 @@ pub async fn fill_from(
             page = read_page(owners, group, table, page.after).await?;
             wait::next_turn(owners.instance).await;
             let mut bytes = 0;
-            for write in convert(&page.rows)? {
+            for write in convert(&page.rows).await? {
                 sorter.push(write.bucket, &write.key, write.row.as_deref());
                 (target, bytes) = (write.table, bytes + size_of_write(&write) + SORTED_ROW_BYTES);
             }
@@ -177,7 +184,7 @@ pub async fn fill_global_index(
     let storage =
         owners.with_draft(|draft, _| draft.relations()[&hidden.definition().id].storage)?;
     let layout = layout_of(table);
-    let convert = |rows: &[Bytes]| {
+    let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().charge_rows(rows.len());
         let mut writes = Vec::with_capacity(rows.len());
         for row in rows {

@@ -168,7 +168,7 @@ async fn copy_table(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> S
         let key = key_encoding::primary_key(copy, &values)?.into();
         Ok(RowWrite { table: copy.id, bucket, key, row: Some(row.clone()) })
     };
-    let convert = |rows: &[Bytes]| {
+    let convert = async |rows: &[Bytes]| {
         owners.instance.borrow().charge_rows(rows.len());
         rows.iter().map(write).collect()
     };
@@ -178,7 +178,7 @@ async fn copy_table(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> S
 /// Copies the value of a sequence. Its row cannot be copied, because it contains the sequence's ID.
 async fn copy_sequence(owners: Owners<'_>, source: &TableDef, copy: &TableDef) -> SqlResult<()> {
     let (layout, mut values) = (layout_of(source), Vec::new());
-    let read = |rows: &[Bytes]| {
+    let read = async |rows: &[Bytes]| {
         if let Some(row) = rows.first() {
             values = RowRef::new(&layout, row)?.datums()?;
         }

@@ -18,6 +18,8 @@ pub struct Frames {
     /// depth of its statement.
     pub pending: Vec<(u32, PendingWrites)>,
     pub savepoints: Vec<Savepoint>,
+    /// Whether the routines run for the existing rows of a schema change, and so cannot run statements.
+    pub is_in_schema_change: bool,
     /// The tables that the running hosted statements change. Their definitions must stay as they are.
     pub tables_in_use: Vec<TableRef>,
     /// The `SET` values at the start of the transaction, if the host has begun it for a session.

@@ -570,6 +570,13 @@ impl SqlHost<'_> {
         params: &[Datum],
         rows: &mut dyn RowSink,
     ) -> SqlResult<u64> {
+        if self.frames.is_in_schema_change {
+            // No handler may catch this error, because it would store a value that PostgreSQL does not.
+            let error = SqlError::unsupported(
+                "running a statement in a function that a schema change calls for existing rows",
+            );
+            return Err(self.doom(error));
+        }
         let done = transaction.completed_statements();
         self.run_in_transaction(transaction, prepared, params, rows).inspect_err(|error| {
             transaction.roll_back_to(done);

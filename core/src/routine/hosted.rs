@@ -10,7 +10,11 @@ use basalt_cluster::draft::is_draft_version;
 use basalt_exec::hosted::{
     DeferredTrigger, HostedStatement, PendingWrites, StatementHost, TriggerCall,
 };
-use basalt_exec::{Host, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice};
+use basalt_exec::table_rewrite::TableRewrite;
+use basalt_exec::{
+    CteRows, ExecContext, Host, NullSink, Reader, RowSink, ScanPosition, ScanRequest, ScanSink,
+    Slice, VirtualRows,
+};
 use basalt_expr::context::NoRow;
 use basalt_expr::function::{Body, Function, Volatility};
 use basalt_expr::regex::RegexCache;
@@ -20,9 +24,9 @@ use basalt_plan::hosted::{ConflictAction, RowChange};
 use basalt_plan::{Physical, Plan, Prepared, TableAccess};
 use basalt_session::routines::{CopyEvents, DeferredTriggers};
 use basalt_session::{Engine, Tag};
-use basalt_types::Datum;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::{Datum, RowWrite};
 use bytes::Bytes;
 
 use super::host::SqlHost;
@@ -127,6 +131,36 @@ impl SqlHost<'_> {
             table.name
         );
         Some(SqlError::new(SqlState::ObjectInUse, message))
+    }
+
+    /// Converts the encoded `rows` for the schema change `prepared`. Its functions can compute values, but
+    /// cannot run statements, because the transaction is in the middle of one.
+    pub fn convert_rows(
+        &mut self,
+        prepared: &Prepared,
+        rewrite: &mut TableRewrite,
+        rows: &[Bytes],
+    ) -> SqlResult<Vec<RowWrite>> {
+        self.frames.is_in_schema_change = true;
+        let (slice, memory) = (&Slice::unlimited(), &self.instance.borrow().statement_memory());
+        let (cte_rows, virtual_cache) = (&CteRows::new(), &VirtualRows::default());
+        let mut writes = Vec::new();
+        for row in rows {
+            writes.extend(self.with_callbacks(prepared, &[], |reader, eval| {
+                let context = ExecContext {
+                    reader,
+                    eval,
+                    memory,
+                    slice,
+                    cte_rows,
+                    virtual_cache,
+                    instrumentation: None,
+                    own_writes: None,
+                };
+                rewrite.convert(row, &context)
+            })?);
+        }
+        Ok(writes)
     }
 
     /// Evaluates the sole expression of `query`, which has no side effects other than those of the
