@@ -89,7 +89,9 @@ impl State {
         self.cold.next_table_check = self.now.mono + self.config.times.group.tick;
         self.cold.is_flush_requested |=
             self.is_under_memory_pressure() && self.cold_buffer_bytes() > 0;
-        self.shard.iter_mut().for_each(|shard| shard.store.release_retained_files(shard.applied_at));
+        self.shard
+            .iter_mut()
+            .for_each(|shard| shard.store.release_retained_files(shard.applied_at));
         self.cold.is_flush_requested || self.begin_index_build_step().is_some()
     }
 }

@@ -25,6 +25,9 @@ use super::call_context::{CallContext, CallMode};
 use super::fiber::{FiberHost, StatementFiber, SuspendHooks};
 use crate::state::{InstanceHandle, State};
 
+/// The number of keys of a cold table whose existence one read checks.
+const COLD_KEYS_PER_READ: usize = 8;
+
 /// Runs one time slice of `attempt`, and sends its result rows to `sink`. Returns the outcome if
 /// the attempt has completed or cannot continue, for example after a loss of leadership, and
 /// `Pending` otherwise.
@@ -166,7 +169,15 @@ impl Reader for LocalReader<'_, '_> {
     }
 
     fn existing_keys(&self, table: &TableDef, probe: KeyProbe<'_>) -> SqlResult<Vec<usize>> {
-        self.read(|reader| reader.existing_keys(table, probe))
+        // A read starts over after each wait for the disk, and pins all the blocks it has waited for.
+        let keys_per_read = if table.is_cold() { COLD_KEYS_PER_READ } else { usize::MAX };
+        let mut found = Vec::new();
+        for (chunk, keys) in probe.keys.chunks(keys_per_read).enumerate() {
+            let existing =
+                self.read(|reader| reader.existing_keys(table, KeyProbe { keys, ..probe }))?;
+            found.extend(existing.into_iter().map(|at| chunk * keys_per_read + at));
+        }
+        Ok(found)
     }
 
     fn scan<'s>(
