@@ -27,6 +27,13 @@ VALUES = {
     "interval": datetime.timedelta(days=400, microseconds=1),
     "uuid": uuid.UUID(int=2**128 - 1),
     "jsonb": '{"a": [1, null]}',
+    "pg_lsn": 2**64 - 1,
+    "xid8": 2**64 - 1,
+    "varbit": asyncpg.BitString("101000001"),
+    "point": asyncpg.Point(1.5, -2),
+    "int4range": asyncpg.Range(1, 5),
+    "tstzrange": asyncpg.Range(None, datetime.datetime(2024, 2, 29, 12, tzinfo=UTC)),
+    "int8multirange": [asyncpg.Range(None, 0), asyncpg.Range(5, 7)],
     "integer[]": [1, None, -(2**31)],
     "text[]": ["", "NULL", None, 'a "b", {c}\\'],
     "timestamptz[]": [datetime.datetime(2024, 2, 29, 12, tzinfo=UTC)],
@@ -67,6 +74,16 @@ async def test_user_defined_types(connection):
     assert tuple(row) == ("sad", ["happy", None], 9)
     await connection.execute("DROP TYPE mood")
     await connection.execute("DROP DOMAIN small")
+
+
+async def test_rows(connection, item):
+    """Values of a table's row type, their arrays and anonymous records travel in binary format."""
+    assert tuple(await connection.fetchval("SELECT item FROM item WHERE id = 7")) == (7, "row 7")
+    rows = [(1, None), None, (None, 'a "b"')]
+    echoed = await connection.fetchval("SELECT $1::item[]", rows)
+    assert [row and tuple(row) for row in echoed] == rows
+    nested = await connection.fetchval("SELECT array_agg(ROW(id, ROW(v))) FROM item WHERE id = 7")
+    assert nested == [(7, ("row 7",))]
 
 
 async def test_transactions(connection, item):

@@ -36,14 +36,16 @@ const TOTAL: &[(&str, &[&str])] = &[
         "{bool} and {bool}", "{bool} or {bool}", "{bool} and {bool}", "{bool} or {bool}", "not {bool}", "{bool} is true", "{bool} is not false",
         "{bool} is unknown", "{text} like 'a%'", "{text} like '%b'", "{text} ilike {text} || '%'", "{text} ~ '^a'", "{int4} = any ({int4[]})", "{int4} < all ({int4[]})",
         "{jsonb} ? 'a'", "{jsonb} @> {jsonb}", "{int4[]} @> {int4[]}", "{int4[]} && {int4[]}", "{int4} = {int8}", "{int2} < {int4}",
-        "{int4} = {numeric}", "{int8} > {float8}", "{date} <= {timestamp}", "starts_with({text}, {text})"]),
+        "{int4} = {numeric}", "{int8} > {float8}", "{date} <= {timestamp}", "starts_with({text}, {text})",
+        "{text} < {text} collate \"en-x-icu\"", "{text} >= {text} collate \"C\"", "{text} = {text} collate nocase", "{int4range} @> {int4}",
+        "{int4range} && {int4multirange}", "{int4multirange} @> {int4range}", "{pair} = any ({pair[]})", "{point} ~= {point}"]),
     ("int2", &["(- {int2})", "({int4} % 5)::int2", "abs({int2})"]),
     ("int4", &["{int4} % 100 + {int4} % 100", "{int4} % 10 - {int4} % 7", "{int4} % 10 * 3", "abs({int4} % 50)", "length({text})", "{bool}::int4",
         "cardinality({int4[]})", "({int4[]})[1]", "{date} - date '2024-01-01'", "extract(year from {date})::int4", "strpos({text}, 'b')",
-        "array_length({int4[]}, 1)", "{int4} & 6", "{int4} / 3", "{int2} + 1"]),
+        "array_length({int4[]}, 1)", "{int4} & 6", "{int4} / 3", "{int2} + 1", "({pair}).n", "lower({int4multirange})", "length({varbit})"]),
     ("int8", &["{int8} % 1000 + {int4}", "{int4}::int8", "{int8} / 2", "{int8} % 9 * 2"]),
     ("numeric", &["{numeric} + {numeric}", "{numeric} - {numeric}", "{int4}::numeric", "round({numeric}, 1)", "abs({numeric})", "{numeric} / 4",
-        "trunc({numeric})", "extract(epoch from {interval})"]),
+        "trunc({numeric})", "extract(epoch from {interval})", "{pg_lsn} - {pg_lsn}", "{money}::numeric"]),
     ("float4", &["{int2}::float4"]),
     ("float8", &["{float8} + 1.5", "{float8} / 2", "{int4}::float8", "abs({float8})", "floor({float8})"]),
     ("text", &["{text} || {text}", "upper({text})", "lower({text})", "left({text}, 2)", "substr({text}, 2)", "replace({text}, 'a', 'x')", "{int4}::text",
@@ -61,25 +63,39 @@ const TOTAL: &[(&str, &[&str])] = &[
     ("json", &["to_json({t})", "json_build_array({t}, {t})", "{jsonb}::json"]),
     ("jsonb", &["{jsonb} -> 'a'", "{jsonb} -> 0", "to_jsonb({t})", "jsonb_build_object('a', {t}, 'k', {t})", "jsonb_build_array({t})", "{jsonb} #> '{b,0}'",
         "jsonb_strip_nulls({jsonb})"]),
+    ("pg_lsn", &["{pg_lsn} + 16"]),
+    ("varbit", &["(~ {varbit})::varbit", "{int4}::bit(4)::varbit"]),
+    ("macaddr8", &["{macaddr}::macaddr8"]),
+    ("money", &["{money} + {money}", "{money} / 2"]),
+    ("int4range", &["{int4range} * {int4range}", "int4range(null, {int4})", "range_merge({int4multirange})"]),
+    ("int4multirange", &["{int4multirange} + {int4multirange}", "{int4multirange} - {int4multirange}", "multirange({int4range})"]),
+    ("pair", &["row({int4}, {text})::pair", "({pair[]})[1]"]),
+    ("pair[]", &["array[{pair}, {pair}]", "array_append({pair[]}, {pair})"]),
     ("int4[]", &["{int4[]} || {int4}", "array[{int4}, {int4}]", "array_remove({int4[]}, {int4})", "({int4[]})[2:3]", "{int4[]} || {int4[]}",
         "array(select g from generate_series(1, {int4} % 4) g)"]),
     ("text[]", &["array[{text}, {text}]", "string_to_array({text}, 'b')", "array_append({text[]}, {text})"]),
 ];
 
 /// The sortable types that `max` does not accept.
-const WITHOUT_MAXIMUM: [Type; 4] = ["bool", "bytea", "uuid", "jsonb"];
+#[rustfmt::skip]
+const WITHOUT_MAXIMUM: &[Type] =
+    &["bool", "bytea", "uuid", "jsonb", "varbit", "macaddr", "macaddr8", "int4range", "int4multirange", "pair"];
 
 /// Aggregate calls. Each is either insensitive to row order or specifies an order.
 #[rustfmt::skip]
 const AGGREGATES: &[(&str, &[&str])] = &[
     ("t", &["max({m})", "min({m})", "(array_agg({e} order by {order}))[1]"]),
-    ("int8", &["count(*)", "count({t})", "count(distinct {t})", "sum({int4})", "count(*)", "sum(distinct {int4})", "sum({int2})", "regr_count({float8}, {float8})"]),
+    ("int8", &["count(*)", "count({t})", "count(distinct {t})", "sum({int4})", "count(*)", "sum(distinct {int4})", "sum({int2})", "regr_count({float8}, {float8})",
+        "count(distinct {text} collate nocase)"]),
     ("int4", &["bit_or({int4})", "max({int4} % 10)", "count(*)::int4"]),
     ("numeric", &["sum({numeric})", "avg({int4})", "sum({int8})", "avg({numeric})", "round(variance({int4}), 6)", "round(stddev_pop({int4}), 6)"]),
     ("float8", &["sum({float8} order by {order})", "avg({float8} order by {order})", "percentile_cont(0.5) within group (order by {float8})"]),
     ("bool", &["bool_and({bool})", "bool_or({bool})", "every({bool})"]),
     ("text", &["string_agg({text}, ',' order by {order})", "string_agg(distinct {text}, ',')", "percentile_disc(0.5) within group (order by {text})"]),
     ("interval", &["sum({interval})"]),
+    ("money", &["sum({money})"]),
+    ("int4multirange", &["range_agg({int4range})", "range_intersect_agg({int4multirange})"]),
+    ("pair[]", &["array_agg({pair} order by {order})"]),
     ("int4[]", &["array_agg({int4} order by {order})", "array_agg(distinct {int4})", "array_agg({int4} order by {int4} desc nulls last, {order})"]),
     ("text[]", &["array_agg({text} order by {order})"]),
     ("jsonb", &["jsonb_agg({t} order by {order})", "jsonb_object_agg(coalesce({text}, ''), {t} order by {order})"]),

@@ -35,10 +35,12 @@ pub const STATEFUL_ID_MAX: usize = 48;
 /// The number of rows in the `edge` table.
 pub const EDGE_ROWS: usize = 36;
 
-/// Statements that create the types that the tables use. They run once at startup.
-pub const PRELUDE: [&str; 2] = [
+/// Statements that create the types and collations in use. They run once at startup.
+pub const PRELUDE: [&str; 4] = [
     "create type mood as enum ('sad', 'ok', 'happy')",
     "create domain small_number as int4 check (value < 1000000)",
+    "create type pair as (n int4, s text)",
+    "create collation nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
 ];
 
 impl Table {

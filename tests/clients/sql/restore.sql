@@ -90,6 +90,13 @@ CREATE MATERIALIZED VIEW totals AS
     SELECT state, count(*) AS ships, count(*) FILTER (WHERE built IS NULL) AS unbuilt FROM ship GROUP BY ROLLUP (state);
 CREATE INDEX totals_ships ON totals (ships);
 
+CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+CREATE TYPE berth AS (quay text COLLATE "sv-x-icu", place int);
+CREATE TABLE visit (
+    agent text COLLATE nocase PRIMARY KEY, berths berth[], entry "Log Book", days datemultirange, signal bit(4), fee money);
+CREATE INDEX visit_agent ON visit (agent COLLATE "de-x-icu");
+INSERT INTO visit VALUES ('Åsa', '{"(north,1)",NULL}', '(7,1,"a, b",)', '{[2024-01-01,2024-01-05)}', '1010', 12.5);
+
 COMMENT ON TABLE ship IS 'It''s afloat';
 COMMENT ON COLUMN ship.weight IS 'Empty';
 COMMENT ON VIEW sailing IS 'At sea now';

@@ -60,7 +60,8 @@ impl Servers {
         let setup = [
             "drop table if exists a, b, c, edge",
             "drop domain if exists small_number",
-            "drop type if exists mood",
+            "drop type if exists mood, pair",
+            "drop collation if exists nocase",
         ];
         let texts = setup.iter().chain(&SETTINGS).chain(&PRELUDE).map(|text| text.to_string());
         for text in texts.chain(edge.definition).chain(edge.rows) {

@@ -93,8 +93,9 @@ impl Builder {
     }
 
     fn add_opening(&mut self) {
-        let mut statements =
-            vec![Statement::new(Kind::Enum, PRELUDE[0]), Statement::new(Kind::Domain, PRELUDE[1])];
+        let kinds = [Kind::Enum, Kind::Domain, Kind::Composite, Kind::Collation];
+        let mut statements: Vec<Statement> =
+            kinds.into_iter().zip(PRELUDE).map(|(kind, text)| Statement::new(kind, text)).collect();
         for _ in 0..self.rng.between(2, 3) {
             statements.extend(self.create_table());
         }

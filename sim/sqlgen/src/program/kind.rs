@@ -152,6 +152,8 @@ kinds! {
     Refresh "refresh" Ddl Anywhere 5 Safe "refresh materialized view ";
     Enum "enum" Ddl Anywhere 3 Safe " add value ";
     Domain "domain" Ddl Anywhere 3 Safe "alter domain ";
+    Composite "composite" Ddl Anywhere 2 Risky " attribute ";
+    Collation "collation" Ddl Anywhere 1 Safe "drop collation ";
     Schema "schema" Ddl Anywhere 3 Safe "drop schema ";
     Sequence "sequence" Ddl Anywhere 3 Safe "alter sequence ";
     Function "function" Ddl Anywhere 4 Safe "create or replace function ";

@@ -1,6 +1,7 @@
 //! Generation of the DDL for views, types, schemas, sequences, functions and comments.
 
 use super::Kind;
+use super::Statement;
 use super::builder::Builder;
 use super::model::{Column, Object, ObjectKind, Relation, RelationKind};
 use crate::tree::Tree;
@@ -38,6 +39,10 @@ impl Builder {
             }
             Kind::Enum => self.enum_ddl(),
             Kind::Domain => self.domain_ddl(),
+            Kind::Collation => Some(match self.rng.percent(50) {
+                true => "create collation if not exists copied from nocase".to_owned(),
+                false => "drop collation if exists copied".to_owned(),
+            }),
             Kind::Schema => self.schema_ddl(),
             Kind::Sequence => Some(self.sequence_ddl()),
             Kind::Function => self.function_ddl(),
@@ -137,6 +142,18 @@ impl Builder {
             3 => Some(format!("alter type mood add value '{label}' before 'ok'")),
             _ => Some(format!("alter type {name} add value '{label}' after 'red'")),
         }
+    }
+
+    /// Generates statements that add an attribute to `pair`, show it in a new value, and drop it
+    /// again, so that the type's constants stay valid.
+    pub fn composite_ddl(&mut self) -> Vec<Statement> {
+        let ty = self.rng.pick(&["int4", "text", "mood"]);
+        let texts = [
+            format!("alter type pair add attribute extra {ty}"),
+            "select to_jsonb('(1,a,)'::pair)".to_owned(),
+            "alter type pair drop attribute if exists extra".to_owned(),
+        ];
+        texts.into_iter().map(|text| Statement::new(Kind::Composite, text)).collect()
     }
 
     fn domain_ddl(&mut self) -> Option<String> {

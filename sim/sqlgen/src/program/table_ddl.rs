@@ -30,6 +30,7 @@ const CONVERSIONS: &[Conversion] = &[
     Conversion { from: Some("int4"), to: "numeric", clause: "numeric(12,2)", keeps_rules: false, is_injective: true },
     Conversion { from: Some("varchar"), to: "text", clause: "text using {}::text", keeps_rules: true, is_injective: true },
     Conversion { from: Some("text"), to: "varchar", clause: "varchar", keeps_rules: true, is_injective: true },
+    Conversion { from: Some("text"), to: "text", clause: "text collate \"en-x-icu\"", keeps_rules: true, is_injective: true },
     Conversion { from: Some("text"), to: "int4", clause: "int4 using length({})", keeps_rules: false, is_injective: false },
     Conversion { from: Some("date"), to: "timestamptz", clause: "timestamptz", keeps_rules: true, is_injective: true },
     Conversion { from: Some("timestamp"), to: "timestamptz", clause: "timestamptz", keeps_rules: true, is_injective: true },
@@ -71,6 +72,7 @@ impl Builder {
                 format!("alter table {old} set schema {schema}")
             }
             Kind::Truncate => return self.truncate(),
+            Kind::Composite => return Some(self.composite_ddl()),
             Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
                 self.create_index(kind)?
             }
@@ -84,6 +86,7 @@ impl Builder {
             | Kind::Refresh
             | Kind::Enum
             | Kind::Domain
+            | Kind::Collation
             | Kind::Schema
             | Kind::Sequence
             | Kind::Function

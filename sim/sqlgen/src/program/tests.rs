@@ -49,7 +49,7 @@ fn every_kind_is_generated() {
 
 #[test]
 fn omitted_kinds_are_not_generated() {
-    let opening = [Kind::Enum, Kind::Domain, Kind::CreateTable];
+    let opening = [Kind::Enum, Kind::Domain, Kind::Composite, Kind::Collation, Kind::CreateTable];
     for kind in Kind::ALL.iter().filter(|kind| !opening.contains(kind)) {
         let omitted = BTreeSet::from([*kind]);
         for transaction in (0..4).flat_map(|seed| generate(seed, LENGTH, &omitted).transactions) {
