@@ -56,7 +56,14 @@ def run(command, directory):
 
 
 @pytest.mark.parametrize(
-    "document", ["README.md", "docs/tutorial.md", "docs/cold-tables.md", "docs/plpgsql.md"]
+    "document",
+    [
+        "README.md",
+        "docs/tutorial.md",
+        "docs/cold-tables.md",
+        "docs/collations.md",
+        "docs/plpgsql.md",
+    ],
 )
 def test_sql_examples_print_the_documented_output(document, tmp_path):
     sql = examples(document, "sql")
