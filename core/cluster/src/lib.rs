@@ -19,6 +19,7 @@
 //! | [`ring_entry`], [`ring`] | the log entries and the replicated state machine |
 //! | [`draft`], [`draft_registry`] | uncommitted catalog changes, and the ring's record of them |
 //! | [`slots`], [`catalog_history`] | replication slots, and the history of the catalog that they need |
+//! | [`feed_position`] | the positions in the change feed that clients see |
 //! | [`parameters`], [`password`] | cluster-wide parameters and the password policy |
 //! | [`tiers`] | the definitions of tiers in the configuration, and their addition to the ring |
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
@@ -45,6 +46,7 @@ pub mod bucket_owners;
 pub mod catalog_history;
 pub mod draft;
 pub mod draft_registry;
+pub mod feed_position;
 pub mod governor;
 pub mod parameters;
 pub mod password;

@@ -8,6 +8,24 @@ use basalt_base::{TableId, wire_struct};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationActivity {
     pub workers: Vec<WorkerActivity>,
+    pub senders: Vec<SenderActivity>,
+}
+
+/// The state of a session that streams a slot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SenderActivity {
+    pub pid: i32,
+    /// Whether everything that was committed before the stream started has been sent.
+    pub is_caught_up: bool,
+    /// The position before which all transactions have been sent.
+    pub sent_lsn: u64,
+    /// The positions in the client's last reply.
+    pub written_lsn: u64,
+    pub flushed_lsn: u64,
+    pub applied_lsn: u64,
+    /// The times at which that reply was sent and received.
+    pub reply_sent_at: i64,
+    pub reply_received_at: i64,
 }
 
 /// The state of a subscription's worker on one instance.
@@ -33,14 +51,26 @@ pub struct WorkerActivity {
 }
 
 impl ReplicationActivity {
-    pub const EMPTY: ReplicationActivity = ReplicationActivity { workers: Vec::new() };
+    pub const EMPTY: ReplicationActivity =
+        ReplicationActivity { workers: Vec::new(), senders: Vec::new() };
 
     pub fn merge(&mut self, other: ReplicationActivity) {
         self.workers.extend(other.workers);
+        self.senders.extend(other.senders);
     }
 }
 
-wire_struct!(ReplicationActivity { workers });
+wire_struct!(ReplicationActivity { workers, senders });
+wire_struct!(SenderActivity {
+    pid,
+    is_caught_up,
+    sent_lsn,
+    written_lsn,
+    flushed_lsn,
+    applied_lsn,
+    reply_sent_at,
+    reply_received_at,
+});
 wire_struct!(WorkerActivity {
     subscription,
     pid,

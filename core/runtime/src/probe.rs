@@ -296,6 +296,8 @@ canaries! {
     ProgressAfterCommit => "feed",
     /// A subscription confirms a position before its changes have committed.
     ConfirmBeforeCommit => "feed",
+    /// A stream takes any reply as a confirmation of everything that it has sent.
+    ConfirmSentPosition => "feed",
     /// A subscription applies the changes that its initial copy has included.
     ApplyCopiedChanges => "feed",
     /// A stream that is not read to its end is never discarded.

@@ -26,6 +26,7 @@ use basalt_exec::{
 use basalt_expr::SessionValues;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_pgwire::CancelKey;
+use basalt_pgwire::replication_command::Command;
 use basalt_pgwire::scram::Verifier;
 use basalt_plan::Prepared;
 use basalt_runtime::{Completion, Mono};
@@ -38,6 +39,7 @@ use super::settings::{SERVER_VERSION, Settings};
 use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
 use crate::output_queue::CommitBarrier;
+use crate::replication_client::ReplicationClient;
 use crate::routines::{DeferredTriggers, SessionRoutines};
 
 /// The database operations that a session needs.
@@ -68,6 +70,26 @@ pub trait Engine: 'static {
     fn admit(&self, user: UserId, database: DatabaseId) -> impl Future<Output = SqlResult<()>> {
         let _ = (user, database);
         async { Ok(()) }
+    }
+
+    /// Decides whether `user` may open a replication connection.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 42501 if the role is neither a superuser nor has `REPLICATION`.
+    fn admit_replication(&self, user: UserId) -> SqlResult<()> {
+        let _ = user;
+        Err(SqlError::unsupported("replication"))
+    }
+
+    /// Executes a replication command, and writes its reply up to the last `CommandComplete`. As
+    /// with [`Engine::execute`], the future is always polled to completion.
+    fn replicate(
+        &self,
+        call: ReplicationCall<'_>,
+        client: ReplicationClient<'_>,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (call, client);
+        async { Err(SqlError::unsupported("replication")) }
     }
 
     /// Returns the name of a role, or `None` if it does not exist.
@@ -240,7 +262,8 @@ pub trait Engine: 'static {
         async { Ok(true) }
     }
 
-    /// Releases the advisory locks of session `pid` that `end` selects.
+    /// Releases the advisory locks of session `pid` that `end` selects. The end of the session also
+    /// drops its temporary replication slots.
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
         let _ = (pid, end);
         async {}
@@ -918,6 +941,17 @@ pub struct Call<'a> {
     /// The values of `$1`, `$2`, …, with the types that the plan expects.
     pub params: &'a [Datum],
     pub context: &'a SessionContext,
+    pub interrupt: &'a Interrupt,
+}
+
+/// The inputs for one replication command.
+pub struct ReplicationCall<'a> {
+    pub command: &'a Command,
+    pub context: &'a SessionContext,
+    /// The transaction that must read the state at the start of a new slot.
+    pub snapshot: Option<&'a Transaction>,
+    /// The identifier with which other sessions import that snapshot, if it is exported.
+    pub snapshot_name: Option<String>,
     pub interrupt: &'a Interrupt,
 }
 

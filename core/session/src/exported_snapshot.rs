@@ -12,9 +12,13 @@ use crate::settings::Settings;
 /// Returns the identifier of the snapshot of the session `context`. Outside a transaction block, the
 /// snapshot ends with the statement, so the identifier names no transaction.
 pub fn identifier(context: &SessionContext) -> String {
-    let id = context.transaction.as_deref().map(Transaction::id);
+    identifier_of(context.transaction.as_deref().map(Transaction::id), context.database)
+}
+
+/// Returns the identifier of the snapshot that the transaction `id` has of `database`.
+pub fn identifier_of(id: Option<TransactionId>, database: DatabaseId) -> String {
     let (instance, number) = id.map_or((0, 0), |id| (id.instance.0, id.number));
-    format!("{instance:08X}-{number:016X}-{}", context.database)
+    format!("{instance:08X}-{number:016X}-{database}")
 }
 
 /// Returns the transaction that exported the snapshot `identifier`.

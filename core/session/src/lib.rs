@@ -25,6 +25,7 @@
 //! | `simple_query`, `extended_query`, `query_text` | the query protocols |
 //! | `portal`, `prepare_cursor`, `cursors` | prepared statements, portals and cursors |
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
+//! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
@@ -72,6 +73,8 @@ mod planning;
 mod portal;
 mod prepare_cursor;
 mod query_text;
+mod replication;
+mod replication_client;
 pub mod result_rows;
 pub mod routines;
 pub mod sequences;
@@ -89,8 +92,9 @@ mod utility;
 
 pub use engine::{
     Call, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt, InterruptReason,
-    LockReleaseScope, LockWait, Notice, Outcome, Role, RoutineState, SessionContext,
-    SessionDatabase, Tag, Transaction, ViolatedKey, depends_on_schema, session_values,
+    LockReleaseScope, LockWait, Notice, Outcome, ReplicationCall, Role, RoutineState,
+    SessionContext, SessionDatabase, Tag, Transaction, ViolatedKey, depends_on_schema,
+    session_values,
 };
 pub use fairness::TurnQueue;
 pub use handle::{FlushAction, SessionHandle};
@@ -98,6 +102,7 @@ pub use lifecycle::SUPERUSER;
 pub use listen_notify::{Channels, Notification};
 pub use output_queue::{BarrierState, CommitBarrier, FlushList, outcome_unknown};
 pub use planning::{check_populated, check_row_security};
+pub use replication_client::{ReplicationClient, StreamInput};
 pub use result_rows::{ResultFormats, RowWriter};
 pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;

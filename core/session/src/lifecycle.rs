@@ -59,6 +59,10 @@ pub(super) async fn run<E: Engine>(
             Box::pin(session.engine.admit(session.login.id, session.context.database)).await
         }
     };
+    let admitted = admitted.and_then(|()| match session.is_replication {
+        true => session.engine.admit_replication(session.login.id),
+        false => Ok(()),
+    });
     if let Err(error) = admitted {
         session.client.fatal(&error);
     } else if session.finish_startup(&key) {
@@ -66,6 +70,7 @@ pub(super) async fn run<E: Engine>(
         // state of the message loop.
         Box::pin(session.serve()).await;
         session.roll_back();
+        session.end_slot_snapshot();
     }
     session.flush();
     sessions.unregister(key.pid);

@@ -22,7 +22,9 @@ use basalt_types::{Datum, FormatSettings, TextContext};
 
 use super::client_stream::{ClientStream, drive};
 use super::cursors::Cursors;
-use super::engine::{Engine, Notice, Role, SessionContext, SessionDatabase, session_values};
+use super::engine::{
+    Engine, Notice, Role, SessionContext, SessionDatabase, Transaction, session_values,
+};
 use super::execution::{self, Execution};
 use super::planning::{check_populated, check_row_security};
 use super::settings::{LoginInfo, Settings};
@@ -60,6 +62,10 @@ pub(super) struct Session<E> {
     /// Whether the current role has ever changed in this session. Prepared statements are then
     /// replanned, because their privileges may have been checked for another role.
     pub(super) has_changed_role: bool,
+    /// Whether the client may send replication commands.
+    pub(super) is_replication: bool,
+    /// The transaction that keeps the snapshot which `CREATE_REPLICATION_SLOT` has exported.
+    pub(super) slot_snapshot: Option<Transaction>,
 }
 
 impl<E: Engine> Session<E> {
@@ -111,6 +117,8 @@ impl<E: Engine> Session<E> {
             login: Role { id: credentials.id, superuser },
             session_role: Role { id: credentials.id, superuser },
             has_changed_role: false,
+            is_replication: startup.is_replication,
+            slot_snapshot: None,
         }
     }
 

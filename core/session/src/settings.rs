@@ -36,6 +36,7 @@ use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
 pub use routines::CallerSettings;
+pub use value::split_list;
 
 /// The value of the `role` setting after `SET ROLE NONE`.
 pub const NO_ROLE: &str = "none";
@@ -140,6 +141,7 @@ pub struct Timeouts {
     pub lock: Option<Duration>,
     pub idle_in_transaction: Option<Duration>,
     pub idle_session: Option<Duration>,
+    pub wal_sender: Option<Duration>,
 }
 
 /// The settings for shard-aware drivers.
@@ -321,6 +323,11 @@ impl Settings {
     /// Records that the current transaction runs a query, which fixes its isolation level.
     pub fn record_query(&mut self) {
         self.has_queried = true;
+    }
+
+    /// Returns whether the current transaction has run a query.
+    pub fn has_queried(&self) -> bool {
+        self.has_queried
     }
 
     /// Records whether the current transaction has a savepoint.
@@ -629,6 +636,7 @@ impl Settings {
             lock: timeout("lock_timeout"),
             idle_in_transaction: timeout("idle_in_transaction_session_timeout"),
             idle_session: timeout("idle_session_timeout"),
+            wal_sender: timeout("wal_sender_timeout"),
         };
         let read_only = self.raw(definitions::position("transaction_read_only")) == "on";
         let isolation = self.raw(definitions::position("transaction_isolation"));

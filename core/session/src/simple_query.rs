@@ -32,6 +32,9 @@ impl<E: Engine> Session<E> {
     /// Executes the statements of a query string. As in PostgreSQL, the whole string is parsed
     /// first, so that nothing runs if it has a syntax error.
     async fn run_query_string(&mut self, sql: &str) -> SqlResult<()> {
+        if self.is_replication && Box::pin(self.run_replication_command(sql)).await? {
+            return Ok(());
+        }
         let pieces = match query_text::statements(sql)? {
             QueryStatements::One(Some(range)) => {
                 self.yield_if_needed(range.len()).await?;

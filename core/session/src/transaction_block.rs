@@ -573,7 +573,7 @@ fn standalone_command(plan: &Plan) -> Option<&'static str> {
     }
 }
 
-fn in_failed_block() -> SqlError {
+pub(super) fn in_failed_block() -> SqlError {
     let message = "current transaction is aborted, commands ignored until end of transaction block";
     SqlError::new(SqlState::InFailedSqlTransaction, message)
 }

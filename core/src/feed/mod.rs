@@ -27,8 +27,9 @@
 pub mod maintenance;
 pub mod merge;
 pub mod message;
-pub mod position;
 pub mod reader;
 pub mod slots;
 pub mod source;
 pub mod state;
+
+pub use basalt_cluster::feed_position as position;

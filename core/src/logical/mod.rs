@@ -1,5 +1,18 @@
 //! Logical replication with PostgreSQL's protocol.
 //!
+//! Any instance can stream a replication slot to a client, from the [change feed](crate::feed):
+//!
+//! ```text
+//!   feed reader ─► decoder ─► pgoutput or test_decoding ─► walsender ─► client
+//!                                                      └─► the rows of an SQL function
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`walsender`], `slot_functions` | the replication commands, and their counterparts in SQL |
+//! | [`session_slots`] | the operations on slots that both use |
+//! | `decoder`, `output_plugin`, `pgoutput`, `text_decoding` | the conversion of changes to messages |
+//!
 //! A subscription has one worker in the cluster, which copies the subscribed tables and then applies
 //! the publisher's transactions:
 //!
@@ -20,11 +33,18 @@
 //! | [`read_only`] | the cluster parameter that leaves subscriptions as the only writers |
 
 mod apply;
+mod decoder;
+mod output_plugin;
+mod pgoutput;
 pub mod read_only;
+pub mod session_slots;
+mod slot_functions;
 pub mod state;
 pub mod subscription_statement;
 pub mod supervisor;
 mod table_copy;
 mod target_table;
+mod text_decoding;
 pub mod upstream;
+pub mod walsender;
 mod worker_session;

@@ -1,14 +1,16 @@
-//! The state of an instance's subscription workers.
+//! The state of an instance's subscription workers and replication connections.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use basalt_catalog::replication::SubscriptionDef;
-use basalt_cluster::replication_activity::{ReplicationActivity, WorkerActivity};
+use basalt_cluster::replication_activity::{ReplicationActivity, SenderActivity, WorkerActivity};
 use basalt_runtime::Resolver;
 use basalt_session::Interrupt;
+
+use crate::feed::state::Lease;
 
 /// The logical replication that an instance takes part in.
 #[derive(Default)]
@@ -19,6 +21,10 @@ pub struct LogicalState {
     /// The statistics of the subscriptions that this instance is responsible for, by OID. They
     /// outlast a worker.
     pub statistics: BTreeMap<u32, Rc<RefCell<WorkerActivity>>>,
+    /// The leases that keep temporary slots alive, by process ID and slot name.
+    pub temporary_slots: BTreeMap<i32, BTreeMap<String, Lease>>,
+    /// The statistics of the streams, each of which owns its entry.
+    senders: Vec<Weak<Cell<SenderActivity>>>,
 }
 
 /// The task that applies one revision of a subscription.
@@ -37,6 +43,13 @@ impl LogicalState {
     /// Returns this instance's part of the statistics views.
     pub fn activity(&self) -> ReplicationActivity {
         let workers = self.statistics.values().map(|activity| activity.borrow().clone());
-        ReplicationActivity { workers: workers.collect() }
+        let senders = self.senders.iter().filter_map(|sender| Some(sender.upgrade()?.get()));
+        ReplicationActivity { workers: workers.collect(), senders: senders.collect() }
+    }
+
+    /// Reports `activity` for as long as it exists.
+    pub fn add_sender(&mut self, activity: &Rc<Cell<SenderActivity>>) {
+        self.senders.retain(|sender| sender.strong_count() > 0);
+        self.senders.push(Rc::downgrade(activity));
     }
 }

@@ -20,8 +20,8 @@ use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
 use basalt_session::{
     Call, Channels, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt,
-    LockReleaseScope, LockWait, Notice, Notification, Outcome, Role, SessionContext,
-    SessionDatabase, Tag, Transaction,
+    LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall, ReplicationClient,
+    Role, SessionContext, SessionDatabase, Tag, Transaction,
 };
 use basalt_types::SqlType;
 use basalt_types::lock_tag::TableLockMode;
@@ -41,6 +41,8 @@ use crate::ddl::owners::Owners;
 use crate::ddl::ring_view::RingView;
 use crate::errors::{failed, no_leader, outcome_unknown};
 use crate::follower::routing::{FollowerOutcome, FollowerRouter};
+use crate::logical::session_slots::check_replication_role;
+use crate::logical::walsender;
 use crate::monitor::signals;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
@@ -77,6 +79,20 @@ impl Engine for InstanceEngine {
 
     fn admit(&self, user: UserId, database: DatabaseId) -> impl Future<Output = SqlResult<()>> {
         login::admit(&self.instance, user, database)
+    }
+
+    fn admit_replication(&self, user: UserId) -> SqlResult<()> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), None)?;
+        check_replication_role(&ring.catalog, user, "start walsender")
+    }
+
+    async fn replicate(
+        &self,
+        call: ReplicationCall<'_>,
+        client: ReplicationClient<'_>,
+    ) -> SqlResult<()> {
+        walsender::execute(&self.instance, call, client).await
     }
 
     fn role_name(&self, id: UserId) -> Option<String> {
@@ -293,6 +309,9 @@ impl Engine for InstanceEngine {
     }
 
     fn release_locks(&self, pid: i32, end: LockReleaseScope) -> impl Future<Output = ()> {
+        if end == LockReleaseScope::Session {
+            self.instance.borrow_mut().logical.temporary_slots.remove(&pid);
+        }
         service::release_on_end(&self.instance, pid, end)
     }
 

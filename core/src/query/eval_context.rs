@@ -53,6 +53,7 @@ impl CallContext<'_> {
             name => self
                 .call_sequence_function(name, args)
                 .or_else(|| self.call_waiting_function(name, args))
+                .or_else(|| self.call_slot_function(name, args))
                 .unwrap_or_else(|| self.call_session_function(function, args)),
         }
     }

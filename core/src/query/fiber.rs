@@ -102,6 +102,16 @@ impl StatementFiber<'_> {
         output.expect("only an interrupt ends a wait early")
     }
 
+    /// Suspends the statement like [`StatementFiber::wait`], but always runs `future` to its end. Use
+    /// it for a future that must clean up, and that checks for interrupts itself.
+    pub fn wait_to_end<T>(&self, future: impl Future<Output = SqlResult<T>>) -> SqlResult<T> {
+        self.assert_unborrowed();
+        self.host.hooks.map_or(Ok(()), SuspendHooks::before_wait)?;
+        let output = self.suspender.wait(future);
+        self.host.hooks.map_or(Ok(()), SuspendHooks::after_wait)?;
+        output
+    }
+
     /// Marks a point at which the statement could wait. The simulator sometimes suspends it there,
     /// which must not change its result.
     ///

@@ -63,6 +63,7 @@ impl<'a> VirtualTableContext<'a> {
 
 /// The OIDs of the tables that need activity reports from all instances.
 pub const ACTIVITY_TABLE_OIDS: &[u32] = &[
+    PG_STAT_REPLICATION,
     PG_STAT_SUBSCRIPTION,
     PG_STAT_SUBSCRIPTION_STATS,
     PG_STAT_ACTIVITY,
@@ -81,6 +82,7 @@ pub const ACTIVITY_TABLE_OIDS: &[u32] = &[
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
 pub const PG_STAT_PROGRESS_REBALANCE: u32 = 12_390;
+pub const PG_STAT_REPLICATION: u32 = 12_227;
 pub const PG_STAT_SUBSCRIPTION: u32 = 12_244;
 pub const PG_STAT_SUBSCRIPTION_STATS: u32 = 12_336;
 pub const PG_STAT_SSL: u32 = 12_249;

@@ -17,6 +17,7 @@ const PARAMETERS: &[(&str, &[&str])] = &[
     ("make_time", &["hour", "min", "sec"]),
     ("make_timestamp", &["year", "month", "mday", "hour", "min", "sec"]),
     ("make_timestamptz", &["year", "month", "mday", "hour", "min", "sec", "timezone"]),
+    ("pg_create_logical_replication_slot", &["slot_name", "plugin", "temporary", "twophase"]),
     ("jsonb_path_exists", JSONPATH_PARAMETERS),
     ("jsonb_path_match", JSONPATH_PARAMETERS),
     ("jsonb_path_query", JSONPATH_PARAMETERS),

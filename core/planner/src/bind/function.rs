@@ -24,10 +24,11 @@ use super::{
 };
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
-const WAITING_FUNCTIONS: [&str; 6] = [
+const WAITING_FUNCTIONS: [&str; 7] = [
     "pg_advisory_",
     "pg_blocking_pids",
     "pg_cancel_backend",
+    "pg_current_wal_",
     "pg_sleep",
     "pg_terminate_backend",
     "pg_try_advisory_",
@@ -36,6 +37,10 @@ const WAITING_FUNCTIONS: [&str; 6] = [
 /// The name prefixes of the functions whose effects outlast a statement that fails.
 const LASTING_FUNCTIONS: [&str; 5] =
     ["pg_advisory_", "pg_cancel_backend", "pg_terminate_backend", "pg_try_advisory_", "setval"];
+
+/// The name prefixes of the functions of replication slots, which both wait and have such effects.
+const SLOT_FUNCTIONS: [&str; 4] =
+    ["pg_create_logical_", "pg_drop_replication_", "pg_logical_slot_", "pg_replication_slot_"];
 
 /// Functions whose `VARIADIC text[]` form is implemented by an operator, as (function, type of the
 /// first argument, operator).
@@ -184,11 +189,7 @@ impl Binder<'_> {
                 }
             }
         }
-        let is_in = |prefixes: &[&str]| prefixes.iter().any(|start| name.name.starts_with(start));
-        self.access.may_wait |= is_in(&WAITING_FUNCTIONS);
-        self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS);
-        self.access.notifies |= name.name == "pg_notify";
-        self.access.exports_snapshot |= name.name == "pg_export_snapshot";
+        self.record_call_effects(&name.name);
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),
@@ -209,6 +210,15 @@ impl Binder<'_> {
             }
             called => called,
         }
+    }
+
+    /// Records what a call of the built-in function `name` does besides returning a value.
+    pub(super) fn record_call_effects(&mut self, name: &str) {
+        let is_in = |prefixes: &[&str]| prefixes.iter().any(|start| name.starts_with(start));
+        self.access.may_wait |= is_in(&WAITING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
+        self.access.has_lasting_effects |= is_in(&LASTING_FUNCTIONS) || is_in(&SLOT_FUNCTIONS);
+        self.access.notifies |= name == "pg_notify";
+        self.access.exports_snapshot |= name == "pg_export_snapshot";
     }
 
     /// Binds a call of `concat`, `concat_ws` or `format` whose `VARIADIC` array is computed. Returns `None`

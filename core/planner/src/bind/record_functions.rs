@@ -1,23 +1,32 @@
 //! The built-in functions that return records, and whose calls have effects or are expensive.
 //!
-//! Each is evaluated once, to an array with the text of each record. In `FROM`, the texts are
-//! converted to rows. In a select list, they are the result.
+//! Each is evaluated once, to an array with the text of each record. The texts are then converted
+//! to records, which in `FROM` are expanded to columns.
 
 use basalt_base::SqlResult;
 use basalt_expr::{CastContext, Expr};
 use basalt_plan::{Logical, ResultColumn};
-use basalt_types::SqlType;
+use basalt_types::SqlType::{self, Bytea, Int2Vector, Name, Oid, PgLsn, Text, TextArray, Xid};
 use basalt_types::composite::{CompositeField, CompositeType};
 
 use super::Binder;
 
 type Fields = &'static [(&'static str, SqlType)];
 
+const CREATE_SLOT: &str = "pg_create_logical_replication_slot";
+const TEXT_CHANGES: Fields = &[("lsn", PgLsn), ("xid", Xid), ("data", Text)];
+const BINARY_CHANGES: Fields = &[("lsn", PgLsn), ("xid", Xid), ("data", Bytea)];
+
 /// The functions, each with its output columns.
-const RECORD_FUNCTIONS: &[(&str, Fields)] = &[(
-    "pg_get_publication_tables",
-    &[("relid", SqlType::Oid), ("attrs", SqlType::Int2Vector), ("qual", SqlType::Text)],
-)];
+const RECORD_FUNCTIONS: &[(&str, Fields)] = &[
+    ("pg_get_publication_tables", &[("relid", Oid), ("attrs", Int2Vector), ("qual", Text)]),
+    (CREATE_SLOT, &[("slot_name", Name), ("lsn", PgLsn)]),
+    ("pg_replication_slot_advance", &[("slot_name", Name), ("end_lsn", PgLsn)]),
+    ("pg_logical_slot_get_changes", TEXT_CHANGES),
+    ("pg_logical_slot_peek_changes", TEXT_CHANGES),
+    ("pg_logical_slot_get_binary_changes", BINARY_CHANGES),
+    ("pg_logical_slot_peek_binary_changes", BINARY_CHANGES),
+];
 
 /// Returns the output columns of the function `name`, or `None` if it is not one of these.
 pub(super) fn record_fields(name: &str) -> Option<Fields> {
@@ -25,6 +34,32 @@ pub(super) fn record_fields(name: &str) -> Option<Fields> {
 }
 
 impl Binder<'_> {
+    /// Binds a call of the function `name`, after adding its default arguments and collecting its
+    /// variadic ones in an array.
+    pub(super) fn record_texts(&mut self, name: &str, mut args: Vec<Expr>) -> SqlResult<Expr> {
+        if name == CREATE_SLOT && matches!(args.len(), 2 | 3) {
+            args.resize(4, Expr::bool(false));
+        }
+        let options = args.get(3..).filter(|_| name.starts_with("pg_logical_slot_"));
+        if options.is_some_and(|options| !matches!(options, [all] if all.ty() == TextArray)) {
+            let to_text = |option| self.exprs.coerce(option, Text, -1, CastContext::Implicit);
+            let elements = args.drain(3..).map(to_text).collect::<SqlResult<_>>()?;
+            args.push(Expr::Array { elements, ty: TextArray });
+        }
+        self.exprs.call(name, args)
+    }
+
+    /// Converts `text` to a record with `fields`.
+    pub(super) fn parse_record(&mut self, text: Expr, fields: Fields) -> SqlResult<Expr> {
+        let field = |(name, ty): &(&str, SqlType)| CompositeField {
+            name: (*name).to_owned(),
+            ty: *ty,
+            typmod: -1,
+        };
+        let ty = SqlType::Composite(CompositeType::anonymous(fields.iter().map(field).collect())?);
+        self.exprs.coerce(text, ty, -1, CastContext::Explicit)
+    }
+
     /// Replaces the text of a record with its `fields`, in `plan` and in the `columns` that the
     /// function has appended to it. The text is the first of those.
     pub(super) fn expand_record(
@@ -36,13 +71,7 @@ impl Binder<'_> {
         let types = plan.types().into_iter().enumerate();
         let mut exprs: Vec<Expr> = types.map(|(index, ty)| Expr::column(index, ty)).collect();
         let at = exprs.len() - columns.len();
-        let field = |(name, ty): &(&str, SqlType)| CompositeField {
-            name: (*name).to_owned(),
-            ty: *ty,
-            typmod: -1,
-        };
-        let ty = SqlType::Composite(CompositeType::anonymous(fields.iter().map(field).collect())?);
-        let record = self.exprs.coerce(exprs[at].clone(), ty, -1, CastContext::Explicit)?;
+        let record = self.parse_record(exprs[at].clone(), fields)?;
         let values = self.exprs.fields(&record)?;
         let column = |(name, value): &(String, Expr)| ResultColumn {
             name: name.clone(),

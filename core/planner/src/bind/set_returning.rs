@@ -22,6 +22,7 @@ use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, TableAlias};
 
 use super::arguments::Arguments;
 use super::query::apply_column_aliases;
+use super::record_functions::record_fields;
 use super::row_functions::{JsonRows, is_json_record_function};
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::{Binder, BoundQuery, ExprBinder, SET_COLUMN};
@@ -66,7 +67,7 @@ pub(super) fn output_names(name: &str) -> &'static [&'static str] {
 
 pub(super) fn returns_set(name: &str) -> bool {
     SET_RETURNING_FUNCTIONS.iter().any(|(existing, _)| *existing == name)
-        || super::record_functions::record_fields(name).is_some()
+        || record_fields(name).is_some()
 }
 
 /// Returns whether the set-returning function `name` has more than one output column.
@@ -146,7 +147,11 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
         if !returns_records(name) {
-            return self.expansion_in_expr(at, |binder| binder.srf_array(name, args));
+            let value = self.expansion_in_expr(at, |binder| binder.srf_array(name, args))?;
+            return match record_fields(name) {
+                Some(fields) => self.parse_record(value, fields),
+                None => Ok(value),
+            };
         }
         let mut fields = Vec::new();
         for field in output_names(name) {
@@ -230,6 +235,7 @@ impl Binder<'_> {
                 let last = self.exprs.binary("-", length, int(1))?;
                 self.exprs.call("generate_series", vec![int(0), last])?
             }
+            _ if record_fields(name).is_some() => self.record_texts(name, args)?,
             _ => self.exprs.call(name, args)?,
         };
         // `regexp_matches` returns an array of arrays, which has the same SQL type as each of its
@@ -271,6 +277,7 @@ impl Binder<'_> {
         }
         at.reject_marks()?;
         let args = Arguments::strip_void_params(args);
+        self.record_call_effects(&call.name);
         let mut columns = Vec::new();
         let mut column = |name: &str, ty| {
             columns.push(ResultColumn { name: name.to_owned(), ty, typmod: -1, origin: None });
@@ -331,7 +338,7 @@ impl Binder<'_> {
                 keeps_empty: is_left_join,
             })
         });
-        let plan = match super::record_functions::record_fields(&call.name) {
+        let plan = match record_fields(&call.name) {
             Some(fields) => self.expand_record(plan, fields, &mut columns)?,
             None => plan,
         };

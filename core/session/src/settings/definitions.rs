@@ -428,6 +428,7 @@ static COMMON_SETTINGS: &[Setting] = &[
         "x = NULL is never true.",
     ),
     row("wal_level", "logical", SettingKind::Fixed, "Logical replication is always available."),
+    row("wal_sender_timeout", "60000", MILLISECONDS, "Ends replication streams without replies."),
     row("work_mem", "4096", KILOBYTES, "Not used: statements are bounded by the server's memory."),
     row(
         "xmloption",

@@ -290,7 +290,6 @@ pub static INERT_SETTINGS: &[Setting] = &[
     row("wal_recycle", "on", SettingKind::Bool),
     row("wal_retrieve_retry_interval", "5s", CONFIG_FILE_ONLY),
     row("wal_segment_size", "16MB", SettingKind::Fixed),
-    row("wal_sender_timeout", "60000", int(Unit::Milliseconds)),
     row("wal_skip_threshold", "2048", int(Unit::Kilobytes)),
     row("wal_sync_method", "fdatasync", CONFIG_FILE_ONLY),
     row("wal_writer_delay", "200ms", CONFIG_FILE_ONLY),

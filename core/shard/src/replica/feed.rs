@@ -199,7 +199,7 @@ impl ShardReplica {
                 Ok(None) => (Previous::Absent, false),
                 Ok(Some(old)) => {
                     let changes_key = self.changes_unique_key(table, write, &old);
-                    let is_needed = write.row.is_none() || changes_key;
+                    let is_needed = write.row.is_none() || changes_key || table.logs_old_rows();
                     (if is_needed { Previous::Row(old) } else { Previous::Present }, changes_key)
                 }
                 Err(_) if self.replaced_rows.skips_missing => (Previous::Present, false),

@@ -17,7 +17,7 @@
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
-//! - [`publications`], [`subscriptions`]: the catalogs and statistics of logical replication
+//! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of logical replication
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
 //! - [`stubs`]: stubs for all other relations, which are empty or partly populated
@@ -41,6 +41,7 @@ mod privilege_views;
 mod publications;
 mod rebalance_progress;
 mod relations;
+mod replication_slots;
 mod sequences;
 mod server_objects;
 mod sessions;
@@ -85,6 +86,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&policies::TABLES)
         .chain(&publications::TABLES)
         .chain(&subscriptions::TABLES)
+        .chain(&replication_slots::TABLES)
         .chain(stubs::tables())
         .chain(&information_schema::TABLES)
 }

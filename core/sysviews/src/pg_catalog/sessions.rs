@@ -171,7 +171,7 @@ fn sessions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 }
 
 /// Returns whether the current user may see the details of a session.
-fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool {
+pub(super) fn may_see(view: &VirtualTableContext<'_>, backend: &Backend) -> bool {
     let rights = view.ring.catalog.rights(view.user);
     rights.includes(backend.user) || rights.includes(READ_ALL_STATS)
 }
@@ -245,6 +245,7 @@ fn session(
         Some((wait_type, wait)) => (text(wait_type), text(wait)),
         None => (Datum::Null, Datum::Null),
     };
+    let is_sender = view.activity.replication.senders.iter().any(|of| of.pid == backend.pid);
     row.extend([
         address,
         Datum::Null,
@@ -260,7 +261,7 @@ fn session(
         Datum::Null,
         Datum::Null,
         text(backend.query.as_str()),
-        text("client backend"),
+        text(if is_sender { "walsender" } else { "client backend" }),
     ]);
     row
 }
