@@ -749,6 +749,7 @@ impl RingState {
                 next.slots.record_catalog_change(stamp, || {
                     CatalogChange::new(stamp, catalog, Some(commit.database), &commit.changes)
                 });
+                next.slots.drop_orphans(catalog);
                 *self = next;
             }
             DraftEntry::Exclude { transaction, database } => {

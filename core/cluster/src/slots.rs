@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::{
-    GroupId, SqlError, SqlResult, SqlState, Timestamp, TransactionId, wire_enum, wire_struct,
+    DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp, TransactionId, wire_enum,
+    wire_struct,
 };
 use basalt_catalog::catalog::Catalog;
 
@@ -230,6 +231,15 @@ impl SlotRegistry {
     pub(crate) fn invalidate(&mut self, before: Timestamp) {
         self.by_name.values_mut().for_each(|slot| slot.is_lost |= slot.confirmed < before);
         self.trim_history();
+    }
+
+    /// Drops the slots of the databases that `catalog` no longer has.
+    pub(crate) fn drop_orphans(&mut self, catalog: &Catalog) {
+        let count = self.by_name.len();
+        self.by_name.retain(|_, slot| catalog.databases.get(DatabaseId(slot.database)).is_some());
+        if self.by_name.len() < count {
+            self.trim_history();
+        }
     }
 
     /// Records that the transaction with `stamp` has changed the catalog. Calls `change` only if a slot

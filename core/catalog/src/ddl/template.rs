@@ -19,7 +19,7 @@ use basalt_types::{Datum, stored_name};
 use bytes::Bytes;
 
 use super::namespaces::TEMPORARY_PREFIX;
-use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, Resolver};
+use super::{DdlRequest, DropRequest, NewDatabase, ObjectName, PG_SUBSCRIPTION, Resolver};
 use crate::catalog::Catalog;
 use crate::databases::{DatabaseDef, DatabaseObjects};
 use crate::replication::PROGRESS_SCHEMA;
@@ -121,11 +121,19 @@ impl Copier {
             types,
             namespaces: _,
             functions: _,
-            comments: _,
+            comments,
             acls: _,
             replication,
         } = &mut copy;
-        replication.subscriptions.clear();
+        for oid in std::mem::take(&mut replication.subscriptions).into_keys() {
+            comments.remove(PG_SUBSCRIPTION, oid);
+        }
+        for publication in replication.publications.values_mut() {
+            let published = Arc::make_mut(publication).tables.values_mut();
+            published
+                .flat_map(|table| &mut table.filter)
+                .try_for_each(|row| self.expression(row))?;
+        }
         for mut table in Vec::from_iter(tables.iter().map(|table| TableDef::clone(table))) {
             self.table(&mut table)?;
             tables.put(Arc::new(table));
