@@ -134,7 +134,7 @@ def test_create_option_restores_database_privileges_and_settings(source, target,
     )
     bank = dump_under_load(source, "--format=custom", "--file", tmp_path / "dump")
     maintenance = url(target.nodes[0]).replace("/basalt", "/postgres")
-    restore = ["--create", "--clean", "--exit-on-error", "--dbname", maintenance]
+    restore = ["--create", "--clean", "--if-exists", "--exit-on-error", "--dbname", maintenance]
     run("pg_restore", *restore, tmp_path / "dump")
     check_restored(source, target, bank)
     query = "SELECT has_database_privilege('basalt', 'TEMPORARY'), current_setting('app.x')"

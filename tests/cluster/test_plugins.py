@@ -131,6 +131,28 @@ def test_migrating_to_an_older_version_warns_that_nothing_is_reverted(tmp_path):
         assert len(hints) == 1 and "WITH DATA" in hints[0]
 
 
+def test_plugin_belongs_to_one_database(tmp_path):
+    install_billing(tmp_path)
+    with cluster_with(tmp_path, 1) as cluster:
+        node = cluster.nodes[0]
+        node.admin(f"ALTER USER {USER} SUPERUSER;\nCREATE DATABASE shop;")
+        reserve = "CALL billing.reserve(1, 1, 3, NULL)"
+        with psycopg.connect(node.url(), dbname="shop", autocommit=True) as db:
+            for statement in deployment("billing", "0.1.0", "charging"):
+                db.execute(statement)
+            db.execute("INSERT INTO billing.tariff VALUES (1, 2)")
+            db.execute("INSERT INTO billing.account VALUES (1, 1, 1000)")
+            assert db.execute(reserve).fetchone() == (6,)
+            assert http(node, "/billing/accounts/1", headers=CREDENTIALS)[0] == 200
+            db.execute("CREATE DATABASE copy TEMPLATE shop")
+        refused(node, reserve, "3F000")
+        refused(node, "ALTER PLUGIN billing 0.1.0 DISABLE", "55006")
+        refused(node, "DROP DATABASE shop", "55006", "used by plugin")
+        with psycopg.connect(node.url(), dbname="copy", autocommit=True) as db:
+            with pytest.raises(psycopg.errors.ObjectNotInPrerequisiteState):
+                db.execute(reserve)
+
+
 def installation(node):
     """Returns all that the lifecycle statements change, as `node` sees it."""
     catalog = node.admin("""

@@ -62,6 +62,7 @@ def run(command, directory):
         "docs/tutorial.md",
         "docs/cold-tables.md",
         "docs/collations.md",
+        "docs/databases.md",
         "docs/plpgsql.md",
     ],
 )
