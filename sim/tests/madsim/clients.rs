@@ -173,7 +173,7 @@ impl Driver {
             None => self.client.on_timer(context, history, actions),
             Some(ConnectionEvent::Opened(reader, writer)) => {
                 self.connection = Connection::Open(reader, writer);
-                self.client.on_open(now_ns, actions);
+                self.client.on_open(now_ns, history, actions);
             }
             Some(ConnectionEvent::Bytes(bytes)) => {
                 return self.client.on_bytes(context, &bytes, history, actions);
