@@ -67,6 +67,7 @@ fn table(id: u32, name: &str, columns: Vec<ColumnDef>) -> TableDef {
         has_default_distribution_key: true,
         replica_identity: Default::default(),
         security: Default::default(),
+        partitioning: Default::default(),
         global_indexes: Vec::new(),
         engine: Engine::Memtx,
         unlogged: false,
@@ -94,6 +95,7 @@ fn accounts() -> TableRef {
         nulls_not_distinct: false,
         include: Vec::new(),
         method: IndexMethod::Tree,
+        exclusion: None,
     };
     let indexes =
         vec![index(16_490, "by_owner", &[1, 3], false), index(16_491, "by_since", &[0, 3], true)];

@@ -109,6 +109,7 @@ states! {
     ForeignKeyViolation = "23503",
     UniqueViolation = "23505",
     CheckViolation = "23514",
+    ExclusionViolation = "23P01",
     InvalidTransactionState = "25000",
     ActiveSqlTransaction = "25001",
     ReadOnlySqlTransaction = "25006",

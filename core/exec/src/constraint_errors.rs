@@ -37,6 +37,64 @@ pub fn check(table: &TableDef, constraint: &str, row: &[Datum]) -> SqlError {
         .with_constraint(constraint)
 }
 
+/// Returns the error (23514) for a row outside the bound of the partition `table`.
+pub fn partition(table: &TableDef, row: &[Datum]) -> SqlError {
+    let message = format!("new row for relation \"{}\" violates partition constraint", table.name);
+    SqlError::new(SqlState::CheckViolation, message)
+        .with_detail(failing_row(table, row))
+        .with_quoted_values(quoted_row(table, row))
+        .with_table(&table.schema, &table.name)
+}
+
+/// Returns the error (23514) for a row whose partition `key` no partition of `table` takes.
+pub fn no_partition(table: &TableDef, key: Vec<Datum>) -> SqlError {
+    let (columns, mut row) = (table.partition_columns(), vec![Datum::Null; table.columns.len()]);
+    columns.iter().zip(key).for_each(|(at, value)| row[usize::from(*at)] = value);
+    let message = format!("no partition of relation \"{}\" found for row", table.name);
+    let key = self::key(table, columns, &row).replacen(")=(", ") = (", 1);
+    SqlError::new(SqlState::CheckViolation, message)
+        .with_detail(format!("Partition key of the failing row contains {key}."))
+        .with_quoted_values(quoted_key(table, columns, None))
+        .with_table(&table.schema, &table.name)
+}
+
+/// Returns the error (23P01) for a new row that conflicts with an existing one. `rows` are the two,
+/// in that order, and the detail shows their values in `columns`.
+pub fn excluded(
+    table: &TableDef,
+    constraint: &str,
+    columns: &[ColumnIndex],
+    rows: [&[Datum]; 2],
+) -> SqlError {
+    let [new, existing] = rows.map(|row| key(table, columns, row));
+    let message = format!("conflicting key value violates exclusion constraint \"{constraint}\"");
+    SqlError::new(SqlState::ExclusionViolation, message)
+        .with_detail(format!("Key {new} conflicts with existing key {existing}."))
+        .with_quoted_values(quoted_key(
+            table,
+            columns,
+            Some("Key conflicts with existing key.".into()),
+        ))
+        .with_table(&table.schema, &table.name)
+        .with_constraint(constraint)
+}
+
+/// Like [`excluded`], for two existing rows that prevent the creation of the `constraint`.
+pub fn conflicting(
+    table: &TableDef,
+    constraint: &str,
+    columns: &[ColumnIndex],
+    rows: [&[Datum]; 2],
+) -> SqlError {
+    let [first, second] = rows.map(|row| key(table, columns, row));
+    let message = format!("could not create exclusion constraint \"{constraint}\"");
+    SqlError::new(SqlState::ExclusionViolation, message)
+        .with_detail(format!("Key {first} conflicts with key {second}."))
+        .with_quoted_values(quoted_key(table, columns, Some("Key conflicts exist.".into())))
+        .with_table(&table.schema, &table.name)
+        .with_constraint(constraint)
+}
+
 /// Returns the error (42501) for a row that violates a row-level security policy.
 pub fn policy(message: &str) -> SqlError {
     SqlError::new(SqlState::InsufficientPrivilege, message)
@@ -126,9 +184,9 @@ pub fn still_referenced(
         .with_constraint(constraint)
 }
 
-/// Rewords a NOT NULL or CHECK violation for a row that existed before the constraint was added.
-/// Other errors are unchanged.
-pub fn for_existing_row(error: SqlError) -> SqlError {
+/// Rewords a NOT NULL, CHECK or partition violation for a row that existed before the constraint was added.
+/// Other errors are unchanged. `is_attach` tells whether the table is becoming a partition.
+pub fn for_existing_row(error: SqlError, is_attach: bool) -> SqlError {
     let fields = &error.fields;
     // A domain violation names no table and keeps its wording.
     let Some(table) = fields.table.as_deref() else { return error };
@@ -141,6 +199,12 @@ pub fn for_existing_row(error: SqlError) -> SqlError {
                 "check constraint \"{constraint}\" of relation \"{table}\" is violated by some row"
             )
         }
+        (SqlState::CheckViolation, _, None) if is_attach => {
+            format!("partition constraint of relation \"{table}\" is violated by some row")
+        }
+        (SqlState::CheckViolation, _, None) => format!(
+            "updated partition constraint for default partition \"{table}\" would be violated by some row"
+        ),
         _ => return error,
     };
     let mut error = SqlError { message, ..error };

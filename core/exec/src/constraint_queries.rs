@@ -16,7 +16,12 @@ pub struct Constraint {
 
 pub enum ConstraintKind {
     Unique(IndexDef),
-    ForeignKey { key: ForeignKeyDef, parent: TableRef },
+    /// The index of an `EXCLUDE` constraint.
+    Exclusion(IndexDef),
+    ForeignKey {
+        key: ForeignKeyDef,
+        parent: TableRef,
+    },
 }
 
 impl Constraint {
@@ -24,11 +29,20 @@ impl Constraint {
     /// `columns`.
     pub fn violation(&self, columns: &[ColumnIndex], values: Vec<Datum>) -> SqlError {
         let table = &self.table;
-        let mut row = vec![Datum::Null; table.columns.len()];
-        for (column, value) in columns.iter().zip(values) {
-            row[usize::from(*column)] = value;
-        }
+        let row_of = |values: &[Datum]| {
+            let mut row = vec![Datum::Null; table.columns.len()];
+            columns
+                .iter()
+                .zip(values)
+                .for_each(|(at, value)| row[usize::from(*at)] = value.clone());
+            row
+        };
+        let row = row_of(&values);
         match &self.kind {
+            ConstraintKind::Exclusion(index) => {
+                let other = row_of(&values[columns.len()..]);
+                constraint_errors::conflicting(table, &index.name, columns, [&row, &other])
+            }
             ConstraintKind::Unique(index) => {
                 constraint_errors::duplicated(table, &index.name, columns, &row)
             }
@@ -42,6 +56,7 @@ impl Constraint {
     pub fn query(&self) -> (String, Vec<ColumnIndex>) {
         let table = relation(&self.table);
         match &self.kind {
+            ConstraintKind::Exclusion(index) => exclusion_query(&self.table, index),
             ConstraintKind::Unique(index) => {
                 let columns = index.declared_columns().iter().map(|c| c.column);
                 let columns: Vec<ColumnIndex> = columns.collect();
@@ -80,6 +95,25 @@ impl Constraint {
             }
         }
     }
+}
+
+/// Returns SQL that selects the constrained columns of two conflicting rows, and those columns.
+fn exclusion_query(table: &TableDef, index: &IndexDef) -> (String, Vec<ColumnIndex>) {
+    let columns: Vec<ColumnIndex> = index.written_columns().iter().map(|key| key.column).collect();
+    let both = |columns: &[ColumnIndex]| ["a", "b"].map(|alias| names(table, columns, alias));
+    let ([first, second], [first_key, second_key]) = (both(&columns), both(&table.primary_key));
+    let elements = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements).enumerate();
+    let conflicts =
+        elements.map(|(at, of)| format!("{} {} {}", first[at], of.operator, second[at]));
+    let are_distinct = format!("ROW({}) < ROW({})", first_key.join(", "), second_key.join(", "));
+    let are_indexed = both(index.predicate().as_slice()).concat();
+    let conditions: Vec<String> = conflicts.chain(are_indexed).chain([are_distinct]).collect();
+    let (outputs, table) = ([first, second].concat().join(", "), relation(table));
+    let sql = format!(
+        "SELECT {outputs} FROM {table} a, {table} b WHERE {} LIMIT 1",
+        conditions.join(" AND ")
+    );
+    (sql, columns)
 }
 
 /// Returns the cast, if any, that makes `=` compare a referencing column of type `child` with a

@@ -26,7 +26,7 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::cast::convert;
 use basalt_expr::{EvalContext, Expr};
-use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan};
+use basalt_plan::foreign_key::{FkAction, FkConstraint, ForeignKeyPlan, ReferencedPartitions};
 use basalt_plan::{Arbiter, ColumnsRead, Physical};
 use basalt_types::schema::{ColumnIndex, Deferral, TableDef};
 use basalt_types::{Datum, RowWrite, typmod};
@@ -150,7 +150,7 @@ impl DeferredFkCheck {
         let now = ConstraintModes::all(ConstraintMode::Immediate);
         let mut now = FkEnforcer::new(&self.references, &mut Vec::new(), now);
         now.check_child(self.key, &self.location, self.lost_parent, context)?;
-        Ok(now.changes[self.references.keys[self.key].parent].take_locks())
+        Ok(now.changes.iter().flat_map(WriteSet::take_locks).collect())
     }
 
     /// Adds the columns that this check depends on to `read`.
@@ -158,7 +158,7 @@ impl DeferredFkCheck {
         let ForeignKeyPlan { tables, keys } = &*self.references;
         let key = &keys[self.key];
         read.add(&tables[key.child].table, key.columns.iter().copied());
-        read.add(&tables[key.parent].table, key.referenced.iter().copied());
+        key.add_parents_to(&self.references, read);
     }
 
     /// Returns the definitions of the tables for which this check was planned.
@@ -466,7 +466,7 @@ impl<'p> FkEnforcer<'p> {
             None if changes.origin_of(location).is_some() => None,
             None => now,
         };
-        self.check_as_parent(table, &stored, successor.as_ref(), context)
+        self.check_as_parent(table, &stored, |_, _| successor.as_deref(), context)
     }
 
     /// Checks that `row`, written at `location` in the table at index `table` in the plan, has a
@@ -513,17 +513,19 @@ impl<'p> FkEnforcer<'p> {
 
     /// Records the referenced key values that an update or delete of the parent `row` removes, so
     /// that its children are searched for later. `table` is the index of the parent table in the
-    /// plan, and `new_values` is the row's new version, or `None` if it was deleted.
-    fn check_as_parent(
+    /// plan. `successor` returns the row's new version for a key with these referenced columns, or
+    /// `None` if it was deleted.
+    fn check_as_parent<'r>(
         &mut self,
         table: usize,
         row: &Row,
-        new_values: Option<&Row>,
+        successor: impl Fn(&FkConstraint, &[ColumnIndex]) -> Option<&'r [Datum]>,
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
-        for (at, key) in self.plan.keys.iter().enumerate().filter(|(_, key)| key.parent == table) {
-            let values = key_values(row, &key.referenced);
-            let new_values = new_values.map(|new_values| key_values(new_values, &key.referenced));
+        for (at, key) in self.plan.keys.iter().enumerate() {
+            let Some(referenced) = key.referenced_in(table) else { continue };
+            let values = key_values(row, referenced);
+            let new_values = successor(key, referenced).map(|new| key_values(new, referenced));
             if new_values.as_ref() == Some(&values)
                 || !self.needs_children(at, new_values.is_none())
             {
@@ -555,7 +557,21 @@ impl<'p> FkEnforcer<'p> {
             types: &self.types[at],
             match_full: key.match_full,
         };
-        parent.is_satisfied_by(values, context)
+        parent.is_satisfied_by(values, context, |row| {
+            let Some(ReferencedPartitions { routing, leaves }) = key.partitions.as_deref() else {
+                return parent.rows.has_row_with(parent.arbiter, row, context);
+            };
+            let routed = routing.route(row, &context.eval)?.ok();
+            match routed.and_then(|at| Some((at, routing.leaves[at].own_key(key.arbiter)?))) {
+                Some((at, own)) => self.changes[leaves[at].0].has_row_with(
+                    own,
+                    &routing.leaves[at].own_row(row),
+                    context,
+                ),
+                // The partitioned table has no rows, but reading it detects a stale plan.
+                None => parent.rows.has_row_with(parent.arbiter, row, context),
+            }
+        })
     }
 
     fn no_parent(&self, key: &FkConstraint, row: &Row) -> SqlError {
@@ -796,8 +812,13 @@ pub struct ParentKey<'a, 'p> {
 impl ParentKey<'_, '_> {
     /// Returns whether a child with these key values satisfies the foreign key: either the parent
     /// has a row with equal values, or a value is NULL. With `match_full`, NULLs are accepted only
-    /// if all values are NULL.
-    pub fn is_satisfied_by(&self, values: &[Datum], context: &ExecContext<'_>) -> SqlResult<bool> {
+    /// if all values are NULL. `exists` looks up a row that has only the referenced columns.
+    pub fn is_satisfied_by(
+        &self,
+        values: &[Datum],
+        context: &ExecContext<'_>,
+        exists: impl FnOnce(&Row) -> SqlResult<bool>,
+    ) -> SqlResult<bool> {
         let nulls = values.iter().filter(|value| value.is_null()).count();
         if nulls > 0 {
             return Ok(!self.match_full || nulls == values.len());
@@ -809,10 +830,10 @@ impl ParentKey<'_, '_> {
         for (value, column) in key.into_iter().zip(self.columns) {
             row[usize::from(*column)] = value;
         }
-        self.rows.has_row_with(self.arbiter, &row, context)
+        exists(&row)
     }
 }
 
-fn key_values(row: &Row, columns: &[ColumnIndex]) -> Vec<Datum> {
+fn key_values(row: &[Datum], columns: &[ColumnIndex]) -> Vec<Datum> {
     columns.iter().map(|column| row[usize::from(*column)].clone()).collect()
 }

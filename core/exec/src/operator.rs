@@ -185,7 +185,7 @@ pub fn open(plan: &Physical) -> ExecNode<'_> {
 /// topmost scans, filters, projections and mark joins then evaluate volatile expressions and
 /// correlated subqueries only for requested rows, so that `SELECT nextval('s') FROM t LIMIT 1`
 /// consumes one value.
-fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
+pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
     let operator: Box<dyn Operator + '_> = match plan {
         Physical::Scan(scan) => Box::new(TableScanExec::new(scan, is_limited)),
         Physical::VirtualScan(scan) => Box::new(VirtualScanExec::new(scan)),
@@ -194,6 +194,11 @@ fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::RecursiveUnion(node) => Box::new(RecursiveUnionExec::new(node)),
         Physical::Values { rows } => {
             Box::new(ValuesExec { rows, at: 0, deferred_error: DeferredError::default() })
+        }
+        Physical::Filter { input, condition }
+            if !condition.reads_columns() && !condition.is_volatile() =>
+        {
+            Box::new(crate::gate::GateExec::new(input, condition, is_limited))
         }
         Physical::Filter { input, condition } => Box::new(FilterExec {
             input: open_with_limit(input, is_limited),

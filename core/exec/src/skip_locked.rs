@@ -13,6 +13,7 @@ use basalt_plan::Physical;
 use basalt_plan::logical::LockedTable;
 use basalt_plan::physical::{TOP_ROWS_MAX, TopN};
 use basalt_types::Datum;
+use basalt_types::schema::TableDef;
 
 use super::ExecContext;
 use super::operator::{ExecNode, Operator, Row, limit_value, offset_value, open};
@@ -112,9 +113,10 @@ impl<'p> LockRowsExec<'p> {
     }
 
     /// Returns the encoded primary key of `row` if the input may produce the row again.
-    fn repeatable_key(&self, row: &Row) -> SqlResult<Option<Vec<u8>>> {
+    fn repeatable_key(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<Option<Vec<u8>>> {
         let (Some(_), [locked]) = (self.top, self.tables) else { return Ok(None) };
-        key_encoding::primary_key(&locked.table, &key_values(locked, row)).map(Some)
+        let stored = key_values(locked, row, context)?;
+        stored.map(|(table, values)| key_encoding::primary_key(table, &values)).transpose()
     }
 }
 
@@ -136,7 +138,7 @@ impl Operator for LockRowsExec<'_> {
                 return Poll::Ready(Ok(None));
             };
             context.slice.charge_rows(1);
-            let key = self.repeatable_key(&row)?;
+            let key = self.repeatable_key(&row, context)?;
             let is_repeated = key.as_ref().is_some_and(|key| self.returned.contains(key));
             if is_repeated || !lock(self.tables, &row, context)? {
                 continue;
@@ -151,24 +153,32 @@ impl Operator for LockRowsExec<'_> {
     }
 }
 
-/// Returns a row of the locked table in which only the primary key is set, copied from `row`.
-fn key_values(locked: &LockedTable, row: &Row) -> Row {
-    let mut values = vec![Datum::Null; locked.table.columns.len()];
-    for (column, position) in locked.table.primary_key.iter().zip(&locked.key) {
-        values[usize::from(*column)] = row[*position].clone();
+/// Returns the table that stores the part of `row` that `locked` describes, and a row of that table in
+/// which at least the primary key is set. Returns `None` if an outer join found no such row.
+fn key_values<'t>(
+    locked: &'t LockedTable,
+    row: &Row,
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<(&'t TableDef, Row)>> {
+    let table = &*locked.table;
+    let mut values: Row = locked.key.iter().map(|position| row[*position].clone()).collect();
+    if locked.routing.is_none() {
+        let key = std::mem::replace(&mut values, vec![Datum::Null; table.columns.len()]);
+        table.primary_key.iter().zip(key).for_each(|(at, value)| values[usize::from(*at)] = value);
     }
-    values
+    if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
+        return Ok(None);
+    }
+    let Some(routing) = &locked.routing else { return Ok(Some((table, values))) };
+    let (leaf, values) = routing.stored_row(&values, &context.eval)?;
+    Ok(Some((&routing.leaves[leaf].table, values)))
 }
 
 /// Locks the table rows from which `row` was derived. Returns false if another transaction holds a
 /// lock on one of them.
 fn lock(tables: &[LockedTable], row: &Row, context: &ExecContext<'_>) -> SqlResult<bool> {
     for locked in tables {
-        let (table, values) = (&locked.table, key_values(locked, row));
-        // A NULL key means that an outer join found no row in this table.
-        if table.primary_key.iter().any(|column| values[usize::from(*column)].is_null()) {
-            continue;
-        }
+        let Some((table, values)) = key_values(locked, row, context)? else { continue };
         let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
         if !context.reader.try_lock(table, bucket, &key_encoding::primary_key(table, &values)?)? {
             return Ok(false);

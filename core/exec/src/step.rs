@@ -5,20 +5,28 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::Prepared;
 use basalt_plan::hosted::{ConflictAction, RowChange, Step};
+use basalt_plan::partition::Routing;
 use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowLayout};
 
 use super::{ExecContext, RowSink, key_encoding, next_batch, prefetch};
 use crate::dml_finalize::DmlFinisher;
+use crate::exclusion::ExclusionExec;
 use crate::foreign_key::{ConstraintModes, FkEnforcer};
 use crate::operator::{ExecNode, open};
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing step.
 pub enum StepExec<'p> {
-    LockTargets { table: &'p TableDef, source: ExecNode<'p>, offset: usize },
+    LockTargets {
+        table: &'p TableDef,
+        routing: Option<&'p Routing>,
+        source: ExecNode<'p>,
+        offset: usize,
+    },
     Write(Box<WriteExec<'p>>),
     Enforce(Box<FkEnforcer<'p>>),
+    Exclude(Box<ExclusionExec<'p>>),
 }
 
 /// An executing [`Step::Write`]. It passes over the changes three times: to announce their reads,
@@ -39,10 +47,18 @@ impl<'p> StepExec<'p> {
         modes: ConstraintModes,
     ) -> SqlResult<StepExec<'p>> {
         Ok(match step {
-            Step::LockTargets { table, source, offset } => {
+            Step::LockTargets { table, routing, source, offset } => {
                 let mut source = open(source);
                 source.expect_rows(usize::MAX);
-                StepExec::LockTargets { table, source, offset: *offset }
+                StepExec::LockTargets {
+                    table,
+                    routing: routing.as_deref(),
+                    source,
+                    offset: *offset,
+                }
+            }
+            Step::Exclude { constraint, action, rows } => {
+                StepExec::Exclude(Box::new(ExclusionExec::new(constraint, *action, rows)))
             }
             Step::Write { table, layout, changes, on_conflict } => {
                 let writes = WriteSet::new(table, layout, &[]);
@@ -72,14 +88,15 @@ impl<'p> StepExec<'p> {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<u64>> {
         match self {
-            StepExec::LockTargets { table, source, offset } => {
+            StepExec::LockTargets { table, routing, source, offset } => {
                 while let Some(batch) = ready!(next_batch(source, context))? {
                     for row in &batch {
-                        lock(table, &row[*offset..], context)?;
+                        lock(table, *routing, &row[*offset..], context)?;
                         sink.row(row)?;
                     }
                 }
             }
+            StepExec::Exclude(exclusion) => ready!(exclusion.advance(context, sink))?,
             StepExec::Write(write) => ready!(write.advance(context, sink))?,
             StepExec::Enforce(enforcer) => {
                 let advanced = enforcer.advance(context)?;
@@ -93,7 +110,7 @@ impl<'p> StepExec<'p> {
     /// Returns the final phase of a finished step, if it has writes or constraint locks.
     pub fn into_finisher(self) -> Option<DmlFinisher<'p>> {
         match self {
-            StepExec::LockTargets { .. } => None,
+            StepExec::LockTargets { .. } | StepExec::Exclude(_) => None,
             StepExec::Write(write) => {
                 Some(DmlFinisher::new(None, vec![write.writes], ConstraintModes::default()))
             }
@@ -103,11 +120,20 @@ impl<'p> StepExec<'p> {
 }
 
 /// Locks `row`, unless it stands for a missing match.
-fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
+fn lock(
+    table: &TableDef,
+    routing: Option<&Routing>,
+    row: &[Datum],
+    context: &ExecContext<'_>,
+) -> SqlResult<()> {
     if row[usize::from(table.primary_key[0])].is_null()
         || basalt_runtime::canary!(TriggerTargetsUnlocked)
     {
         return Ok(());
+    }
+    if let Some(routing) = routing {
+        let (leaf, row) = routing.stored_row(row, &context.eval)?;
+        return lock(&routing.leaves[leaf].table, None, &row, context);
     }
     let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
     context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
@@ -125,7 +151,7 @@ impl WriteExec<'_> {
             if context.slice.is_exhausted() {
                 return Poll::Pending;
             }
-            let RowChange { old, new } = &changes[self.done % changes.len()];
+            let RowChange { old, new, .. } = &changes[self.done % changes.len()];
             match (self.done / changes.len(), old.as_deref(), new.as_deref()) {
                 (0, old, new) => self.announce(old, new, context),
                 (1, Some(old), new) => self.remove(old, new.is_some(), context)?,
@@ -155,9 +181,14 @@ impl WriteExec<'_> {
         context: &ExecContext<'_>,
     ) -> SqlResult<()> {
         let location = self.writes.locate(old)?;
+        // A row that was read through a partitioned table lacks the values of dropped indexes.
+        let columns = &self.writes.table().columns;
         let encode = |row: &[Datum]| {
+            let kept = row.iter().zip(columns).map(|(value, of)| {
+                if of.hidden && of.nullable { Datum::Null } else { value.clone() }
+            });
             let mut bytes = Vec::new();
-            self.layout.encode(row, &mut bytes).map(|()| bytes)
+            self.layout.encode(&kept.collect::<Vec<_>>(), &mut bytes).map(|()| bytes)
         };
         let stored = self.writes.stored_row(&location, context)?;
         if stored.as_deref().map(encode).transpose()? != Some(encode(old)?) {

@@ -31,6 +31,8 @@ pub struct TableRewrite {
     pub sequence_columns: Vec<SequenceColumn>,
     checks: Vec<RowCheckStep>,
     arena: ByteArena,
+    /// Whether the table, or an ancestor, is becoming a partition.
+    is_attach: bool,
 }
 
 /// A column that is filled from a sequence during a table rewrite.
@@ -52,11 +54,13 @@ impl TableRewrite {
             RowCheckStep::for_constraints(&into)?.into_iter().zip(&into.constraints.checks);
         let validated = checks.filter(|(_, def)| def.is_validated).map(|(check, _)| check);
         let checks = RowCheckStep::for_generated_columns(&into)?.into_iter().chain(validated);
-        let checks = checks.chain(RowCheckStep::for_domains(&into)?).collect();
+        let checks = checks.chain(RowCheckStep::for_domains(&into)?);
+        let checks = checks.chain(RowCheckStep::for_partition(&into)?).collect();
         let (from_layout, layout) = (layout_of(from), layout_of(&into));
         let builder = RowBuilder::new(columns.iter().cloned().enumerate(), &from_layout, &layout);
         Ok(TableRewrite {
             builder,
+            is_attach: from.partitioning.ancestors != into.partitioning.ancestors,
             from_layout,
             into,
             layout,
@@ -86,16 +90,17 @@ impl TableRewrite {
         context: &ExecContext<'_>,
     ) -> SqlResult<Option<RowWrite>> {
         let rules = WriteSet::new(&self.into, &self.layout, &self.checks);
+        let reword = |error| constraint_errors::for_existing_row(error, self.is_attach);
         if self.columns.is_empty() {
             // Decode with the new layout, in which added columns have their missing values.
             let mut row = RowRef::new(&self.layout, row)?.datums()?;
-            rules.complete_row(&mut row, context).map_err(constraint_errors::for_existing_row)?;
+            rules.complete_row(&mut row, context).map_err(reword)?;
             return Ok(None);
         }
         let old = RowRef::new(&self.from_layout, row)?;
         if self.sequence_columns.is_empty() {
             let built = self.builder.build(old, &rules, context);
-            let ((bucket, key), row) = built.map_err(constraint_errors::for_existing_row)?;
+            let ((bucket, key), row) = built.map_err(reword)?;
             let (key, row) = (self.arena.copy(&key), Some(self.arena.copy(row)));
             return Ok(Some(RowWrite { table: self.into.id, bucket, key, row }));
         }
@@ -104,7 +109,7 @@ impl TableRewrite {
         for serial in &mut self.sequence_columns {
             row[serial.column] = serial.next(&self.into)?;
         }
-        rules.complete_row(&mut row, context).map_err(constraint_errors::for_existing_row)?;
+        rules.complete_row(&mut row, context).map_err(reword)?;
         let (bucket, key) = rules.locate(&row)?;
         let mut encoded = Vec::new();
         self.layout.encode(&row, &mut encoded)?;

@@ -625,6 +625,9 @@ impl<'a> WriteSet<'a> {
                         let constraint = Some(&*check.name).filter(|name| !name.is_empty());
                         domain_violation(domain, constraint)
                     }
+                    None if check.kind == CheckKind::Partition => {
+                        constraint_errors::partition(self.table, row)
+                    }
                     None => constraint_errors::check(self.table, &check.name, row),
                 });
             }

@@ -28,6 +28,12 @@ impl ColumnSource for [Datum] {
     }
 }
 
+impl ColumnSource for &[Datum] {
+    fn datum(&self, index: usize) -> SqlResult<Datum> {
+        (**self).datum(index)
+    }
+}
+
 impl ColumnSource for Vec<Datum> {
     fn datum(&self, index: usize) -> SqlResult<Datum> {
         self.as_slice().datum(index)

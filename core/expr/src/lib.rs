@@ -70,6 +70,7 @@ pub use cast::CastContext;
 pub use context::{CatalogFunctions, ColumnSource, EvalContext, ParamFailure, SessionValues};
 pub use function::{Function, Volatility};
 pub use functions::domain::{DOMAIN_CHECK, violation as domain_violation};
+pub use functions::hash::{is_partition_hashable, partition_hash};
 pub use operator::Operator;
 pub use style_changes::StyleChanges;
 pub use tree::{CaseArm, CompareOp, Expr};

@@ -61,6 +61,7 @@ pub struct DdlStmt {
     pub base: ast::Statement,
     /// The `LIKE` elements of a `CREATE TABLE`.
     pub likes: Vec<LikeClause>,
+    pub partitioning: crate::partition_clauses::PartitionClauses,
     /// The actions of an `ALTER TABLE` that sqlparser lacks.
     pub actions: Vec<crate::TableAction>,
     pub engine: Option<Engine>,
@@ -73,6 +74,7 @@ pub struct DdlStmt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Definition {
     Trigger(crate::trigger_ast::TriggerStmt),
+    Attach(crate::partition_clauses::AttachStmt),
     Policy(crate::policy_ast::PolicyStmt),
     Database(crate::database_ast::DatabaseStmt),
     Replication(crate::replication_ast::ReplicationStmt),

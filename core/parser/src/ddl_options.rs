@@ -36,6 +36,7 @@ pub fn parse(cursor: &mut Cursor<'_>, base: Statement) -> SqlResult<DdlStmt> {
     let mut ddl = DdlStmt {
         base,
         likes: Vec::new(),
+        partitioning: Default::default(),
         actions: Vec::new(),
         engine: None,
         distribution: None,

@@ -58,6 +58,7 @@ mod lexer;
 mod natural_join;
 mod nested_inserts;
 mod parameterize;
+mod partition_clauses;
 mod plugin_ast;
 mod policy_ast;
 pub mod replication_ast;
@@ -83,14 +84,15 @@ pub use forward_option::ForwardMode;
 pub use identifiers::{fold, object_name};
 pub use natural_join::{NaturalJoinText, locate_natural_join};
 pub use parameterize::{Parameterized, parameterize};
+pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};
 pub use policy_ast::{PolicyAction, PolicyClauses, PolicyStmt};
 pub use span::Source;
 pub use split::{StatementSpan, StatementSplitter};
 pub use table_actions::TableAction;
 pub use token_rewrite::{
-    DropColumnProperty, as_drop_action, in_list_elements, lock_clauses, split_frame_exclusion,
-    with_ties,
+    DropColumnProperty, as_drop_action, in_list_elements, is_only, lock_clauses,
+    split_frame_exclusion, with_ties,
 };
 pub use trigger_ast::{CreateTriggerStmt, TriggerStmt, split_trigger_condition};
 pub use variables::{VariableConflict, Variables};
@@ -169,6 +171,12 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let variables = variables::extract(&mut tokens)?;
     let mut tokens = table_query::expand(tokens, &source)?;
     let forward = forward_option::extract(&mut tokens, &source)?;
+    if partition_clauses::may_apply(&tokens, "ALTER")
+        && let Some(stmt) = parse_attach(&tokens, &source)?
+    {
+        return Ok((stmt, forward));
+    }
+    let (tokens, partitioning) = extract_partitioning(tokens, &source)?;
     let (tokens, actions) = table_actions::extract(tokens, &source)?;
     let tokens = token_rewrite::rewrite_tokens(sentinels::encode(tokens));
     let tokens = subscripts::encode_targets(tokens, &source);
@@ -180,7 +188,7 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
     let explain_error = |error| grammar::unsupported::clause(error, &tokens, &source);
     let mut stmt = parse_one(&mut cursor).map_err(explain_error)?;
     if let Stmt::Ddl(ddl) = &mut stmt {
-        (ddl.likes, ddl.actions) = (likes, actions);
+        (ddl.likes, ddl.actions, ddl.partitioning) = (likes, actions, partitioning);
     }
     if let Stmt::Sql(statement) = &mut stmt {
         for (position, overriding) in overriding {
@@ -212,6 +220,29 @@ fn parse_statement_text(text: &str, has_semicolon: bool) -> SqlResult<(Stmt, Opt
         return Ok((stmt, forward));
     }
     Err(explain_error(cursor.unexpected()))
+}
+
+/// Returns `tokens` without the partitioning clauses of a `CREATE TABLE`, and those clauses.
+fn extract_partitioning(
+    tokens: Vec<TokenWithSpan>,
+    source: &Source<'_>,
+) -> SqlResult<(Vec<TokenWithSpan>, PartitionClauses)> {
+    let mut extracted = None;
+    if partition_clauses::may_apply(&tokens, "CREATE") {
+        let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, source);
+        extracted = partition_clauses::extract(&mut cursor, source)?;
+    }
+    Ok(extracted.unwrap_or((tokens, PartitionClauses::default())))
+}
+
+/// Parses `ATTACH PARTITION` or `DETACH PARTITION`, or returns `None` for any other statement.
+fn parse_attach(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<Option<Stmt>> {
+    let mut cursor = Cursor::new(bounded_parser(tokens)?, tokens, source);
+    let Some(stmt) = partition_clauses::parse_attach(&mut cursor, source)? else { return Ok(None) };
+    let stmt =
+        Stmt::Definition(Box::new(Definition::Attach(stmt)), ddl_options::options(&mut cursor)?);
+    cursor.consume_token(&Token::SemiColon);
+    if cursor.at_end() { Ok(Some(stmt)) } else { Err(cursor.unexpected()) }
 }
 
 /// Parses `text` as a single expression, such as a stored column default.

@@ -13,8 +13,8 @@
 //! | `((select …) union (select …))` in an expression | `(select * from ((select …) union (select …)) as "?")` |
 //! | `for no key update`, `for key share` | `for share of "$key" for update`, `… for share`, see [`lock_clauses`] |
 //! | `for update of a, b` | `for update of a for update of b` |
-//! | `delete from t *`, `update only t` | `delete from t`, `update t` (there is no table inheritance) |
-//! | `from only (t)`, `group by all a`, `for read only` | `from t`, `group by a`, removed |
+//! | `delete from t *`, `update only t` | `delete from t`, `update [t]`, see [`is_only`] |
+//! | `from only (t)`, `group by all a`, `for read only` | `from [t]`, `group by a`, removed |
 //! | `from f(x) as (a int)` | `from f(x) as f (a int)` |
 //! | `explain analyse`, `explain (select …)` | `explain analyze`, `explain (format text) (select …)` |
 //! | `f(a := 1)` | `f(a => 1)` |
@@ -97,6 +97,15 @@ pub fn rewrite_tokens(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         }
     }
     tokens
+}
+
+/// The quote style that marks a table name after `ONLY`. The lexer never produces it.
+const ONLY_QUOTE: char = '[';
+
+/// Returns whether `ONLY` precedes the table `name`.
+pub fn is_only(name: &sqlparser::ast::ObjectName) -> bool {
+    let last = name.0.last().and_then(|part| part.as_ident());
+    last.is_some_and(|ident| ident.quote_style == Some(ONLY_QUOTE))
 }
 
 /// Rewrites the constructs in `tokens` that sqlparser cannot parse, in one pass. Returns the new
@@ -353,9 +362,15 @@ impl<'a> TokenRewriter<'a> {
     fn only(&mut self, at: usize) {
         self.remove(at);
         let after = self.skip_name(at + 2);
-        if self.is(at + 1, &Token::LParen) && self.is(after, &Token::RParen) {
+        let is_enclosed = self.is(at + 1, &Token::LParen) && self.is(after, &Token::RParen);
+        if is_enclosed {
             self.remove(at + 1);
             self.remove(after);
+        }
+        let last = if is_enclosed { after } else { self.skip_name(at) } - 1;
+        if let Some(Token::Word(word)) = self.tokens.get(last) {
+            let name = crate::fold(&word.to_ident(sqlparser::tokenizer::Span::empty()));
+            self.replace(last, vec![Token::make_word(&name, Some(ONLY_QUOTE))]);
         }
     }
 
@@ -1033,8 +1048,8 @@ mod tests {
                 "SELECT 1 FROM a, b FOR SHARE OF a FOR SHARE OF b",
             ),
             ("delete from t * where a = 1", "DELETE FROM t WHERE a = 1"),
-            ("update only t * set a = 1", "UPDATE t SET a = 1"),
-            ("select 1 from only t join only u on true", "SELECT 1 FROM t JOIN u ON true"),
+            ("update only t * set a = 1", "UPDATE [t] SET a = 1"),
+            ("select 1 from only t join only u on true", "SELECT 1 FROM [t] JOIN [u] ON true"),
             (
                 "select current_schema, a.current_schema",
                 "SELECT current_schema(), a.current_schema",

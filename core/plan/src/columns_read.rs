@@ -16,6 +16,7 @@ use std::ops::BitOr;
 use basalt_base::{TableId, wire_struct};
 use basalt_types::schema::{ColumnIndex, TableDef};
 
+use super::foreign_key::{FkConstraint, ForeignKeyPlan};
 use super::physical::{Physical, TableScan};
 use super::{Plan, Prepared, RowLock};
 
@@ -86,7 +87,7 @@ impl ColumnsRead {
         for plan in prepared.foreign_keys.iter() {
             for key in &plan.keys {
                 read.add(&plan.tables[key.child].table, key.columns.iter().copied());
-                read.add(&plan.tables[key.parent].table, key.referenced.iter().copied());
+                key.add_parents_to(plan, &mut read);
             }
         }
         read.tables.retain(|table, _| !access.writes.contains(table));
@@ -119,6 +120,16 @@ impl ColumnsRead {
         match plan {
             Physical::Scan(scan) => self.add_scan(scan),
             plan => plan.inputs().into_iter().for_each(|input| self.add_scans(input)),
+        }
+    }
+}
+
+impl FkConstraint {
+    /// Adds the referenced columns of this key of `plan` to `read`.
+    pub fn add_parents_to(&self, plan: &ForeignKeyPlan, read: &mut ColumnsRead) {
+        read.add(&plan.tables[self.parent].table, self.referenced.iter().copied());
+        for (leaf, columns) in self.partitions.iter().flat_map(|partitions| &partitions.leaves) {
+            read.add(&plan.tables[*leaf].table, columns.iter().copied());
         }
     }
 }

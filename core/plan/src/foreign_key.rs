@@ -8,9 +8,12 @@
 use std::sync::Arc;
 
 use basalt_expr::Expr;
+use basalt_types::Datum;
 use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, Deferral, TableRef};
 
+use super::hosted::RowChange;
+use super::partition::Routing;
 use super::{Arbiter, Physical, RowCheckStep};
 
 /// The foreign keys that a statement can affect, each listed once, and their tables.
@@ -53,6 +56,20 @@ pub struct FkConstraint {
     /// whose referencing columns equal the parameters.
     pub children: Physical,
     pub finds_by_key: bool,
+    /// The leaves of the parent, if it is partitioned.
+    pub partitions: Option<Arc<ReferencedPartitions>>,
+    /// The partitioned table through which an action updates the child, because that can move a row
+    /// to another partition.
+    pub child_root: Option<TableRef>,
+}
+
+/// The leaves of a partitioned table that a foreign key references.
+#[derive(Debug)]
+pub struct ReferencedPartitions {
+    pub routing: Arc<Routing>,
+    /// For each leaf of `routing`, its position in [`ForeignKeyPlan::tables`] and its own positions of
+    /// the referenced columns.
+    pub leaves: Vec<(usize, Vec<ColumnIndex>)>,
 }
 
 /// The referential action applied to child rows when their parent is deleted or its key changes.
@@ -69,6 +86,33 @@ pub enum FkAction {
 }
 
 impl FkConstraint {
+    /// Returns the referenced columns in the plan's table at position `table`, or `None` if that table
+    /// has no parent rows of this key.
+    pub fn referenced_in(&self, table: usize) -> Option<&[ColumnIndex]> {
+        let Some(partitions) = &self.partitions else {
+            return (table == self.parent).then_some(&self.referenced[..]);
+        };
+        partitions.leaves.iter().find(|(leaf, _)| *leaf == table).map(|(_, columns)| &columns[..])
+    }
+
+    /// Returns the new version of the parent row in `change`, whose table has the referenced `columns`,
+    /// or `None` if the row is gone as far as this key is concerned.
+    pub fn successor<'c>(
+        &self,
+        change: &'c RowChange,
+        columns: &[ColumnIndex],
+    ) -> Option<&'c [Datum]> {
+        let (Some(old), Some(moved), Some(_)) = (&change.old, &change.moved, &self.partitions)
+        else {
+            return change.new.as_deref();
+        };
+        // The key includes the partition key, so a row that keeps it has left the referenced table.
+        columns
+            .iter()
+            .any(|at| old[usize::from(*at)] != moved[usize::from(*at)])
+            .then_some(&moved[..])
+    }
+
     /// Returns whether a child is checked again when its primary key changes. Its old location may
     /// have a pending check, either deferred or of the statement whose user code moves it.
     pub fn rechecks_moved_children(&self) -> bool {

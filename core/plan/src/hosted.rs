@@ -26,6 +26,8 @@ use basalt_types::schema::{TableDef, TableRef};
 use basalt_types::trigger::TriggerDef;
 use basalt_types::{Datum, RowLayout};
 
+use crate::exclusion::{ExclusionAction, ExclusionPlan};
+use crate::partition::Routing;
 use crate::{Arbiter, ColumnsRead, Physical, Plan, Prepared, TableAccess};
 
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
@@ -59,6 +61,16 @@ pub struct ChangedTable {
     pub row_type: CompositeType,
     /// The triggers that the statement can fire, in firing order.
     pub triggers: Vec<BoundTrigger>,
+    pub exclusions: Vec<Arc<ExclusionPlan>>,
+    /// The leaves of a partitioned table, which has only statement triggers of its own.
+    pub partitions: Option<ChangedPartitions>,
+}
+
+#[derive(Debug)]
+pub struct ChangedPartitions {
+    pub routing: Arc<Routing>,
+    /// One entry for each leaf of `routing`.
+    pub leaves: Vec<Arc<ChangedTable>>,
 }
 
 #[derive(Debug)]
@@ -73,13 +85,24 @@ pub struct BoundTrigger {
 pub struct RowChange {
     pub old: Option<Arc<[Datum]>>,
     pub new: Option<Arc<[Datum]>>,
+    /// The new version, in this table's columns, of a row that is deleted because an update has moved
+    /// it to another partition.
+    pub moved: Option<Arc<[Datum]>>,
 }
 
 /// An internal statement that takes part in changing rows.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Returns the rows of `source`, and locks the row of `table` that each has at column `offset`.
-    LockTargets { table: TableRef, source: Box<Physical>, offset: usize },
+    /// A partitioned table has a `routing`.
+    LockTargets {
+        table: TableRef,
+        routing: Option<Arc<Routing>>,
+        source: Box<Physical>,
+        offset: usize,
+    },
+    /// Takes one `action` of enforcing an exclusion constraint or a deferrable key for `rows`.
+    Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
     Write {
         table: TableRef,

@@ -12,6 +12,7 @@
 //! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
+//! | [`partition`], [`exclusion`] | the routing of rows to partitions, and exclusion constraints |
 //! | [`row_security`] | the checks of row-level security policies |
 //! | [`hosted`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
@@ -41,12 +42,14 @@ mod columns_read;
 pub mod copy;
 pub mod ddl;
 pub mod distribute;
+pub mod exclusion;
 pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
 pub mod hosted;
 pub mod logical;
 mod lower;
+pub mod partition;
 pub mod physical;
 pub mod point_query;
 mod routing_key;
@@ -72,6 +75,7 @@ use std::sync::Arc;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
 use basalt_catalog::ddl::generation_expr;
+use basalt_catalog::ddl::partition_bounds::partition_constraint;
 use basalt_expr::Expr;
 use basalt_parser::{AccessStmt, AlterSystem, DdlOptions, ForwardMode, PluginStmt, SessionStmt};
 use basalt_types::composite::{CompositeField, CompositeType};
@@ -498,11 +502,13 @@ pub enum CheckKind {
     Constraint,
     /// A row-level security policy. It is checked before all constraints.
     Policy,
+    /// The partition constraint.
+    Partition,
 }
 
 impl RowCheckStep {
-    /// Returns all steps for a table in execution order: generated columns, CHECK constraints, then
-    /// domain constraints.
+    /// Returns all steps for a table in execution order: generated columns, CHECK constraints,
+    /// domain constraints, then the partition constraint.
     ///
     /// # Errors
     /// XX001 if a stored expression cannot be decoded.
@@ -510,7 +516,16 @@ impl RowCheckStep {
         let mut checks = RowCheckStep::for_generated_columns(table)?;
         checks.extend(RowCheckStep::for_constraints(table)?);
         checks.extend(RowCheckStep::for_domains(table)?);
+        checks.extend(RowCheckStep::for_partition(table)?);
         Ok(checks)
+    }
+
+    /// Returns the partition constraint, or `None` if the table is not a partition.
+    pub fn for_partition(table: &TableDef) -> SqlResult<Option<RowCheckStep>> {
+        let (kind, name) = (CheckKind::Partition, String::new());
+        let step =
+            |condition| RowCheckStep { kind, generates: None, name, domain: None, condition };
+        Ok(partition_constraint(table)?.map(step))
     }
 
     /// Returns the steps that compute the table's generated columns.

@@ -95,12 +95,29 @@ pub struct Scan {
     pub sees_own_writes: bool,
 }
 
+impl Scan {
+    /// Creates a scan of all rows and columns of `table`.
+    pub fn of_table(table: &TableRef) -> Scan {
+        Scan {
+            relation: Relation::Table(table.clone()),
+            alias: table.name.clone(),
+            conditions: Vec::new(),
+            columns: (0..table.columns.len()).collect(),
+            skips_locked: false,
+            index: None,
+            sees_own_writes: false,
+        }
+    }
+}
+
 /// A table whose rows are locked by [`Logical::LockRows`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockedTable {
     pub table: TableRef,
-    /// The positions of the table's primary key columns in the input row.
+    /// The positions in the input row of the table's primary key columns, or of all its columns if it
+    /// is partitioned.
     pub key: Vec<usize>,
+    pub routing: Option<std::sync::Arc<crate::partition::Routing>>,
 }
 
 /// A call of `generate_series`, which has one output column. The arguments are row-independent.

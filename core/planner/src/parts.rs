@@ -16,6 +16,7 @@ use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{PART_PARAM, Part, Step};
 use basalt_plan::logical::{CteScan, Scan, WORKING_TABLE};
+use basalt_plan::partition::Routing;
 use basalt_plan::{Logical, Plan, PointPlan, Prepared, RowLock, TableAccess, lower};
 use basalt_types::SqlType;
 use basalt_types::schema::TableRef;
@@ -24,6 +25,7 @@ use basalt_types::schema::TableRef;
 #[derive(Clone)]
 pub struct Targets {
     pub table: TableRef,
+    pub routing: Option<Arc<Routing>>,
     /// The position of the table's first column.
     pub offset: usize,
     pub mode: RowLock,
@@ -124,7 +126,15 @@ impl Subtree {
                 .iter()
                 .for_each(|table| access.add_with_indexes(table, false));
         }
-        match self.targets.as_ref().filter(|targets| access.reads.contains(&targets.table.id)) {
+        let is_read = |targets: &&Targets| {
+            scans.iter().any(|scan| match &scan.relation {
+                Relation::Table(of) if of.partitioning.ancestors.contains(&targets.table.id) => {
+                    true
+                }
+                relation => relation.id() == targets.table.id,
+            })
+        };
+        match self.targets.as_ref().filter(is_read) {
             Some(targets) if self.is_source => access.locks_targets = Some(targets.mode),
             // User code has yet to choose among these rows, so all of them are locked.
             Some(targets) if !skips_locked => {
@@ -137,11 +147,11 @@ impl Subtree {
 
     fn lower(self, access: &TableAccess, param_count: usize) -> Plan {
         let source = lower(self.plan);
-        if let Some(Targets { table, offset, .. }) =
+        if let Some(Targets { table, routing, offset, .. }) =
             self.targets.filter(|_| access.locks_targets.is_some())
         {
             let source = Box::new(source);
-            return Plan::Step(Box::new(Step::LockTargets { table, source, offset }));
+            return Plan::Step(Box::new(Step::LockTargets { table, routing, source, offset }));
         }
         match PointPlan::from_physical(&source, param_count) {
             Some(point) if !access.locks_any_rows() => Plan::Point(point),

@@ -1,15 +1,16 @@
 //! Plans one parsed statement by binding, optimizing and lowering it to a [`Prepared`].
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlResult, TableId};
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
-use basalt_plan::catalog::Catalog;
+use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
-use basalt_plan::logical::WORKING_TABLE;
+use basalt_plan::logical::{Scan, WORKING_TABLE};
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
@@ -172,6 +173,15 @@ fn update_lock(table: &TableRef, mut assigned: impl Iterator<Item = ColumnIndex>
     if assigned.any(is_key) { RowLock::Update } else { RowLock::NoKeyUpdate }
 }
 
+fn collect_partitions(plan: &mut Logical, found: &mut BTreeSet<TableId>) {
+    match plan {
+        Logical::Scan(Scan { relation: Relation::Table(table), .. }) => {
+            found.extend(table.is_partition().then_some(table.id));
+        }
+        plan => plan.inputs_mut().into_iter().for_each(|input| collect_partitions(input, found)),
+    }
+}
+
 fn uses_global_index(plan: &Physical) -> bool {
     match plan {
         Physical::Scan(scan) => scan.access.uses_global_index(),
@@ -210,6 +220,8 @@ struct Planner<'a> {
     /// The tables that the statement changes if it is hosted, and otherwise `None`.
     changed_tables: Option<Vec<Arc<ChangedTable>>>,
     parts: Parts,
+    /// The partitions that the plans scan in place of partitioned tables.
+    partitions: RefCell<BTreeSet<TableId>>,
 }
 
 impl<'a> Planner<'a> {
@@ -239,6 +251,7 @@ impl<'a> Planner<'a> {
             is_volatile: Cell::new(false),
             changed_tables: None,
             parts: Parts::default(),
+            partitions: RefCell::default(),
         }
     }
 
@@ -278,6 +291,7 @@ impl<'a> Planner<'a> {
         };
         prepared.plan = plan;
         prepared.columns = columns;
+        self.partitions.borrow().iter().for_each(|id| prepared.access.read_indirectly(*id));
         prepared.access.columns_read = basalt_plan::ColumnsRead::for_statement(&prepared);
         prepared.access.is_volatile = self.is_volatile.get();
         prepared.converts_params = self.converts_params.get()
@@ -456,10 +470,10 @@ impl<'a> Planner<'a> {
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
     /// statement is hosted, it locks them in `mode`.
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
-        self.plan_with(
-            plan,
-            table.view().is_none().then(|| Targets { table: table.clone(), offset, mode }),
-        )
+        let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
+        let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
+        let targets = Targets { table: table.clone(), routing, offset, mode };
+        self.plan_with(plan, table.view().is_none().then_some(targets))
     }
 
     fn plan_with(&self, mut plan: Logical, targets: Option<Targets>) -> Physical {
@@ -470,6 +484,7 @@ impl<'a> Planner<'a> {
             expr.walk(&mut |part| self.record_param_cast(part));
         });
         let mut plan = rewrite(plan, self.catalog, &self.next_param);
+        collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
         if self.changed_tables.is_some() {
             self.parts.extract(&mut plan, targets.as_ref());
         }

@@ -188,6 +188,12 @@ canaries! {
     TriggerTargetsUnlocked => "invariants",
     /// A statement with triggers changes rows without checking foreign keys.
     TriggersSkipForeignKeys => "invariants",
+    /// Writers of rows that can conflict under an exclusion constraint do not wait for each other.
+    ExclusionLocksOwnRow => "invariants",
+    /// A duplicate of a deferred key is not checked again when the transaction commits.
+    ForgetDeferredKeys => "invariants",
+    /// An update that moves a row to another partition leaves the old row in place.
+    MovedRowStays => "invariants",
     /// A plugin's background jobs keep running after their service has stopped.
     JobOutlivesService => "invariants resources",
     /// A call that was sent to another tier is sent again although it may have committed.

@@ -324,19 +324,26 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
     let mut keys = Vec::new();
     // Filling a global index checks its key.
     let is_local = |index: &IndexDef| table.global_index(index.id).is_none();
-    for index in table.indexes.iter().filter(|index| index.unique && is_local(index)) {
+    // The leaves of a partitioned table check their copies of its keys.
+    let is_checked = |index: &&IndexDef| {
+        (index.unique && is_local(index) || index.exclusion.is_some()) && !table.is_partitioned()
+    };
+    for index in table.indexes.iter().filter(is_checked) {
         let has_new_values = index.columns.iter().any(|key| converted.contains(&key.column));
         if (has_new_values || !old.has_index(index.id))
             && !basalt_runtime::canary!(BuildUniqueBlindly)
         {
-            keys.push(Constraint {
-                table: table.clone(),
-                kind: ConstraintKind::Unique(index.clone()),
-            });
+            let kind = match index.unique || index.is_deferrable_key() {
+                true => ConstraintKind::Unique(index.clone()),
+                false => ConstraintKind::Exclusion(index.clone()),
+            };
+            keys.push(Constraint { table: table.clone(), kind });
         }
     }
     let mut add_foreign_key = |child: &TableRef, key: &ForeignKeyDef| {
-        if let Some(parent) = catalog.by_id(key.references).filter(|_| key.is_validated) {
+        if let Some(parent) =
+            catalog.by_id(key.references).filter(|_| key.is_validated && !child.is_partitioned())
+        {
             let kind = ConstraintKind::ForeignKey { key: key.clone(), parent: parent.clone() };
             keys.push(Constraint { table: child.clone(), kind });
         }
@@ -353,6 +360,19 @@ pub fn unchecked_keys(catalog: &Catalog, old: &TableDef, op: &SchemaOp) -> Vec<C
         incoming
             .filter(|key| is_converted(&key.referenced))
             .for_each(|key| add_foreign_key(child, key));
+    }
+    if old.is_partition() && old.partitioning.ancestors != table.partitioning.ancestors {
+        // The rows of a detached partition can no longer be referenced through its former ancestors.
+        let is_lost =
+            |key: &&ForeignKeyDef| old.is_referenced_by(key) && !table.is_referenced_by(key);
+        for child in old.referencing_tables().into_iter().filter_map(|id| catalog.by_id(id)) {
+            child
+                .constraints
+                .foreign_keys
+                .iter()
+                .filter(is_lost)
+                .for_each(|key| add_foreign_key(child, key));
+        }
     }
     keys
 }

@@ -97,12 +97,8 @@ fn pending_checks_error(violation: &SqlError) -> SqlError {
 /// `23503` for a violation, or `42704` for an unknown name.
 pub async fn make_immediate(owners: Owners<'_>, names: &[QualifiedName]) -> SqlResult<()> {
     let database = owners.with_draft(|_, ring| ring.catalog.database_id())?;
-    let names = owners.instance.borrow().resolve_deferrable(
-        database,
-        Some(owners.transaction),
-        names,
-        false,
-    )?;
+    let names =
+        owners.instance.borrow().resolve_deferrable(database, Some(owners.transaction), names)?;
     let mut selection = CheckSelection { tables: Vec::new(), skipped: Vec::new() };
     owners.with_draft(|_, ring| {
         for table in ring.catalog.tables.iter() {

@@ -322,10 +322,15 @@ fn required_locks(
                 _ => TableLockMode::Redefine,
             },
         );
-        if op.new_storage().is_some() && !basalt_runtime::canary!(RewriteIgnoresForeignKeys) {
+        let is_detached = op
+            .new_definition()
+            .is_some_and(|new| new.partitioning.ancestors.len() < old.partitioning.ancestors.len());
+        if is_detached
+            || op.new_storage().is_some() && !basalt_runtime::canary!(RewriteIgnoresForeignKeys)
+        {
             // Row locks in the new storage would not exclude the foreign key checks of others.
             let parents = old.constraints.foreign_keys.iter().map(|key| key.references);
-            for related in parents.chain(old.constraints.referenced_by.iter().copied()) {
+            for related in parents.chain(old.referencing_tables()) {
                 require(related, TableLockMode::ShareRowExclusive);
             }
         }
@@ -454,6 +459,7 @@ impl State {
             Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
                 let mut request = Box::new(request.clone());
                 self.evaluate_stable_defaults(call, &mut request);
+                self.evaluate_bound(call, &mut request)?;
                 if let DdlRequest::CreateTable(table)
                 | DdlRequest::CreateMaterializedView { table, .. } = &mut *request
                 {
@@ -479,27 +485,51 @@ impl State {
         Ok(resolution)
     }
 
-    /// Replaces the non-volatile defaults, such as `now()`, of the columns that `request` adds with
-    /// constants evaluated in the session of `call`, so that existing rows need not be rewritten.
-    fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
-        let DdlRequest::AlterTable(request) = request else { return };
+    /// Replaces the values in the partition bound of `request`, if it has one, with constants evaluated
+    /// in the session of `call`.
+    fn evaluate_bound(&self, call: &Call<'_>, request: &mut DdlRequest) -> SqlResult<()> {
+        let place = match request {
+            DdlRequest::CreateTable(table) => table.partition_of.as_mut(),
+            DdlRequest::AttachPartition { place, .. } => Some(place),
+            _ => None,
+        };
+        for encoded in place.into_iter().flat_map(|place| &mut place.values) {
+            let value = Expr::from_bytes(encoded.clone());
+            let value = value.map_err(|error| SqlError::internal(error.to_string()))?;
+            *encoded = self.evaluate_constant(call, &value)?.to_bytes();
+        }
+        Ok(())
+    }
+
+    /// Returns the constant that `value`, which reads no column, has in the session of `call`.
+    fn evaluate_constant(&self, call: &Call<'_>, value: &Expr) -> SqlResult<Expr> {
         let Call { prepared, params, context, .. } = *call;
         let side_effects = &SideEffects::default();
         let statement = Statement { prepared, params, context, side_effects, receipt: None };
         let calls = CallContext::new(CallMode::DryRun(self), statement);
-        for alteration in &mut request.alterations {
+        let (slice, time) = (Slice::new(self.config.limits.slice_rows), self.now.wall.since_2000());
+        let found = calls.evaluate(time, &slice, |eval| value.eval(&NoRow, &eval));
+        if calls.was_stopped.get() {
+            return Err(SqlError::unsupported("a function with side effects in a definition"));
+        }
+        Ok(Expr::constant(found?, value.ty()))
+    }
+
+    /// Replaces the non-volatile defaults, such as `now()`, of the columns that `request` adds with
+    /// constants evaluated in the session of `call`, so that existing rows need not be rewritten.
+    fn evaluate_stable_defaults(&self, call: &Call<'_>, request: &mut DdlRequest) {
+        let DdlRequest::AlterTable(request) = request else { return };
+        let of_partitions = request.partitions.iter_mut().flat_map(|of| &mut of.alterations);
+        for alteration in request.alterations.iter_mut().chain(of_partitions) {
             let TableAlteration::AddColumn(added) = alteration else { continue };
             let value = added.value.clone().and_then(|value| Expr::from_bytes(value).ok());
             let Some(value) = value.filter(|v| v.is_row_independent() && !v.is_volatile()) else {
                 continue;
             };
-            let slice = Slice::new(self.config.limits.slice_rows);
-            let time = self.now.wall.since_2000();
-            let found = calls.evaluate(time, &slice, |eval| value.eval(&NoRow, &eval));
             // Leave a failing default unevaluated. The table rewrite raises the error if the table
             // has rows.
-            if let Ok(found) = found {
-                added.value = Some(Expr::constant(found, value.ty()).to_bytes());
+            if let Ok(found) = self.evaluate_constant(call, &value) {
+                added.value = Some(found.to_bytes());
             }
         }
     }

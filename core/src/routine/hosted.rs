@@ -283,12 +283,25 @@ impl SqlHost<'_> {
                 .catalog
                 .by_id(deferred.table.id)
                 .cloned();
-            let mut triggers = table.iter().flat_map(|table| &table.constraints.triggers);
-            if triggers.any(|trigger| trigger.oid == deferred.trigger.oid) {
-                basalt_runtime::sometimes!("routine: a deferred trigger fires");
-                self.call_trigger(&deferred.call())?;
-            }
+            table.map_or(Ok(()), |table| self.fire_constraint_trigger(&deferred, &table))?;
         }
+    }
+
+    /// Fires `deferred`, unless it has been dropped from `table`, the current definition.
+    fn fire_constraint_trigger(
+        &mut self,
+        deferred: &DeferredTrigger,
+        table: &TableRef,
+    ) -> SqlResult<()> {
+        if let Some(recheck) = deferred.recheck_statement(table)? {
+            basalt_runtime::sometimes!("routine: a deferrable key is checked again");
+            return self.run_internal(&recheck, &[], &mut NullSink);
+        }
+        if table.constraints.triggers.iter().any(|trigger| trigger.oid == deferred.trigger.oid) {
+            basalt_runtime::sometimes!("routine: a deferred trigger fires");
+            self.call_trigger(&deferred.call())?;
+        }
+        Ok(())
     }
 }
 
@@ -389,7 +402,7 @@ impl StatementHost for Callbacks<'_, '_> {
         let mut host = self.host.borrow_mut();
         let transaction = host.transaction()?;
         if !DeferredTriggers::is_deferred(&trigger, &transaction.constraint_modes()) {
-            return host.call_trigger(&trigger.call()).map(drop);
+            return host.fire_constraint_trigger(&trigger, &trigger.table);
         }
         // A deferred trigger would fire after the restriction has ended, with the privileges of the
         // session's user.

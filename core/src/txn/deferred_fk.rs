@@ -37,8 +37,7 @@ pub async fn set_constraints(
     is_deferred: bool,
     interrupt: &Interrupt,
 ) -> SqlResult<()> {
-    let names =
-        instance.borrow().resolve_deferrable(database, Some(transaction), names, is_deferred)?;
+    let names = instance.borrow().resolve_deferrable(database, Some(transaction), names)?;
     if !is_deferred {
         check_if(
             instance,

@@ -19,7 +19,6 @@ use basalt_shard::reader::{BucketCoverage, TxnOverlay};
 use basalt_shard::transactions::{Transactions, transaction_lost};
 use basalt_shard::txn::ReadSet;
 use basalt_shard::txn::receipts::Receipt;
-use basalt_sysviews::pg_catalog::visible_indexes;
 use basalt_types::schema::{Deferral, TableRef};
 
 use crate::state::State;
@@ -169,7 +168,7 @@ impl State {
         names: &[QualifiedName],
         is_deferred: bool,
     ) -> SqlResult<()> {
-        let names = self.resolve_deferrable(database, None, names, is_deferred)?;
+        let names = self.resolve_deferrable(database, None, names)?;
         if !is_deferred {
             self.check_deferred_fks(progress.id, &names)?;
         }
@@ -182,17 +181,15 @@ impl State {
     /// for `DEFERRED` and `false` for `IMMEDIATE`.
     ///
     /// # Errors
-    /// `42704` or `42809` for a name that is not a deferrable constraint, and `0A000` for an
-    /// attempt to defer a unique or primary key constraint.
+    /// `42704` or `42809` for a name that is not a deferrable constraint.
     pub fn resolve_deferrable(
         &self,
         database: DatabaseId,
         transaction: Option<&Transaction>,
         names: &[QualifiedName],
-        is_deferred: bool,
     ) -> SqlResult<Vec<ConstraintName>> {
         let named = |name: &QualifiedName| {
-            self.check_deferrable(database, transaction, name, is_deferred)?;
+            self.check_deferrable(database, transaction, name)?;
             Ok(ConstraintName { schema: name.schema.clone(), name: name.name.clone() })
         };
         names.iter().map(named).collect()
@@ -203,7 +200,6 @@ impl State {
         database: DatabaseId,
         transaction: Option<&Transaction>,
         name: &QualifiedName,
-        is_deferred: bool,
     ) -> SqlResult<()> {
         let ring = RingView::of(self.ring.as_ref(), database, transaction)?;
         let constraint = ConstraintName { schema: name.schema.clone(), name: name.name.clone() };
@@ -218,19 +214,9 @@ impl State {
             let message = format!("constraint \"{}\" does not exist", name.display());
             return Err(SqlError::new(SqlState::UndefinedObject, message));
         }
-        let is_key = |table: &TableRef| {
-            let mut keys = visible_indexes(table).into_iter().filter(|index| index.is_deferrable);
-            keys.any(|index| constraint.matches(table, index.name))
-        };
-        if tables().any(is_key) {
-            return match is_deferred {
-                false => Ok(()),
-                true => Err(SqlError::unsupported(format_args!(
-                    "deferring the key \"{}\" to the end of a transaction",
-                    name.name
-                ))),
-            };
-        }
+        let indexes = tables().flat_map(|table| table.indexes.iter().map(move |of| (table, of)));
+        let indexes = indexes.filter(|(table, of)| constraint.matches(table, &of.name));
+        deferrals.extend(indexes.map(|(_, index)| index.deferral()));
         let keys = tables().flat_map(|t| t.constraints.foreign_keys.iter().map(move |k| (t, k)));
         let keys = keys.filter(|(table, key)| constraint.matches(table, &key.name));
         deferrals.extend(keys.map(|(_, key)| key.deferral));

@@ -40,6 +40,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         nulls_not_distinct: false,
         include: Vec::new(),
         method: IndexMethod::Tree,
+        exclusion: None,
     };
     Arc::new(TableDef {
         id: TableId(id),
@@ -67,6 +68,7 @@ pub fn table(id: u32, indexed: bool) -> TableRef {
         indexes: if indexed { vec![index] } else { vec![] },
         constraints: Constraints::default(),
         security: Default::default(),
+        partitioning: Default::default(),
         version: CatalogVersion(1),
     })
 }

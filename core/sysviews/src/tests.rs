@@ -44,12 +44,8 @@ fn sample() -> RingState {
     orders.columns[1].default = Some("'new'::text".into());
     orders.columns[1].ty = SqlType::Varchar;
     orders.columns[1].typmod = 14;
-    orders.uniques = vec![UniqueRequest {
-        name: None,
-        columns: vec![0, 1],
-        is_deferrable: false,
-        nulls_not_distinct: false,
-    }];
+    orders.uniques =
+        vec![UniqueRequest { name: None, columns: vec![0, 1], nulls_not_distinct: false }];
     run(&mut state, DdlRequest::CreateTable(orders)).unwrap();
     let global = CreateTableRequest {
         distribution: DistributionRequest::Global,
@@ -77,6 +73,8 @@ fn sample() -> RingState {
             predicate: None,
             include: Vec::new(),
             method: IndexMethod::Tree,
+            exclusion: None,
+            is_only: false,
             expected_version: None,
         }),
     )

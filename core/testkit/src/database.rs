@@ -422,6 +422,7 @@ impl TestDb {
                     nulls_not_distinct: false,
                     include: Vec::new(),
                     method: create.method,
+                    exclusion: None,
                 });
                 self.tables[at] = Arc::new(table);
             }
@@ -478,6 +479,7 @@ impl TestDb {
         };
         let unique = |id: u32, unique: &UniqueRequest| IndexDef {
             id: IndexId(id),
+            exclusion: None,
             name: unique.name.clone().unwrap_or_else(|| {
                 let names: Vec<&str> =
                     unique.columns.iter().map(|c| columns[usize::from(*c)].name.as_str()).collect();
@@ -528,6 +530,7 @@ impl TestDb {
             indexes,
             constraints,
             security: Default::default(),
+            partitioning: Default::default(),
             version: CatalogVersion(self.version),
             columns,
         }

@@ -70,7 +70,7 @@ wire_struct!(Source {
 impl GlobalIndex {
     /// Returns whether `index` of `table` needs an index table.
     pub fn is_needed(table: &TableDef, index: &IndexDef) -> bool {
-        index.unique && !table.is_distribution_key_in(index)
+        index.unique && !table.is_distribution_key_in(index) && !table.is_partitioned()
     }
 
     /// Derives the index table `id` for `index` of `table`. It has the version and the name of
@@ -120,6 +120,7 @@ impl GlobalIndex {
             global_indexes: Vec::new(),
             constraints: Constraints::default(),
             security: Default::default(),
+            partitioning: Default::default(),
             version: source.version,
         };
         let layout = RowLayout::new(&table.columns, table.version.0 as u16);

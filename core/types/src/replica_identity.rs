@@ -40,7 +40,7 @@ impl TableDef {
         };
         let exists =
             self.has_index(index) || index == self.primary_key_id && self.has_primary_key();
-        (exists && !self.constraints.deferrable.contains(&index)).then_some(index)
+        exists.then_some(index)
     }
 
     /// Returns the columns of the replica identity, or `None` if the table has no identity.

@@ -10,9 +10,11 @@ use super::identifier::quote_identifier;
 use super::sequence::SequenceDef;
 use super::user_type::DomainDef;
 use crate::composite::{CompositeDef, CompositeField, CompositeType, ROW_ARRAY_OID_OFFSET};
+use crate::exclusion::{Exclusion, ExclusionKind};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
 use crate::memcomparable::KeyOrder;
+use crate::partition::Partitioning;
 use crate::policy::RowSecurity;
 use crate::sql_type::SqlType;
 
@@ -252,6 +254,8 @@ pub struct IndexDef {
     /// yields the whole row.
     pub include: Vec<ColumnIndex>,
     pub method: IndexMethod,
+    /// The exclusion constraint or deferrable key that the index supports. It is then not `unique`.
+    pub exclusion: Option<Exclusion>,
 }
 
 /// The access method of an index.
@@ -270,6 +274,31 @@ impl IndexDef {
     /// Returns whether this is a B-tree index, the only kind that has entries and supports lookups.
     pub fn is_tree(&self) -> bool {
         self.method == IndexMethod::Tree
+    }
+
+    /// Returns whether the index implements a deferrable primary key.
+    pub fn is_deferrable_primary_key(&self) -> bool {
+        self.exclusion.as_ref().is_some_and(|of| of.kind == ExclusionKind::PrimaryKey)
+    }
+
+    /// Returns whether the index implements a deferrable primary key or `UNIQUE` constraint.
+    pub fn is_deferrable_key(&self) -> bool {
+        self.exclusion.as_ref().is_some_and(Exclusion::is_key)
+    }
+
+    /// Returns when the index's constraint is checked.
+    pub fn deferral(&self) -> Deferral {
+        self.exclusion.as_ref().map_or(Deferral::NotDeferrable, |of| of.deferral)
+    }
+
+    /// Returns the key columns in the order of their declaration, which for an exclusion constraint
+    /// can differ from their order in the index.
+    pub fn written_columns(&self) -> Vec<IndexColumn> {
+        let columns = self.declared_columns();
+        match &self.exclusion {
+            Some(of) => of.elements.iter().map(|at| columns[usize::from(at.position)]).collect(),
+            None => columns.to_vec(),
+        }
     }
 
     /// Returns the key columns as declared, excluding the predicate column of a partial index.
@@ -308,9 +337,6 @@ pub struct Constraints {
     pub foreign_keys: Vec<ForeignKeyDef>,
     /// The tables that have foreign keys referencing this table, possibly including itself.
     pub referenced_by: Vec<TableId>,
-    /// The indexes of `DEFERRABLE` key constraints. Like all unique keys, they are checked at the
-    /// end of each statement.
-    pub deferrable: Vec<IndexId>,
     /// The triggers, sorted by name, which is the order in which they fire.
     pub triggers: Vec<crate::trigger::TriggerDef>,
 }
@@ -436,6 +462,7 @@ pub struct TableDef {
     pub global_indexes: Vec<GlobalIndex>,
     pub constraints: Constraints,
     pub security: RowSecurity,
+    pub partitioning: Partitioning,
     /// The catalog version in which the table was last modified.
     pub version: CatalogVersion,
 }
@@ -553,10 +580,49 @@ impl TableDef {
 
     /// Returns whether a transaction that read the table under the definition `before` can continue
     /// under this one. It cannot if an index was dropped, because its reads of that index could no
-    /// longer be validated. Indexes of uncommitted schema changes, which come and go without a new
+    /// longer be validated, or if rows that it would have read can now be in a new partition.
+    /// Indexes of uncommitted schema changes, which come and go without a new
     /// version, are invisible to other transactions.
     pub fn is_compatible_with(&self, before: &TableDef) -> bool {
-        self.version == before.version || before.indexes.iter().all(|old| self.has_index(old.id))
+        let (now, then) = (&self.partitioning, &before.partitioning);
+        self.version == before.version
+            || before.indexes.iter().all(|old| self.has_index(old.id))
+                && now.constraint == then.constraint
+                && now.partitions.iter().all(|new| then.bound_of(new.table) == Some(&new.bound))
+    }
+
+    pub fn is_partitioned(&self) -> bool {
+        self.partitioning.key.is_some()
+    }
+
+    pub fn is_partition(&self) -> bool {
+        !self.partitioning.ancestors.is_empty()
+    }
+
+    /// Returns the columns of the partition key, or none if the table is not partitioned.
+    pub fn partition_columns(&self) -> &[ColumnIndex] {
+        self.partitioning.key.as_ref().map_or(&[], |key| &key.columns)
+    }
+
+    /// Returns the types of the [partition columns](TableDef::partition_columns).
+    pub fn partition_types(&self) -> Vec<SqlType> {
+        self.partition_columns().iter().map(|at| self.columns[usize::from(*at)].ty).collect()
+    }
+
+    /// Returns the tables with a foreign key to this table or to an ancestor. Some may no longer
+    /// exist or have such a key.
+    pub fn referencing_tables(&self) -> Vec<TableId> {
+        let inherited = self.partitioning.referencing_keys.iter().map(|(table, _)| table);
+        let mut tables = self.constraints.referenced_by.clone();
+        for table in inherited {
+            tables.extend((!tables.contains(table)).then_some(*table));
+        }
+        tables
+    }
+
+    /// Returns whether `key` references this table or an ancestor, and so possibly rows of this table.
+    pub fn is_referenced_by(&self, key: &ForeignKeyDef) -> bool {
+        key.references == self.id || self.partitioning.ancestors.contains(&key.references)
     }
 
     /// Returns whether the table has the secondary index `id`.

@@ -115,11 +115,12 @@ wire_struct!(IndexDef {
     is_constraint,
     is_partial,
     include,
-    method
+    method,
+    exclusion
 });
 wire_tags!(IndexMethod { Tree = 0, Gin = 1, GinPaths = 2 });
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
-wire_struct!(Constraints { checks, foreign_keys, referenced_by, deferrable, triggers });
+wire_struct!(Constraints { checks, foreign_keys, referenced_by, triggers });
 wire_tags!(ReferentialAction { NoAction = 0, Restrict = 1, Cascade = 2, SetNull = 3, SetDefault = 4 });
 wire_struct!(ForeignKeyDef {
     id,
@@ -226,6 +227,7 @@ wire_struct!(TableDef {
     global_indexes,
     constraints,
     security,
+    partitioning,
     version,
 });
 
@@ -282,6 +284,7 @@ mod tests {
                 nulls_not_distinct: false,
                 include: vec![0],
                 method: IndexMethod::GinPaths,
+                exclusion: None,
             }],
             constraints: Constraints {
                 triggers: Vec::new(),
@@ -307,9 +310,9 @@ mod tests {
                     is_validated: true,
                 }],
                 referenced_by: vec![TableId(16_384)],
-                deferrable: vec![IndexId(16_386)],
             },
             security: Default::default(),
+            partitioning: Default::default(),
             version: CatalogVersion(7),
         };
         let mut w = Writer::new();

@@ -3,7 +3,9 @@
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState};
 use basalt_types::SqlType;
-use basalt_types::schema::{ColumnIndex, Identity, RelationKind, TableDef, TableRef, ViewDef};
+use basalt_types::schema::{
+    ColumnIndex, Identity, IndexDef, RelationKind, TableDef, TableRef, ViewDef,
+};
 use basalt_types::sequence::SequenceOptions;
 
 use super::constraints::{
@@ -40,22 +42,44 @@ impl Resolver<'_> {
         if expected_version.is_some_and(|version| version != existing) {
             return Err(SqlError::table_changed().with_table(schema, name));
         }
-        if alterations.iter().any(may_affect_views) {
-            self.check_views(&table, views)?;
-            self.check_policies(&table, &request.policies)?;
-        }
+        self.check_dependents(&table, alterations, views, &request.policies)?;
+        alterations.iter().try_for_each(|action| self.check_partition_action(&table, action))?;
         let mut builder = TableBuilder::new(table);
         builder.views.clone_from(views);
         builder.policies.clone_from(&request.policies);
-        let mut changed = false;
-        for alteration in alterations {
-            check_relation_kind(&builder.table, alteration)?;
-            changed |= self.apply(&mut builder, alteration)?;
-        }
-        if !changed {
+        if !self.apply_all(&mut builder, alterations)? {
             return Ok(None);
         }
         builder.finish(self).map(Some)
+    }
+
+    /// Fails if `alterations` can affect a view or policy of `table` that the planner has not seen.
+    pub(super) fn check_dependents(
+        &self,
+        table: &TableDef,
+        alterations: &[TableAlteration],
+        views: &[super::DependentView],
+        policies: &[super::DependentPolicy],
+    ) -> SqlResult<()> {
+        if !alterations.iter().any(may_affect_views) {
+            return Ok(());
+        }
+        self.check_views(table, views)?;
+        self.check_policies(table, policies)
+    }
+
+    /// Applies `alterations` to the builder. Returns `false` if all of them were no-ops.
+    pub(super) fn apply_all(
+        &mut self,
+        builder: &mut TableBuilder,
+        alterations: &[TableAlteration],
+    ) -> SqlResult<bool> {
+        let mut changed = false;
+        for alteration in alterations {
+            check_relation_kind(&builder.table, alteration)?;
+            changed |= self.apply(builder, alteration)?;
+        }
+        Ok(changed)
     }
 
     /// Applies one `ALTER TABLE` action to the builder. Returns `false` if the action was a no-op.
@@ -226,6 +250,7 @@ impl Resolver<'_> {
             self.skip(SqlState::SuccessfulCompletion, error.message);
             return Ok(false);
         };
+        super::partitions::check_not_in_key(&builder.table, position, "drop")?;
         self.drop_dependents(builder, position, cascade)?;
         if builder.table.distribution_columns().contains(&position) {
             builder.table.has_default_distribution_key = true;
@@ -352,8 +377,6 @@ impl Resolver<'_> {
             let mut names = NameAllocator::new(&self.catalog.tables, &table.schema);
             table.primary_key_name = names.choose(&table.name, "", "pkey");
         }
-        let index = table.primary_key_id;
-        table.constraints.deferrable.retain(|deferrable| *deferrable != index);
         table.primary_key = table.declared_distribution_key().to_vec();
         table.primary_key.push(key);
         builder.update_default_distribution_key();
@@ -375,10 +398,10 @@ impl Resolver<'_> {
             let is_hidden = |position: &&ColumnIndex| table.columns[usize::from(**position)].hidden;
             table.primary_key.iter().filter(is_hidden).copied().collect()
         };
-        if hidden.is_empty() {
-            let table = &builder.table.name;
-            let message = format!("multiple primary keys for table \"{table}\" are not allowed");
-            return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
+        if hidden.is_empty()
+            || builder.table.indexes.iter().any(IndexDef::is_deferrable_primary_key)
+        {
+            return Err(super::exclusions::multiple_primary_keys(&builder.table));
         }
         let table = &mut builder.table;
         for column in columns {
@@ -420,6 +443,7 @@ impl Resolver<'_> {
         let table = &mut builder.table;
         let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
         self.check_unpublished_column(table, position)?;
+        super::partitions::check_not_in_key(table, position, "alter")?;
         let def = &mut table.columns[usize::from(position)];
         (def.ty, def.typmod, def.domain) = (*ty, *typmod, None);
         self.refresh_column_type(def)?;
@@ -656,8 +680,12 @@ fn not_identity_column_error(column: &str, table: &TableDef) -> SqlError {
 
 fn drop_not_null(table: &mut TableDef, column: &str) -> SqlResult<()> {
     let position = table.column(column).ok_or_else(|| undefined_table_column(column, table))?;
-    if table.primary_key.contains(&position) {
-        let key = if table.has_primary_key() { "primary" } else { "distribution" };
+    let mut deferrable = table.indexes.iter().filter(|index| index.is_deferrable_primary_key());
+    let is_in_deferrable =
+        deferrable.any(|index| index.columns.iter().any(|of| of.column == position));
+    if table.primary_key.contains(&position) || is_in_deferrable {
+        let key =
+            if table.has_primary_key() || is_in_deferrable { "primary" } else { "distribution" };
         let message = format!("column \"{column}\" is in a {key} key");
         return Err(SqlError::new(SqlState::InvalidTableDefinition, message));
     }

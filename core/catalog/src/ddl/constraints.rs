@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use basalt_base::{ConstraintId, IndexId, SqlError, SqlResult, SqlState};
 use basalt_expr::Expr;
+use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{CheckDef, ColumnDef, ColumnIndex, Deferral, IndexDef, TableDef};
 
 use super::relation_names::{NameAllocator, choose_name};
@@ -52,12 +53,10 @@ impl Resolver<'_> {
             self.check_create_in(&builder.table.schema)?;
         }
         match request {
-            ConstraintRequest::PrimaryKey { name, columns, is_deferrable } => {
+            ConstraintRequest::PrimaryKey { name, columns } => {
                 self.set_primary_key(builder, columns, name.as_deref())?;
                 // OIDs order the indexes by age, which decides the one that a foreign key uses.
                 builder.table.primary_key_id = IndexId(self.allocate_oid());
-                let key = is_deferrable.then_some(builder.table.primary_key_id);
-                builder.table.constraints.deferrable.extend(key);
                 Ok(())
             }
             ConstraintRequest::Unique(unique) => {
@@ -68,11 +67,10 @@ impl Resolver<'_> {
                 if let Some(name) = &unique.name {
                     check_constraint_name(&builder.table, name)?;
                 }
-                let deferrable = unique.is_deferrable.then_some(index.id);
-                builder.table.constraints.deferrable.extend(deferrable);
                 builder.table.indexes.push(index);
                 check_index_count(&builder.table)
             }
+            ConstraintRequest::Exclusion(index) => self.add_exclusion(builder, index),
             ConstraintRequest::Check { check, is_validated } => {
                 let existing: BTreeSet<ConstraintId> = check_ids(&builder.table).collect();
                 self.add_checks(&mut builder.table, std::slice::from_ref(check))?;
@@ -84,6 +82,9 @@ impl Resolver<'_> {
                 Ok(())
             }
             ConstraintRequest::ForeignKey { key, is_validated } => {
+                if !is_validated && builder.table.is_partitioned() {
+                    return Err(not_valid_on_partitioned(&builder.table, key));
+                }
                 let parent = self.add_foreign_key(&mut builder.table, key)?;
                 if let Some(new) = builder.table.constraints.foreign_keys.last_mut() {
                     new.is_validated = *is_validated;
@@ -91,7 +92,7 @@ impl Resolver<'_> {
                 builder.alter_related_table(parent);
                 Ok(())
             }
-            ConstraintRequest::UsingIndex { name, index, is_primary, is_deferrable } => {
+            ConstraintRequest::UsingIndex { name, index, is_primary, deferral } => {
                 let position = index_for_key(&builder.table, index)?;
                 if name != index {
                     NameAllocator::new(&self.catalog.tables, &builder.table.schema).claim(name)?;
@@ -101,33 +102,71 @@ impl Resolver<'_> {
                     self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
                 }
                 let name = check_constraint_name(&builder.table, name)?;
-                let key = match is_primary {
-                    true => self.make_primary(builder, position, name)?,
-                    false => {
+                match (is_primary, deferral) {
+                    (true, Deferral::NotDeferrable) => self.make_primary(builder, position, name),
+                    (false, Deferral::NotDeferrable) => {
                         let index = &mut builder.table.indexes[position];
                         (index.name, index.is_constraint) = (name, true);
-                        index.id
+                        Ok(())
                     }
-                };
-                builder.table.constraints.deferrable.extend(is_deferrable.then_some(key));
-                Ok(())
+                    (true, _) => self.make_deferrable(
+                        builder,
+                        position,
+                        name,
+                        ExclusionKind::PrimaryKey,
+                        *deferral,
+                    ),
+                    (false, _) => self.make_deferrable(
+                        builder,
+                        position,
+                        name,
+                        ExclusionKind::Unique,
+                        *deferral,
+                    ),
+                }
             }
         }
     }
 
+    /// Replaces the table's unique index at `position` with a deferrable key called `name`. That needs
+    /// a new index, because the entries of a unique one cannot have duplicates.
+    fn make_deferrable(
+        &mut self,
+        builder: &mut TableBuilder,
+        position: usize,
+        name: String,
+        kind: ExclusionKind,
+        deferral: Deferral,
+    ) -> SqlResult<()> {
+        let old = builder.table.indexes.remove(position);
+        let description = format!("index {}", old.name);
+        self.drop_dependent_foreign_keys(builder, old.id, &description, &description, false)?;
+        let (id, exclusion) =
+            (IndexId(self.allocate_oid()), Exclusion::key(kind, deferral, old.columns.len()));
+        let index = IndexDef {
+            id,
+            name,
+            unique: false,
+            is_constraint: true,
+            exclusion: Some(exclusion),
+            ..old
+        };
+        self.add_index(builder, index, Vec::new())
+    }
+
     /// Replaces the table's secondary index at `position` with a primary key called `name` on the
-    /// same columns. Returns the index ID, which stays the same for the foreign keys that use it.
+    /// same columns. The index ID stays the same for the foreign keys that use it.
     fn make_primary(
         &self,
         builder: &mut TableBuilder,
         position: usize,
         name: String,
-    ) -> SqlResult<IndexId> {
+    ) -> SqlResult<()> {
         let index = builder.table.indexes.remove(position);
         let columns: Vec<ColumnIndex> = index.columns.iter().map(|key| key.column).collect();
         self.set_primary_key(builder, &columns, None)?;
         (builder.table.primary_key_name, builder.table.primary_key_id) = (name, index.id);
-        Ok(index.id)
+        Ok(())
     }
 
     /// Drops the constraint `name`. Returns `false` if it does not exist and `if_exists` is set.
@@ -150,8 +189,9 @@ impl Resolver<'_> {
         let mut indexes = table.indexes.iter().filter(|index| index.is_constraint);
         if let Some(index) = indexes.find(|index| index.name == name).map(|index| index.id) {
             self.drop_dependent_foreign_keys(builder, index, &description, &on, cascade)?;
-            builder.table.indexes.retain(|existing| existing.id != index);
-            builder.table.constraints.deferrable.retain(|deferrable| *deferrable != index);
+            let dropped = builder.table.indexes.extract_if(.., |of| of.id == index).last();
+            dropped.iter().for_each(|of| super::exclusions::release_name(&mut builder.table, of));
+            disable_unused_expression_columns(&mut builder.table);
             return Ok(true);
         }
         let before = table.constraints.foreign_keys.clone();
@@ -236,8 +276,9 @@ pub(super) fn set_deferral(table: &mut TableDef, name: &str, deferral: Deferral)
 /// Stops computing the hidden expression columns that no index uses any longer. New rows have no
 /// value in these columns, and the next table rewrite removes them.
 pub(super) fn disable_unused_expression_columns(table: &mut TableDef) {
+    let indexed = table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column);
     let used: BTreeSet<ColumnIndex> =
-        table.indexes.iter().flat_map(|index| &index.columns).map(|c| c.column).collect();
+        indexed.chain(table.partition_columns().iter().copied()).collect();
     for (position, column) in table.columns.iter_mut().enumerate() {
         if column.hidden && !used.contains(&(position as ColumnIndex)) {
             column.generated = None;
@@ -316,6 +357,15 @@ pub(super) fn check_constraint_name(table: &TableDef, name: &str) -> SqlResult<S
 pub(super) fn undefined_constraint(name: &str, table: &TableDef) -> SqlError {
     let message = format!("constraint \"{name}\" of relation \"{}\" does not exist", table.name);
     SqlError::new(SqlState::UndefinedObject, message)
+}
+
+fn not_valid_on_partitioned(table: &TableDef, key: &super::ForeignKeyRequest) -> SqlError {
+    let message = format!(
+        "cannot add NOT VALID foreign key on partitioned table \"{}\" referencing relation \"{}\"",
+        table.name, key.references.name
+    );
+    SqlError::new(SqlState::WrongObjectType, message)
+        .with_detail("This feature is not yet supported on partitioned tables.")
 }
 
 fn check_ids(table: &TableDef) -> impl Iterator<Item = ConstraintId> {

@@ -127,7 +127,17 @@ impl<'a> Resolver<'a> {
         named: Vec<Dependent>,
     ) -> SqlResult<Vec<SchemaOp>> {
         let mut gone: BTreeSet<TableId> = dropped.relations.iter().map(|table| table.id).collect();
+        let mut next = 0;
+        while let Some(table) = dropped.relations.get(next) {
+            let partitions =
+                table.partitioning.partitions.iter().filter(|of| gone.insert(of.table));
+            let partitions: Vec<_> =
+                partitions.filter_map(|of| self.catalog.tables.get(of.table)).collect();
+            dropped.relations.extend(partitions);
+            next += 1;
+        }
         for table in &dropped.relations {
+            self.check_unreferenced(table, |id| gone.contains(&id))?;
             gone.extend(self.owned_sequences(table.id).map(|sequence| sequence.id));
         }
         let (mut dependents, mut columns) = (named, Vec::new());

@@ -66,7 +66,7 @@ impl Resolver<'_> {
         if !referenced.iter().all(may_reference) {
             rights.check(Access::Relation(parent, Privileges::REFERENCES))?;
         }
-        if parent.constraints.deferrable.contains(&index) {
+        if is_deferrable(parent, index) {
             let is_primary = request.referenced.is_empty();
             let description = if is_primary { "primary key" } else { "unique constraint" };
             let message = format!(
@@ -74,6 +74,13 @@ impl Resolver<'_> {
                 parent.name
             );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
+        }
+        if !self.catalog.tables.is_valid_index(parent, index.0) {
+            let message = format!(
+                "there is no unique constraint matching given keys for referenced table \"{}\"",
+                parent.name
+            );
+            return Err(SqlError::new(SqlState::InvalidForeignKey, message));
         }
         let columns = request.columns.iter().zip(&referenced);
         for (own, parent_column) in columns {
@@ -269,6 +276,9 @@ fn referenced_key(
         })?);
     }
     if referenced.is_empty() {
+        if let Some(key) = parent.indexes.iter().find(|index| index.is_deferrable_primary_key()) {
+            return Ok((key.columns.iter().map(|key| key.column).collect(), key.id));
+        }
         if !parent.has_primary_key() {
             let message =
                 format!("there is no primary key for referenced table \"{}\"", parent.name);
@@ -286,12 +296,12 @@ fn referenced_key(
     };
     let is_primary = parent.has_primary_key() && is_key(&mut parent.primary_key.iter().copied());
     let unique = parent.indexes.iter().filter(|index| {
-        index.unique
+        (index.unique || index.is_deferrable_key())
             && !request.referenced.is_empty()
             && is_key(&mut index.columns.iter().map(|c| c.column))
     });
     let found = unique.map(|index| index.id).chain(is_primary.then_some(parent.primary_key_id));
-    let found = found.min_by_key(|index| (parent.constraints.deferrable.contains(index), *index));
+    let found = found.min_by_key(|index| (is_deferrable(parent, *index), *index));
     match found {
         Some(index) => Ok((referenced, index)),
         None => Err(invalid(format!(
@@ -299,6 +309,10 @@ fn referenced_key(
             parent.name
         ))),
     }
+}
+
+fn is_deferrable(table: &TableDef, id: IndexId) -> bool {
+    table.indexes.iter().any(|index| index.id == id && index.is_deferrable_key())
 }
 
 /// Fails with 42804 unless the referencing column `own` can be compared with the referenced
@@ -333,7 +347,9 @@ pub fn check_truncated(
     let is_not_truncated = |child: &TableRef| {
         !tables.iter().any(|t| (&t.schema, &t.name) == (&child.schema, &child.name))
     };
-    let mut children = table.constraints.referenced_by.iter().filter_map(|child| find(*child));
+    let references =
+        |of: &TableRef| of.constraints.foreign_keys.iter().any(|key| table.is_referenced_by(key));
+    let mut children = table.referencing_tables().into_iter().filter_map(find).filter(references);
     let Some(remaining) = children.find(is_not_truncated) else { return Ok(()) };
     let (child, parent) = (&remaining.name, &table.name);
     let message = "cannot truncate a table referenced in a foreign key constraint";

@@ -14,11 +14,17 @@ mod databases;
 mod distribution;
 mod domains;
 mod drop;
+mod exclusions;
 mod foreign_keys;
 mod functions;
 mod global_indexes;
 pub mod namespaces;
 mod ownership;
+pub mod partition_bounds;
+mod partition_objects;
+mod partition_request;
+mod partition_tree;
+mod partitions;
 mod policies;
 mod policy_request;
 mod publications;
@@ -68,6 +74,8 @@ pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qua
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
 pub use namespaces::{Namespace, Namespaces};
+pub use partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
+pub use partitions::descendants;
 pub use policy_request::{DependentPolicy, PolicyChange, PolicyClauses};
 pub use request::{
     AddedColumn, AlterSequenceRequest, AlterTableRequest, CheckRequest, ColumnSequence,
@@ -77,7 +85,7 @@ pub use request::{
     IndexExpression, IndexKeyRequest, NamespaceAlteration, ObjectName, OwnedBy, TableAlteration,
     TriggerChange, TypeAlteration, UniqueRequest,
 };
-pub use resolve::{Resolver, missing_distribution_column};
+pub use resolve::{HIDDEN_KEY_COLUMN, Resolver, hidden_key_value, missing_distribution_column};
 pub use tables::{Relation, Tables};
 pub use user_types::Types;
 

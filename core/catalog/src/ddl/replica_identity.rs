@@ -31,6 +31,9 @@ impl Resolver<'_> {
         };
         let index = table.indexes.iter().find(|index| index.name == name);
         let id = match index {
+            Some(index) if index.is_deferrable_key() => {
+                return unusable(SqlState::FeatureNotSupported, "non-immediate index");
+            }
             Some(index) if !index.unique => {
                 return unusable(SqlState::WrongObjectType, "non-unique index");
             }
@@ -48,9 +51,6 @@ impl Resolver<'_> {
                 return Err(SqlError::new(SqlState::UndefinedObject, message));
             }
         };
-        if table.constraints.deferrable.contains(&id) {
-            return unusable(SqlState::FeatureNotSupported, "non-immediate index");
-        }
         let Some(index) = index else { return Ok(id) };
         let mut columns =
             index.declared_columns().iter().map(|key| &table.columns[usize::from(key.column)]);

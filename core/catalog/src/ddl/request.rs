@@ -6,6 +6,7 @@ use basalt_base::wire_enum;
 use basalt_base::{CatalogVersion, ConstraintId, TableId, UserId, Wire, wire_struct};
 use basalt_types::SqlType;
 use basalt_types::composite::CompositeField;
+use basalt_types::exclusion::Exclusion;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::schema::{
@@ -21,6 +22,7 @@ use crate::plugins::PluginChange;
 use super::CommentRequest;
 use super::attributes::AttributeChange;
 use super::collations::CollationRequest;
+use super::partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
 use super::policy_request::{DependentPolicy, PolicyChange};
 use super::replication_request::{IdentityRequest, ReplicationRequest};
 
@@ -40,6 +42,19 @@ pub enum DdlRequest {
     Trigger {
         table: ObjectName,
         change: TriggerChange,
+    },
+    AttachPartition {
+        table: ObjectName,
+        place: PartitionRequest,
+    },
+    DetachPartition {
+        parent: ObjectName,
+        table: ObjectName,
+    },
+    /// `ALTER INDEX … ATTACH PARTITION`.
+    AttachIndex {
+        parent: ObjectName,
+        index: ObjectName,
     },
     /// A change of the policy `name` of `table`.
     Policy {
@@ -216,9 +231,8 @@ pub struct CreateTableRequest {
     pub primary_key: Vec<ColumnIndex>,
     /// The primary key's explicit constraint name. `None` generates a name like `t_pkey`.
     pub primary_key_name: Option<String>,
-    pub has_deferrable_key: bool,
     pub uniques: Vec<UniqueRequest>,
-    /// The indexes to create together with the table.
+    /// The indexes to create together with the table, including those of exclusion constraints.
     pub indexes: Vec<CreateIndexRequest>,
     pub checks: Vec<CheckRequest>,
     pub foreign_keys: Vec<ForeignKeyRequest>,
@@ -228,6 +242,8 @@ pub struct CreateTableRequest {
     /// The engine that the statement names. If it names none, the session's default is filled in.
     pub engine: Option<Engine>,
     pub unlogged: bool,
+    pub partition_by: Option<PartitionKeyRequest>,
+    pub partition_of: Option<PartitionRequest>,
 }
 
 impl CreateTableRequest {
@@ -241,7 +257,6 @@ impl CreateTableRequest {
             columns: Vec::new(),
             primary_key: Vec::new(),
             primary_key_name: None,
-            has_deferrable_key: false,
             uniques: Vec::new(),
             indexes: Vec::new(),
             checks: Vec::new(),
@@ -250,6 +265,8 @@ impl CreateTableRequest {
             distribution: DistributionRequest::Sharded { columns: Vec::new(), tier: None },
             engine: None,
             unlogged: false,
+            partition_by: None,
+            partition_of: None,
         }
     }
 }
@@ -309,7 +326,6 @@ pub struct UniqueRequest {
     /// The constraint name. `None` generates a name like `t_a_key`.
     pub name: Option<String>,
     pub columns: Vec<ColumnIndex>,
-    pub is_deferrable: bool,
     pub nulls_not_distinct: bool,
 }
 
@@ -379,6 +395,10 @@ pub struct AlterTableRequest {
     pub views: Vec<DependentView>,
     /// Likewise, the policies of the table and those that read it.
     pub policies: Vec<DependentPolicy>,
+    /// Whether `ONLY` keeps the partitions from getting the new indexes.
+    pub is_only: bool,
+    /// The actions on the columns of all descendants, if the statement has such actions.
+    pub partitions: Vec<PartitionAlterations>,
 }
 
 /// The effect of an `ALTER TABLE` on one view that reads the table.
@@ -492,6 +512,8 @@ impl AlterTableRequest {
             alterations: vec![alteration],
             views: Vec::new(),
             policies: Vec::new(),
+            is_only: false,
+            partitions: Vec::new(),
         }
     }
 }
@@ -533,9 +555,10 @@ pub enum ConstraintRequest {
     PrimaryKey {
         name: Option<String>,
         columns: Vec<ColumnIndex>,
-        is_deferrable: bool,
     },
     Unique(UniqueRequest),
+    /// An exclusion constraint or a deferrable key.
+    Exclusion(CreateIndexRequest),
     /// A `CHECK` constraint. If `is_validated` is false (`NOT VALID`), existing rows are not
     /// checked.
     Check {
@@ -553,7 +576,7 @@ pub enum ConstraintRequest {
         name: String,
         index: String,
         is_primary: bool,
-        is_deferrable: bool,
+        deferral: Deferral,
     },
 }
 
@@ -572,6 +595,10 @@ pub struct CreateIndexRequest {
     pub predicate: Option<IndexExpression>,
     pub include: Vec<String>,
     pub method: IndexMethod,
+    /// The constraint that the index supports, if any. `columns` must begin with its equal columns.
+    pub exclusion: Option<Exclusion>,
+    /// Whether `ONLY` keeps the partitions from getting the index.
+    pub is_only: bool,
     /// The table version that the expressions' column positions refer to. The request fails if the
     /// table has changed since. `None` if they use no positions.
     pub expected_version: Option<CatalogVersion>,
@@ -691,6 +718,21 @@ impl Wire for DdlRequest {
                 table.write(w);
                 change.write(w);
             }
+            DdlRequest::AttachPartition { table, place } => {
+                w.u8(131);
+                table.write(w);
+                place.write(w);
+            }
+            DdlRequest::DetachPartition { parent, table } => {
+                w.u8(132);
+                parent.write(w);
+                table.write(w);
+            }
+            DdlRequest::AttachIndex { parent, index } => {
+                w.u8(133);
+                parent.write(w);
+                index.write(w);
+            }
             DdlRequest::Policy { table, name, change } => {
                 w.u8(130);
                 table.write(w);
@@ -779,6 +821,9 @@ impl Wire for DdlRequest {
             18 => DdlRequest::CreateFunction { def: Wire::read(r)?, or_replace: Wire::read(r)? },
             19 => DdlRequest::DropFunctions { oids: Wire::read(r)?, cascade: Wire::read(r)? },
             70 => DdlRequest::Trigger { table: Wire::read(r)?, change: Wire::read(r)? },
+            131 => DdlRequest::AttachPartition { table: Wire::read(r)?, place: Wire::read(r)? },
+            132 => DdlRequest::DetachPartition { parent: Wire::read(r)?, table: Wire::read(r)? },
+            133 => DdlRequest::AttachIndex { parent: Wire::read(r)?, index: Wire::read(r)? },
             130 => DdlRequest::Policy {
                 table: Wire::read(r)?,
                 name: Wire::read(r)?,
@@ -941,11 +986,12 @@ wire_enum!(DomainAlteration {
     4 = RenameConstraint { from, to },
 });
 wire_enum!(ConstraintRequest {
-    0 = PrimaryKey { name, columns, is_deferrable },
+    0 = PrimaryKey { name, columns },
     1 = Unique(unique),
     2 = Check { check, is_validated },
     3 = ForeignKey { key, is_validated },
-    4 = UsingIndex { name, index, is_primary, is_deferrable },
+    4 = UsingIndex { name, index, is_primary, deferral },
+    130 = Exclusion(index),
 });
 wire_struct!(ForeignKeyRequest {
     name,
@@ -968,7 +1014,6 @@ wire_struct!(CreateTableRequest {
     columns,
     primary_key,
     primary_key_name,
-    has_deferrable_key,
     uniques,
     indexes,
     checks,
@@ -977,9 +1022,11 @@ wire_struct!(CreateTableRequest {
     distribution,
     engine,
     unlogged,
+    partition_by,
+    partition_of,
 });
 wire_struct!(CreateDomainRequest { name, owner, ty, typmod, nullable, default, checks });
-wire_struct!(UniqueRequest { name, columns, is_deferrable, nulls_not_distinct });
+wire_struct!(UniqueRequest { name, columns, nulls_not_distinct });
 wire_struct!(CheckRequest { name, condition, calls });
 wire_struct!(ColumnSequence { column, name, options });
 wire_struct!(CreateSequenceRequest { schema, name, if_not_exists, owner, options, owned_by });
@@ -994,7 +1041,9 @@ wire_struct!(AlterTableRequest {
     expected_version,
     alterations,
     views,
-    policies
+    policies,
+    is_only,
+    partitions
 });
 wire_struct!(DependentView { id, version, query, required_columns });
 wire_struct!(CreateIndexRequest {
@@ -1008,6 +1057,8 @@ wire_struct!(CreateIndexRequest {
     predicate,
     include,
     method,
+    exclusion,
+    is_only,
     expected_version,
 });
 wire_struct!(IndexKeyRequest { column, expression, descending, nulls_first });

@@ -21,7 +21,7 @@ use basalt_types::{SqlType, memcomparable};
 
 use super::foreign_keys::check_truncated;
 use super::relation_names::{NameAllocator, duplicate_relation};
-use super::table_builder::{ColumnValueSource, TableBuilder};
+use super::table_builder::TableBuilder;
 use super::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, INDEX_COLUMNS_MAX,
     INDEXES_MAX, IndexExpression, ObjectName, PUBLIC_SCHEMA, Relation, SchemaOp, TABLES_MAX,
@@ -60,6 +60,7 @@ impl Resolver<'_> {
     /// case `notices` may explain why. All errors are deterministic.
     pub fn resolve(&mut self, request: &DdlRequest) -> SqlResult<Option<SchemaOp>> {
         let Some(op) = self.resolve_request(request)? else { return Ok(None) };
+        let op = self.with_partitions(request, op)?;
         let mut op = self.with_type_dependents(op)?;
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
@@ -108,6 +109,9 @@ impl Resolver<'_> {
             }
             DdlRequest::DropFunctions { oids, cascade } => self.drop_functions(oids, *cascade),
             DdlRequest::Trigger { table, change } => self.change_trigger(table, change),
+            DdlRequest::AttachPartition { table, place } => self.attach_partition(table, place),
+            DdlRequest::DetachPartition { parent, table } => self.detach_partition(parent, table),
+            DdlRequest::AttachIndex { parent, index } => self.attach_index(parent, index),
             DdlRequest::Policy { table, name, change } => self.change_policy(table, name, change),
             DdlRequest::MoveFunction { oid, to } => self.move_function(*oid, to),
             DdlRequest::AlterFunctionsOwner { oids, owner } => {
@@ -172,18 +176,20 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             security: Default::default(),
+            partitioning: Default::default(),
             version: self.version,
         };
         for unique in &request.uniques {
             let index = self.unique_constraint(&table, unique, &mut names)?;
-            table.constraints.deferrable.extend(unique.is_deferrable.then_some(index.id));
             table.indexes.push(index);
         }
-        table.constraints.deferrable.extend(request.has_deferrable_key.then_some(primary_key_id));
         for index in &request.indexes {
             let (index, expressions) = self.build_index_def(&table, index, &mut names)?;
             table.columns.extend(expressions);
-            table.indexes.push(index);
+            self.push_index(&mut table, index)?;
+        }
+        if let Some(key) = &request.partition_by {
+            super::partitions::set_partition_key(&mut table, key)?;
         }
         check_index_count(&table)?;
         self.add_checks(&mut table, &request.checks)?;
@@ -195,6 +201,17 @@ impl Resolver<'_> {
         }
         let mut ops = self.column_sequences(&mut table, &request.sequences, &mut names)?;
         ops.extend(parents.into_iter().map(|parent| SchemaOp::AlterTable(Arc::new(parent))));
+        if let Some(place) = &request.partition_of {
+            let mut listed = self.add_partition(&table, place)?;
+            // The new table may also reference its parent.
+            let earlier = ops.extract_if(.., |op| op.relation() == listed.relation()).last();
+            if let Some(earlier) = earlier.as_ref().and_then(SchemaOp::new_definition) {
+                listed.change_definitions(&|of| {
+                    Arc::make_mut(of).constraints = earlier.constraints.clone()
+                });
+            }
+            ops.push(listed);
+        }
         ops.push(SchemaOp::CreateTable(Arc::new(table)));
         ops.splice(0..0, temp_schema.map(SchemaOp::PutNamespace));
         Ok(SchemaOp::batch(ops))
@@ -310,6 +327,7 @@ impl Resolver<'_> {
             is_partial: false,
             include: Vec::new(),
             method: IndexMethod::Tree,
+            exclusion: None,
         })
     }
 
@@ -333,17 +351,13 @@ impl Resolver<'_> {
         let mut names = NameAllocator::new(&catalog.tables, &request.schema);
         let (index, expressions) = self.build_index_def(&table, request, &mut names)?;
         let mut builder = TableBuilder::new(table);
-        for expression in expressions {
-            builder.add_column(expression, ColumnValueSource::Null)?;
-        }
-        builder.table.indexes.push(index);
-        check_index_count(&builder.table)?;
+        self.add_index(&mut builder, index, expressions)?;
         builder.finish(self).map(Some)
     }
 
-    /// Builds the definition of an index that does not back a constraint. Also returns the hidden
+    /// Builds the definition of an index that backs no unique key. Also returns the hidden
     /// expression columns that must be added to its table.
-    fn build_index_def(
+    pub(super) fn build_index_def(
         &mut self,
         table: &TableDef,
         request: &CreateIndexRequest,
@@ -371,9 +385,13 @@ impl Resolver<'_> {
         let positions: Vec<ColumnIndex> = columns.iter().map(|c| c.column).collect();
         let all: Vec<ColumnDef> = table.columns.iter().chain(&new).cloned().collect();
         check_key(&positions, &all)?;
-        let name = match &request.name {
-            Some(name) => names.claim(name)?,
-            None => names.choose(&table.name, &index_columns_name(request), "idx"),
+        let part = index_columns_name(request);
+        let name = match (&request.exclusion, request.name.as_deref()) {
+            (Some(exclusion), name) => {
+                super::exclusions::index_name(table, exclusion, name, &part, names)?
+            }
+            (None, Some(name)) => names.claim(name)?,
+            (None, None) => names.choose(&table.name, &part, "idx"),
         };
         let id = IndexId(self.allocate_oid());
         let is_partial = request.predicate.is_some();
@@ -383,7 +401,8 @@ impl Resolver<'_> {
             columns,
             unique: request.unique,
             nulls_not_distinct: request.nulls_not_distinct,
-            is_constraint: false,
+            is_constraint: request.exclusion.is_some(),
+            exclusion: request.exclusion.clone(),
             is_partial,
             include,
             method: request.method,
@@ -408,10 +427,19 @@ impl Resolver<'_> {
 
     fn truncate(&mut self, tables: &[ObjectName], restart: bool) -> SqlResult<Option<SchemaOp>> {
         let mut ops = Vec::with_capacity(tables.len());
+        let listed =
+            tables.iter().filter_map(|of| self.catalog.tables.by_name(&of.schema, &of.name));
+        let listed: BTreeSet<TableId> = listed.map(|table| table.id).collect();
         for ObjectName { schema, name } in tables {
             let table = &self.table(schema, name)?.clone();
             check_truncated(table, tables, |id| self.catalog.tables.get(id).cloned())?;
-            self.catalog.check(self.requester, Access::Relation(table, Privileges::TRUNCATE))?;
+            if !table.partitioning.partitions.iter().all(|of| listed.contains(&of.table)) {
+                return Err(SqlError::table_changed().with_table(schema, name));
+            }
+            if table.partitioning.parent().is_none_or(|parent| !listed.contains(&parent)) {
+                self.catalog
+                    .check(self.requester, Access::Relation(table, Privileges::TRUNCATE))?;
+            }
             ops.push(self.with_empty_storage(table.clone()));
             if restart {
                 ops.extend(self.restart_sequences(table.id));
@@ -500,7 +528,7 @@ impl Resolver<'_> {
 /// Returns the position of the hidden column that stores the values of an index expression. Reuses
 /// a matching column if there is one. Otherwise appends a column to `new`, the list of columns to
 /// be added after those of `table`.
-fn expression_column(
+pub(super) fn expression_column(
     table: &TableDef,
     new: &mut Vec<ColumnDef>,
     expression: &IndexExpression,
@@ -523,7 +551,9 @@ fn expression_column(
 /// Returns the column part of a generated index name, such as `a_b` in `t_a_b_idx`. As in
 /// PostgreSQL, repeated column names get a numeric suffix.
 fn index_columns_name(request: &CreateIndexRequest) -> String {
-    let keys = request.columns.iter().map(|key| &key.column);
+    let written =
+        |at: usize| request.exclusion.as_ref().map_or(at, |of| of.elements[at].position.into());
+    let keys = (0..request.columns.len()).map(|at| &request.columns[written(at)].column);
     deduplicate_names(keys.chain(&request.include).cloned()).join("_")
 }
 
@@ -672,7 +702,7 @@ pub(super) fn check_index_count(table: &TableDef) -> SqlResult<()> {
 }
 
 /// Returns the expression that generates the hidden key of a new row, `gen_random_uuid()`.
-pub(super) fn hidden_key_value() -> SqlResult<Expr> {
+pub fn hidden_key_value() -> SqlResult<Expr> {
     let function = function::named("gen_random_uuid").next();
     let function = function
         .ok_or_else(|| SqlError::internal("built-in function gen_random_uuid() is missing"))?;

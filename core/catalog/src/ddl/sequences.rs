@@ -121,6 +121,7 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             security: Default::default(),
+            partitioning: Default::default(),
             version: self.version,
         })
     }

@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, TableId};
 use basalt_expr::Expr;
+use basalt_types::partition::LEAF_KEY_COLUMN;
 use basalt_types::schema::{
     ColumnDef, ColumnIndex, Distribution, RelationKind, TableDef, TableRef,
     default_distribution_key,
@@ -289,6 +290,9 @@ impl TableBuilder {
         let table = &self.table;
         let is_used = |position: ColumnIndex| {
             table.primary_key.contains(&position)
+                || table.partition_columns().contains(&position)
+                || table.is_partitioned()
+                    && table.columns[usize::from(position)].name == LEAF_KEY_COLUMN
                 || table.distribution_columns().contains(&position)
                 || table
                     .indexes
@@ -342,6 +346,12 @@ impl TableBuilder {
                 usize::from(new_position(position as ColumnIndex))
             });
             check.condition = moved.to_bytes();
+        }
+        table.partitioning.key.iter_mut().for_each(|key| renumber_all(&mut key.columns));
+        if let Some(constraint) = super::partition_bounds::partition_constraint(table)? {
+            let moved =
+                remap_columns(constraint, |at| usize::from(new_position(at as ColumnIndex)));
+            table.partitioning.constraint = Some(moved.to_bytes());
         }
         let id = table.id;
         for key in &mut table.constraints.foreign_keys {

@@ -112,6 +112,19 @@ impl Tables {
         })
     }
 
+    /// Returns whether all descendants of `table` have a copy of its index `oid`. They may not after
+    /// the index was created with `ONLY`.
+    pub fn is_valid_index(&self, table: &TableDef, oid: u32) -> bool {
+        table.partitioning.partitions.iter().filter_map(|of| self.get(of.table)).all(|partition| {
+            let copy = partition.partitioning.copy_of(oid);
+            // The partitions of a statement's own table get their copies after its keys are added.
+            let is_new = self
+                .get(table.id)
+                .is_none_or(|old| old.primary_key_id.0 != oid && !old.has_index(IndexId(oid)));
+            is_new || copy.is_some_and(|copy| self.is_valid_index(partition, copy))
+        })
+    }
+
     /// Returns whether DML can modify a relation: it is a table, or a chain of updatable views that
     /// ends in a table.
     pub fn is_updatable(&self, relation: &TableDef) -> bool {

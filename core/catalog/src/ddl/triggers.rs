@@ -118,7 +118,7 @@ fn position(table: &TableDef, name: &str) -> SqlResult<usize> {
     })
 }
 
-fn duplicate_trigger(table: &TableDef, name: &str) -> SqlError {
+pub(super) fn duplicate_trigger(table: &TableDef, name: &str) -> SqlError {
     let message = format!("trigger \"{name}\" for relation \"{}\" already exists", table.name);
     SqlError::new(SqlState::DuplicateObject, message)
 }

@@ -182,6 +182,7 @@ impl AlteredTypes {
 
     fn table(&self, table: &TableDef) -> SqlResult<TableDef> {
         let mut table = table.clone();
+        self.update_partitioning(&mut table)?;
         for column in &mut table.columns {
             column.ty = self.ty(column.ty)?;
             column.domain.iter_mut().try_for_each(|domain| self.update_domain(domain))?;
@@ -189,6 +190,21 @@ impl AlteredTypes {
         }
         self.update_checks(&mut table.constraints.checks)?;
         Ok(table)
+    }
+
+    /// Updates the bounds and the partition constraint of `table`, whose columns have the old types.
+    fn update_partitioning(&self, table: &mut TableDef) -> SqlResult<()> {
+        let key = table.partitioning.key.iter().flat_map(|key| &key.columns);
+        let types: Vec<SqlType> = key.map(|at| table.columns[usize::from(*at)].ty).collect();
+        for partition in &mut table.partitioning.partitions {
+            for (position, value) in partition.bound.values_mut() {
+                let old = types[position];
+                if self.affect(old) && !value.0.is_null() {
+                    value.0 = converted(&value.0, old, self.ty(old)?)?;
+                }
+            }
+        }
+        table.partitioning.constraint.iter_mut().try_for_each(|of| self.update_expression(of))
     }
 
     fn function(&self, mut def: FunctionDef) -> SqlResult<FunctionDef> {
@@ -219,11 +235,8 @@ impl AlteredTypes {
         }
         let new = self.ty(old)?;
         match (&mut *node, new) {
-            // The stored format is the same for both definitions.
             (Expr::Constant { value, .. }, _) if !value.is_null() => {
-                let mut bytes = Vec::new();
-                binary_format::encode(old, value, &mut bytes)?;
-                *value = binary_format::decode(new, &bytes)?;
+                *value = converted(value, old, new)?
             }
             (Expr::Row { fields, ty }, SqlType::Composite(row)) => {
                 let wanted = row.def().field_ids.iter().zip(&row.def().fields);
@@ -238,6 +251,13 @@ impl AlteredTypes {
         node.ty_mut().into_iter().for_each(|ty| *ty = new);
         Ok(())
     }
+}
+
+/// Converts `value` between two definitions of a type, which have the same stored format.
+fn converted(value: &Datum, old: SqlType, new: SqlType) -> SqlResult<Datum> {
+    let mut bytes = Vec::new();
+    binary_format::encode(old, value, &mut bytes)?;
+    binary_format::decode(new, &bytes)
 }
 
 /// A change of the fields of a composite type, or of the columns of a relation.

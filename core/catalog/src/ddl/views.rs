@@ -70,6 +70,7 @@ impl Resolver<'_> {
             indexes: Vec::new(),
             constraints: Constraints::default(),
             security: Default::default(),
+            partitioning: Default::default(),
             version: self.version,
         };
         let temp_schema = temp_schema.map(SchemaOp::PutNamespace).into_iter();

@@ -59,6 +59,8 @@ fn index(table: &str, columns: &[&str], unique: bool) -> DdlRequest {
         predicate: None,
         include: Vec::new(),
         method: IndexMethod::Tree,
+        exclusion: None,
+        is_only: false,
         expected_version: None,
     })
 }
@@ -223,7 +225,6 @@ fn generated_names_match_postgresql() {
     let unique = |name: Option<&str>| UniqueRequest {
         name: name.map(str::to_owned),
         columns: vec![0, 1],
-        is_deferrable: false,
         nulls_not_distinct: false,
     };
     let long = "t".repeat(63);

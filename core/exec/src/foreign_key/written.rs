@@ -97,7 +97,8 @@ impl<'p> FkEnforcer<'p> {
                 }
             }
         }
-        old.map_or(Ok(()), |old| self.check_as_parent(table, &old, new.as_ref(), context))
+        let Some(old) = old else { return Ok(()) };
+        self.check_as_parent(table, &old, |key, columns| key.successor(change, columns), context)
     }
 
     /// Returns whether to search for the children of a parent that has lost its key in the foreign

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlResult, UserId};
 use basalt_expr::EvalContext;
+use basalt_plan::exclusion::{ExclusionAction, ExclusionPlan};
 use basalt_plan::hosted::{ConflictAction, HostedPlan, RowChange, Step};
 use basalt_plan::{Plan, Prepared, RowLock, TableAccess, layout_of};
 use basalt_types::Datum;
@@ -86,9 +87,26 @@ pub struct DeferredTrigger {
     pub event: TriggerEvent,
     pub row_type: CompositeType,
     pub change: RowChange,
+    /// The statement that wrote the row, if this is the recheck of a deferrable constraint that the row
+    /// violated. `trigger` then has only the name, OID and deferral of the constraint's index.
+    pub recheck: Option<Arc<Prepared>>,
 }
 
 impl DeferredTrigger {
+    /// Returns the internal statement of a [recheck](DeferredTrigger::recheck) for the current
+    /// definition `table`, or `None` if this is a trigger or the constraint is gone.
+    ///
+    /// # Errors
+    /// As [`ExclusionPlan::all`].
+    pub fn recheck_statement(&self, table: &TableRef) -> SqlResult<Option<Arc<Prepared>>> {
+        let Some(writer) = &self.recheck else { return Ok(None) };
+        let plan = ExclusionPlan::all(table)?
+            .into_iter()
+            .find(|of| of.definition().id.0 == self.trigger.oid);
+        let rows = self.change.new.iter().cloned().collect();
+        Ok(plan.map(|plan| plan.statement(writer, ExclusionAction::Fail, rows)))
+    }
+
     pub fn call(&self) -> TriggerCall<'_> {
         TriggerCall {
             table: &self.table,

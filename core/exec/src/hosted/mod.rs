@@ -9,14 +9,19 @@
 //! | `interface` | the host, and the data that passes through it |
 //! | `runner` | operators, subqueries and parts |
 //! | `changes` | `INSERT`, `UPDATE`, `DELETE` and `MERGE`, one row at a time |
+//! | `writer`, `partitions` | the path of one row into a table, or into its partition |
 //! | `triggers` | firing triggers, and the queue of `AFTER` triggers |
 //! | `references` | foreign keys and their actions |
+//! | `exclusions` | exclusion constraints and deferrable keys |
 
 mod changes;
+mod exclusions;
 mod interface;
+mod partitions;
 mod references;
 mod runner;
 mod triggers;
+mod writer;
 
 use basalt_base::SqlResult;
 use basalt_plan::{Plan, explain};
@@ -68,6 +73,7 @@ impl HostedStatement<'_> {
         let runner = Runner::new(self);
         self.host.flush()?;
         runner.enforce_foreign_keys(&mut events)?;
+        runner.enforce_exclusions(&events)?;
         runner.fire_queued(&events)
     }
 

@@ -7,9 +7,10 @@
 use std::sync::Arc;
 
 use basalt_base::SqlResult;
+use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_plan::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
 use basalt_plan::hosted::{RowChange, Step};
-use basalt_plan::{Plan, RowLock, TableAccess};
+use basalt_plan::{Plan, RowLock, TableAccess, layout_of};
 use basalt_types::trigger::TriggerEvent;
 
 use super::runner::Runner;
@@ -30,6 +31,8 @@ impl Runner<'_> {
             for (group, covered) in events.groups.iter().zip(&mut covered) {
                 let table =
                     plan.tables.iter().position(|related| related.table.id == group.table.table.id);
+                // The leaves of a partitioned table have the same changes.
+                let table = table.filter(|_| group.table.partitions.is_none());
                 let changes = &group.changes[std::mem::replace(covered, group.changes.len())..];
                 all.extend(changes.iter().filter_map(|change| Some((table?, change.clone()))));
             }
@@ -38,10 +41,14 @@ impl Runner<'_> {
             }
             for at in 0..plan.keys.len() {
                 for is_deleted in [true, false] {
-                    let changes = all[first..]
-                        .iter()
-                        .filter(|(_, change)| change.new.is_none() == is_deleted);
-                    self.apply_actions(plan, at, changes, events)?;
+                    let changes = all[first..].iter().filter(|(table, change)| {
+                        let (key, is_gone) = (&plan.keys[at], |columns| {
+                            plan.keys[at].successor(change, columns).is_none()
+                        });
+                        key.referenced_in(*table)
+                            .is_some_and(|columns| is_gone(columns) == is_deleted)
+                    });
+                    self.apply_actions(plan, at, changes, is_deleted, events)?;
                 }
             }
         }
@@ -52,23 +59,26 @@ impl Runner<'_> {
     }
 
     /// Applies the actions of the foreign key at index `at` to the children of the parents in
-    /// `changes`, which are either all deletes or all updates.
+    /// `changes`, which are all deletes if `is_deleted` is set, and otherwise all updates.
     fn apply_actions<'c>(
         &self,
         plan: &ForeignKeyPlan,
         at: usize,
         changes: impl Iterator<Item = &'c (usize, RowChange)>,
+        is_deleted: bool,
         events: &mut StatementEvents,
     ) -> SqlResult<()> {
         let key = &plan.keys[at];
         let (mut parents, mut kinds) = (Vec::new(), Vec::new());
-        for (table, change) in changes.filter(|(table, _)| *table == key.parent) {
-            let Some(event) = action_event(key, change) else { continue };
+        for (table, change) in changes {
+            let Some(event) = action_event(key, *table, change) else { continue };
             parents.push((*table, change.clone()));
             kinds.extend(Some(event).filter(|event| !kinds.contains(event)));
         }
-        let Some((_, first)) = parents.first() else { return Ok(()) };
-        let assignments = match if first.new.is_none() { &key.on_delete } else { &key.on_update } {
+        if parents.is_empty() {
+            return Ok(());
+        }
+        let assignments = match if is_deleted { &key.on_delete } else { &key.on_update } {
             FkAction::Set(assignments) => &assignments[..],
             _ => &[],
         };
@@ -76,8 +86,14 @@ impl Runner<'_> {
         let mut children = self.enforce(plan, parents, Some(at))?;
         // As in PostgreSQL, the child's `BEFORE` triggers and checks run as its owner.
         self.statement.host.as_owner(table.owner, &mut || {
-            let mut writer = self.writer(events, table, layout, checks)?;
-            kinds.iter().try_for_each(|event| writer.begin_with(*event, key.columns.clone()))?;
+            let root = key.child_root.as_ref().map(|root| (root, layout_of(root)));
+            let mut writer = match &root {
+                Some((root, layout)) => self.writer(events, root, layout, &[])?,
+                None => self.writer(events, table, layout, checks)?,
+            };
+            let target = root.as_ref().map_or(table, |(root, _)| *root);
+            let columns = || key.columns.iter().map(|at| same_column(table, *at, target)).collect();
+            kinds.iter().try_for_each(|event| writer.begin_with(*event, columns()))?;
             for mut old in children.drain(..) {
                 let mut new = old.split_off(table.columns.len());
                 for (column, value) in
@@ -87,7 +103,7 @@ impl Runner<'_> {
                         self.in_slice(|context| value.eval(&old, &context.eval))?;
                 }
                 let new = Some(new).filter(|new| !new.is_empty());
-                writer.change(Some(&old), new)?;
+                writer.change_child(table, &old, new)?;
             }
             writer.end();
             Ok(())
@@ -109,12 +125,15 @@ impl Runner<'_> {
     }
 }
 
-/// Returns the kind of change that `key` makes to the children of a parent that has had `change`.
-fn action_event(key: &FkConstraint, change: &RowChange) -> Option<TriggerEvent> {
+/// Returns the kind of change that `key` makes to the children of a parent that has had `change`
+/// in the plan's table at position `table`.
+fn action_event(key: &FkConstraint, table: usize, change: &RowChange) -> Option<TriggerEvent> {
     let old = change.old.as_ref()?;
-    let columns = || key.referenced.iter().map(|column| usize::from(*column));
-    let is_kept = change.new.as_ref().is_some_and(|new| columns().all(|at| old[at] == new[at]));
-    match (&change.new, &key.on_delete, &key.on_update) {
+    let referenced = key.referenced_in(table)?;
+    let (columns, new) =
+        (|| referenced.iter().map(|at| usize::from(*at)), key.successor(change, referenced));
+    let is_kept = new.is_some_and(|new| columns().all(|at| old[at] == new[at]));
+    match (new, &key.on_delete, &key.on_update) {
         _ if is_kept || columns().any(|at| old[at].is_null()) => None,
         (None, FkAction::Cascade, _) => Some(TriggerEvent::Delete),
         (None, FkAction::Set(_), _) | (Some(_), _, FkAction::Cascade | FkAction::Set(_)) => {

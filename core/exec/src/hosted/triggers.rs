@@ -35,6 +35,9 @@ pub(super) struct Group {
     /// The changes, if a trigger or foreign key needs them.
     pub changes: Vec<RowChange>,
     keeps_changes: bool,
+    /// Whether a statement names the table, and not only one that it is a partition of. Only then do
+    /// its statement triggers fire.
+    is_named: bool,
 }
 
 /// The `AFTER` triggers of a group that are due.
@@ -67,8 +70,8 @@ impl StatementEvents {
 }
 
 impl Runner<'_> {
-    /// Returns the group for `event` on `table`, and fires its `BEFORE` statement triggers if it is
-    /// new. `assigned` are the columns that an update assigns.
+    /// Returns the group for `event` on `table`, and fires its `BEFORE` statement triggers unless they
+    /// have fired. `assigned` are the columns that an update assigns.
     pub(super) fn begin_group(
         &self,
         events: &mut StatementEvents,
@@ -76,6 +79,21 @@ impl Runner<'_> {
         event: TriggerEvent,
         assigned: &[ColumnIndex],
     ) -> SqlResult<usize> {
+        let at = self.group(events, table, event, assigned);
+        if !std::mem::replace(&mut events.groups[at].is_named, true) {
+            self.fire_for_statement(&events.groups[at], TriggerTiming::Before)?;
+        }
+        Ok(at)
+    }
+
+    /// Like [`Runner::begin_group`], but fires no triggers.
+    pub(super) fn group(
+        &self,
+        events: &mut StatementEvents,
+        table: &Arc<ChangedTable>,
+        event: TriggerEvent,
+        assigned: &[ColumnIndex],
+    ) -> usize {
         let id = table.table.id;
         let columns = assigned.iter().map(|at| table.table.columns[usize::from(*at)].name.clone());
         if let Some(at) = events
@@ -86,10 +104,11 @@ impl Runner<'_> {
             let known = &mut events.groups[at].columns;
             let added: Vec<String> = columns.filter(|name| !known.contains(name)).collect();
             known.extend(added);
-            return Ok(at);
+            return at;
         }
         let mut related = self.statement.prepared.foreign_keys.iter().flat_map(|plan| &plan.tables);
         let keeps_changes = related.any(|related| related.table.id == id)
+            || !table.exclusions.is_empty()
             || table.triggers.iter().any(|trigger| trigger.def.timing == TriggerTiming::After);
         let group = Group {
             table: table.clone(),
@@ -97,10 +116,10 @@ impl Runner<'_> {
             columns: columns.collect(),
             changes: Vec::new(),
             keeps_changes,
+            is_named: false,
         };
-        self.fire_for_statement(&group, TriggerTiming::Before)?;
         events.groups.push(group);
-        Ok(events.groups.len() - 1)
+        events.groups.len() - 1
     }
 
     /// Iterates over the triggers of `group` with `timing` and level, and their positions.
@@ -233,6 +252,7 @@ impl Runner<'_> {
                     event: group.event,
                     row_type,
                     change,
+                    recheck: None,
                 })?;
                 continue;
             }

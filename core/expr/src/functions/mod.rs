@@ -9,7 +9,7 @@ pub mod domain;
 mod encode;
 mod format;
 mod formatting;
-mod hash;
+pub mod hash;
 mod inet;
 mod introspection;
 pub mod json;

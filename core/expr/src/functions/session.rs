@@ -34,8 +34,6 @@ pub(super) static ROWS: &[Function] = &[
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
     // The age is always 0, because Basalt has no transaction ID wraparound.
     row(1181, "age", &[SqlType::Xid], INT4, |_, _| Ok(Datum::Int4(0))).stable(),
-    // The result is always empty, because no table is a partition.
-    row(3425, "pg_partition_ancestors", &[SqlType::Oid], SqlType::OidArray, |_, _| Ok(Datum::Array([].into()))),
     row(440, "num_nonnulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| !v.is_null()).count())).non_strict().variadic(),
     row(438, "num_nulls", &[ANY], INT4, |a, _| super::count(a.iter().filter(|v| v.is_null()).count())).non_strict().variadic(),
 ];

@@ -60,8 +60,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("ALTER TABLE", "NO INHERIT", "INHERIT"),
     ("ALTER TABLE", "OF", "a typed table"),
     ("ALTER TABLE", "NOT OF", "a typed table"),
-    ("ALTER TABLE", "ATTACH PARTITION", "partitioning"),
-    ("ALTER TABLE", "DETACH PARTITION", "partitioning"),
     ("ALTER TABLE", "ALL IN TABLESPACE", "ALTER TABLE ALL IN TABLESPACE"),
     ("ALTER SEQUENCE", "SET LOGGED", "SET LOGGED"),
     ("ALTER SEQUENCE", "SET UNLOGGED", "SET UNLOGGED"),
@@ -92,7 +90,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
     ("INSERT", ", _ [", "INSERT into a part of a column"),
     ("ALTER INDEX", "SET TABLESPACE", "SET TABLESPACE"),
     ("ALTER INDEX", "ALL IN TABLESPACE", "ALTER INDEX ALL IN TABLESPACE"),
-    ("ALTER INDEX", "ATTACH PARTITION", "partitioning"),
     ("ALTER INDEX", "DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
     ("ALTER INDEX", "NO DEPENDS ON EXTENSION", "DEPENDS ON EXTENSION"),
     ("ALTER TYPE", "RENAME ATTRIBUTE", "ALTER TYPE … ATTRIBUTE"),
@@ -140,8 +137,6 @@ const CLAUSES: &[(&str, &str, &str)] = &[
 /// anywhere after the opening tokens is reported as an unsupported feature. Each entry holds the
 /// statement's leading keywords, the opening tokens and the feature name.
 const OPENINGS: &[(&str, &str, &str)] = &[
-    ("CREATE", "PARTITION OF", "partitioning"),
-    ("CREATE", ") PARTITION BY", "partitioning"),
     ("", "XMLEXISTS (", "XMLEXISTS"),
     ("", "XMLPARSE (", "XMLPARSE"),
     ("", "XMLROOT (", "XMLROOT"),

@@ -148,6 +148,7 @@ impl Planner<'_> {
         let sets_columns =
             [&key.on_delete, &key.on_update].iter().any(|a| matches!(a, FkAction::Set(_)));
         has_local_parent
+            && key.partitions.is_none()
             && key.deferral == Deferral::NotDeferrable
             && !(key.may_lose_parents && sets_columns)
             && is_portable(&mut key.children.clone())

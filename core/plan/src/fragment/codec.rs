@@ -390,7 +390,7 @@ code_struct!(Delete { table, source, returning; layout = table_layout(&table), r
 code_enum!(OnConflict { 1 = Error, 2 = Nothing(arbiter), 3 = Update(update), });
 code_struct!(ConflictUpdate { arbiter, assignments, condition; query = None });
 code_enum!(Arbiter { 1 = PrimaryKey, 2 = Index(at), });
-code_enum!(CheckKind { 1 = Constraint, 2 = Policy, });
+code_enum!(CheckKind { 1 = Constraint, 2 = Policy, 3 = Partition, });
 code_struct!(RowCheckStep { kind, generates, name, domain, condition });
 
 code_struct!(ForeignKeyPlan { tables, keys } if has_tables);
@@ -398,6 +398,6 @@ code_struct!(FkTable { table, checks; layout = table_layout(&table) });
 code_struct!(FkConstraint {
     name, child, parent, columns, referenced, arbiter, match_full, is_validated, may_lose_parents,
     on_delete, on_update, children, finds_by_key;
-    deferral = Deferral::NotDeferrable
+    deferral = Deferral::NotDeferrable, partitions = None, child_root = None
 });
 code_enum!(FkAction { 1 = NoAction, 2 = Restrict, 3 = Cascade, 4 = Set(assignments), });

@@ -27,7 +27,8 @@ use sqlparser::ast::{
     RenameTableNameKind, TableConstraint,
 };
 
-use super::constraint::{draft_scope, is_deferrable};
+use super::constraint::draft_scope;
+use super::foreign_key::deferral;
 use super::trigger::set_firing;
 use super::user_type::ResolvedType;
 use super::{Binder, ExprBinder, storage_parameters};
@@ -57,6 +58,32 @@ impl Binder<'_> {
             }
             _ => self.relation_to_alter(&name)?,
         };
+        let state = self.bind_actions(table, alter, actions)?;
+        let AlterTableState { table, alterations, notices, .. } = state;
+        let uses_indexes = alterations.iter().any(uses_column_indexes);
+        let mut request = self.alter_request(&table, alter.if_exists, alterations);
+        if uses_indexes {
+            request.expected_version = Some(table.version);
+        }
+        request.is_only = alter.only;
+        let bind = |binder: &mut Self, partition| {
+            Ok(binder.bind_actions(partition, alter, actions)?.alterations)
+        };
+        self.recurse_alterations(&table, &mut request, bind)?;
+        // Even a request without alterations is resolved, which checks the user's rights.
+        Ok(Ddl { request: Some(DdlRequest::AlterTable(request)), ..Ddl::no_op(tag, notices) })
+    }
+
+    /// Binds the operations of `alter`, and the separately parsed `actions`, for `table`.
+    fn bind_actions(
+        &mut self,
+        table: TableRef,
+        alter: &ast::AlterTable,
+        actions: &[TableAction],
+    ) -> SqlResult<AlterTableState> {
+        // Constraints reach a partition as copies, which the catalog makes.
+        let is_named =
+            self.find_relation(&object_name(&alter.name)?).is_some_and(|of| of.id() == table.id);
         let mut state = AlterTableState {
             draft: table_draft(&table),
             table,
@@ -67,22 +94,18 @@ impl Binder<'_> {
             .operations
             .iter()
             .filter(|operation| !TableAction::is_placeholder(operation))
+            .filter(|operation| is_named || is_column_operation(operation))
             .collect();
         operations.sort_by_key(|operation| action_pass(operation));
         for operation in operations {
             self.alteration(&mut state, operation)?;
         }
-        for action in actions {
+        for action in
+            actions.iter().filter(|of| is_named || matches!(of, TableAction::DropExpression { .. }))
+        {
             state.apply(action)?;
         }
-        let AlterTableState { table, alterations, notices, .. } = state;
-        let uses_indexes = alterations.iter().any(uses_column_indexes);
-        let mut request = self.alter_request(&table, alter.if_exists, alterations);
-        if uses_indexes {
-            request.expected_version = Some(table.version);
-        }
-        // Even a request without alterations is resolved, which checks the user's rights.
-        Ok(Ddl { request: Some(DdlRequest::AlterTable(request)), ..Ddl::no_op(tag, notices) })
+        Ok(state)
     }
 
     /// Resolves the relation to alter and records it as altered by the statement.
@@ -303,7 +326,7 @@ impl Binder<'_> {
                     name: key.name.as_ref().map_or_else(|| index.clone(), fold),
                     index,
                     is_primary: matches!(constraint, TableConstraint::PrimaryKeyUsingIndex(_)),
-                    is_deferrable: is_deferrable(key.characteristics.as_ref())?,
+                    deferral: deferral(key.characteristics.as_ref())?,
                 };
                 state.alterations.push(TableAlteration::AddConstraint(request));
                 return Ok(());
@@ -597,10 +620,10 @@ impl AlterTableState {
         let mut requests = Vec::new();
         if !had_key && !draft.primary_key.is_empty() {
             let (name, columns) = (draft.primary_key_name.take(), draft.primary_key.clone());
-            let is_deferrable = draft.has_deferrable_key;
-            requests.push(ConstraintRequest::PrimaryKey { name, columns, is_deferrable });
+            requests.push(ConstraintRequest::PrimaryKey { name, columns });
         }
         requests.extend(draft.uniques.drain(..).map(ConstraintRequest::Unique));
+        requests.extend(draft.indexes.drain(..).map(ConstraintRequest::Exclusion));
         let check = |check| ConstraintRequest::Check { check, is_validated };
         requests.extend(draft.checks.drain(..).map(check));
         let key = |key| ConstraintRequest::ForeignKey { key, is_validated };
@@ -620,6 +643,20 @@ pub(super) fn table_draft(table: &TableRef) -> CreateTableRequest {
         engine: Some(table.engine),
         unlogged: table.unlogged,
         ..CreateTableRequest::new(table.schema.clone(), table.name.clone(), table.owner)
+    }
+}
+
+fn is_column_operation(operation: &AlterTableOperation) -> bool {
+    use AlterTableOperation::{AddColumn, AlterColumn, DropColumn, RenameColumn};
+    match operation {
+        AlterColumn { op: AlterColumnOperation::AddGenerated { .. }, .. } => false,
+        AlterColumn { op: AlterColumnOperation::SetDefault { value }, .. } => {
+            as_drop_action(value).is_none()
+        }
+        other => matches!(
+            other,
+            AddColumn { .. } | AlterColumn { .. } | DropColumn { .. } | RenameColumn { .. }
+        ),
     }
 }
 

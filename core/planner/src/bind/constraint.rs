@@ -1,15 +1,16 @@
 //! Binding of table constraints: primary keys, `UNIQUE`, foreign keys and `CHECK`.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::CreateIndexRequest;
 use basalt_catalog::ddl::{CheckRequest, CreateTableRequest, UniqueRequest};
 use basalt_expr::Expr;
 use basalt_parser::fold;
+use basalt_types::exclusion::{Exclusion, ExclusionKind};
 use basalt_types::schema::{ColumnIndex, Deferral};
-use sqlparser::ast::{
-    self, ColumnOption, ConstraintCharacteristics, NullsDistinctOption, Spanned, TableConstraint,
-};
+use sqlparser::ast::{self, ColumnOption, NullsDistinctOption, Spanned, TableConstraint};
 
 use super::Binder;
+use super::exclusion::deferrable_key;
 use super::foreign_key::deferral;
 use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::select::is_descending;
@@ -37,7 +38,7 @@ impl Binder<'_> {
                 self.foreign_key(key, columns, key.name.as_ref().map(fold), table)
             }
             TableConstraint::Check(_) => Ok(()),
-            TableConstraint::Exclude(_) => Err(SqlError::unsupported("EXCLUDE")),
+            TableConstraint::Exclude(exclude) => self.exclusion_constraint(exclude, table),
             other => Err(SqlError::unsupported(format_args!("the table constraint {other}"))),
         }
     }
@@ -157,7 +158,12 @@ pub(super) fn set_primary_key(
         return Err(multiple_keys(&table.name));
     }
     reject_include(&key.include)?;
-    table.has_deferrable_key = is_deferrable(key.characteristics.as_ref())?;
+    let deferral = deferral(key.characteristics.as_ref())?;
+    if deferral != Deferral::NotDeferrable {
+        let key = Exclusion::key(ExclusionKind::PrimaryKey, deferral, columns.len());
+        table.indexes.push(deferrable_key(table, name, &columns, key));
+        return Ok(());
+    }
     table.primary_key = columns;
     table.primary_key_name = name;
     Ok(())
@@ -176,10 +182,16 @@ pub(super) fn add_unique(
     columns: Vec<ColumnIndex>,
     name: Option<String>,
 ) -> SqlResult<()> {
-    let is_deferrable = is_deferrable(unique.characteristics.as_ref())?;
+    let deferral = deferral(unique.characteristics.as_ref())?;
     reject_include(&unique.include)?;
     let nulls_not_distinct = unique.nulls_distinct == NullsDistinctOption::NotDistinct;
-    table.uniques.push(UniqueRequest { name, columns, is_deferrable, nulls_not_distinct });
+    if deferral == Deferral::NotDeferrable {
+        table.uniques.push(UniqueRequest { name, columns, nulls_not_distinct });
+    } else {
+        let key = Exclusion::key(ExclusionKind::Unique, deferral, columns.len());
+        let index = deferrable_key(table, name, &columns, key);
+        table.indexes.push(CreateIndexRequest { nulls_not_distinct, ..index });
+    }
     Ok(())
 }
 
@@ -204,26 +216,6 @@ pub(super) fn dedup_unique_constraints(table: &mut CreateTableRequest) {
         }
     }
     table.uniques = retained;
-}
-
-/// Returns whether a primary key or unique constraint is `DEFERRABLE`, in which case uniqueness is
-/// checked at the end of each statement.
-///
-/// # Errors
-/// `0A000` for `INITIALLY DEFERRED`.
-pub(super) fn is_deferrable(
-    characteristics: Option<&ConstraintCharacteristics>,
-) -> SqlResult<bool> {
-    match deferral(characteristics)? {
-        Deferral::NotDeferrable => Ok(false),
-        Deferral::InitiallyImmediate => Ok(true),
-        Deferral::InitiallyDeferred => Err(SqlError::unsupported(
-            "a key that is INITIALLY DEFERRED",
-        )
-        .with_hint(
-            "Use DEFERRABLE INITIALLY IMMEDIATE, which is checked at the end of each statement.",
-        )),
-    }
 }
 
 fn reject_include(columns: &[ast::Ident]) -> SqlResult<()> {

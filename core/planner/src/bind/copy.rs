@@ -220,6 +220,9 @@ fn check_copyable(table: &TableRef, direction: &str) -> SqlResult<()> {
         let message = format!("cannot copy {direction} {label} \"{name}\"");
         SqlError::new(SqlState::WrongObjectType, message)
     };
+    if table.is_partitioned() && direction == "from" {
+        return Err(refuse("partitioned table").with_hint("Try the COPY (SELECT ...) TO variant."));
+    }
     if table.sequence().is_some() {
         return Err(refuse("sequence"));
     }

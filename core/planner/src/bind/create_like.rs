@@ -70,8 +70,6 @@ impl Binder<'_> {
                     return Err(multiple_keys(&table.name));
                 }
                 table.primary_key = columns;
-                let key = source.primary_key_id;
-                table.has_deferrable_key = source.constraints.deferrable.contains(&key);
             }
             copy_indexes(&source, remap, table)?;
         }
@@ -138,15 +136,9 @@ fn copy_indexes(
     let name = |column: &ColumnIndex| source.columns[usize::from(*column)].name.clone();
     for index in &source.indexes {
         let nulls_not_distinct = index.nulls_not_distinct;
-        if index.is_constraint {
+        if index.is_constraint && index.exclusion.is_none() {
             let columns = index.columns.iter().map(|key| remap(key.column)).collect();
-            let is_deferrable = source.constraints.deferrable.contains(&index.id);
-            table.uniques.push(UniqueRequest {
-                name: None,
-                columns,
-                is_deferrable,
-                nulls_not_distinct,
-            });
+            table.uniques.push(UniqueRequest { name: None, columns, nulls_not_distinct });
             continue;
         }
         let keys = index.declared_columns();
@@ -169,6 +161,8 @@ fn copy_indexes(
             predicate,
             include: index.include.iter().map(name).collect(),
             method: index.method,
+            exclusion: index.exclusion.clone(),
+            is_only: false,
             expected_version: None,
         });
     }

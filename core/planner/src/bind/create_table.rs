@@ -66,7 +66,16 @@ impl Binder<'_> {
             ..CreateTableRequest::new(schema, name.name, self.context.user)
         };
         let mut likes = stmt.likes.iter().peekable();
-        for (at, column) in create.columns.iter().enumerate() {
+        let parent =
+            stmt.partitioning.of.as_ref().map(|(parent, _)| self.partitioned_table(parent));
+        let parent = parent.transpose().map_err(|error| SqlError {
+            message: error.message.replacen("table \"", "\"", 1),
+            ..error
+        })?;
+        if let Some(parent) = &parent {
+            self.inherit_columns(parent, &create.columns, &mut table)?;
+        }
+        for (at, column) in create.columns.iter().enumerate().filter(|_| parent.is_none()) {
             while let Some(like) = likes.next_if(|like| like.position == at) {
                 self.copy_like(like, &mut table)?;
             }
@@ -90,6 +99,14 @@ impl Binder<'_> {
             return Err(storage_parameters::conflicting_distributions());
         }
         self.set_distribution(from_parameters.as_ref().or(stmt.distribution.as_ref()), &mut table)?;
+        if let Some((strategy, keys)) = &stmt.partitioning.by {
+            table.partition_by = Some(self.partition_key(*strategy, keys, &table)?);
+        }
+        if let (Some(parent), Some((_, bound))) = (&parent, &stmt.partitioning.of) {
+            let is_specified = from_parameters.is_some() || stmt.distribution.is_some();
+            super::partition::inherit_distribution(parent, is_specified, &mut table);
+            table.partition_of = Some(self.partition_place(parent, bound)?);
+        }
         Ok(Ddl { temporary, ..Ddl::new("CREATE TABLE", DdlRequest::CreateTable(table)) })
     }
 
@@ -135,7 +152,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn column_option(
+    pub(super) fn column_option(
         &mut self,
         option: &ast::ColumnOptionDef,
         index: ColumnIndex,
@@ -365,6 +382,8 @@ impl Binder<'_> {
             table: table.name.clone(),
             name,
             if_not_exists: create.if_not_exists,
+            exclusion: None,
+            is_only: basalt_parser::is_only(&create.table_name),
             columns,
             unique: create.unique,
             nulls_not_distinct: create.nulls_distinct == Some(false),

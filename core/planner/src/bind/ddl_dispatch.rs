@@ -55,6 +55,7 @@ impl Binder<'_> {
                 self.create_sequence(name, *if_not_exists, stmt)
             }
             Definition::Trigger(stmt) => self.trigger_statement(stmt),
+            Definition::Attach(stmt) => self.attach_statement(stmt),
             Definition::Policy(stmt) => self.policy_statement(stmt),
             Definition::Replication(stmt) => self.replication_statement(stmt),
             Definition::Type(stmt) => self.type_statement(stmt),

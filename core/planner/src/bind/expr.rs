@@ -173,7 +173,8 @@ impl Binder<'_> {
                     if let [only] = at.scope.tables.as_slice()
                         && only.count > 0
                         && let first = only.first
-                        && let Some(value) = constant_system_column(at, &name, first, parts[0].span)
+                        && let Some(value) =
+                            self.system_column_value(at, &name, first, parts[0].span)
                     {
                         return value;
                     }
@@ -228,7 +229,8 @@ impl Binder<'_> {
             ColumnLookup::NotFound => {
                 if entry.count > 0
                     && let first = entry.first
-                    && let Some(value) = constant_system_column(at, &fold(name), first, table.span)
+                    && let Some(value) =
+                        self.system_column_value(at, &fold(name), first, table.span)
                 {
                     return value;
                 }
@@ -822,6 +824,31 @@ fn is_system_column(name: &str) -> bool {
 
 fn system_column(name: &str) -> SqlError {
     SqlError::unsupported(format_args!("the system column {name}"))
+}
+
+impl Binder<'_> {
+    /// Like [`constant_system_column`], but also for the `tableoid` of a partitioned table.
+    fn system_column_value(
+        &self,
+        at: &mut ExprBinder<'_>,
+        name: &str,
+        first: usize,
+        span: Span,
+    ) -> Option<SqlResult<Expr>> {
+        let mut value = constant_system_column(at, name, first, span)?;
+        let is_stored = at.scope.table_at(first).is_some_and(|entry| !entry.key.is_empty());
+        let table =
+            at.scope.columns[first].origin.and_then(|(id, _)| self.context.catalog.table(id));
+        if let (Ok(Expr::Case { arms, .. }), Some(table)) =
+            (&mut value, table.filter(|of| is_stored && of.is_partitioned()))
+        {
+            match self.leaf_oid(&table) {
+                Ok(oid) => arms[0].then = basalt_catalog::ddl::remap_columns(oid, |at| first + at),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        Some(value)
+    }
 }
 
 /// Binds a reference to the system column `name` if it is constant for a table: `tableoid`, or

@@ -5,13 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
+use basalt_catalog::ddl::partition_bounds::same_column;
 use basalt_catalog::ddl::{CreateTableRequest, ForeignKeyRequest, ObjectName};
 use basalt_expr::foreign_key_types::has_unique_match;
 use basalt_expr::{CompareOp, Expr};
 use basalt_parser::{object_name, sentinels};
 use basalt_plan::catalog::Relation;
-use basalt_plan::foreign_key::{FkAction, FkConstraint, FkTable, ForeignKeyPlan};
+use basalt_plan::foreign_key::{
+    FkAction, FkConstraint, FkTable, ForeignKeyPlan, ReferencedPartitions,
+};
 use basalt_plan::logical::Scan;
+use basalt_plan::partition::Routing;
 use basalt_plan::physical::Access;
 use basalt_plan::{Arbiter, Logical, Physical, RowCheckStep, layout_of, lower};
 use basalt_types::schema::{
@@ -120,14 +124,21 @@ impl Binder<'_> {
     /// Plans the foreign keys affected by the statement's modifications, following referential
     /// actions transitively. Returns `None` if no foreign key is affected.
     pub fn plan_foreign_keys(&mut self) -> SqlResult<Option<Arc<ForeignKeyPlan>>> {
+        for (table, change) in
+            self.changes.clone().iter().filter(|(table, _)| table.is_partitioned())
+        {
+            let of_leaves = self.leaf_changes(table, change);
+            self.changes.extend(of_leaves);
+        }
         if self.context.catalog.is_replica_session() {
             return Ok(None);
         }
         let mut found = ForeignKeyPlan { tables: Vec::new(), keys: Vec::new() };
         let mut worklist: Vec<(usize, DmlKind)> = Vec::new();
         for (table, change) in self.changes.clone() {
-            let constraints = &table.constraints;
-            if !constraints.foreign_keys.is_empty() || !constraints.referenced_by.is_empty() {
+            let has_keys = !table.constraints.foreign_keys.is_empty()
+                || !table.referencing_tables().is_empty();
+            if has_keys && !table.is_partitioned() {
                 worklist.push((self.add_fk_table(&table, &mut found)?, change));
             }
         }
@@ -158,15 +169,26 @@ impl Binder<'_> {
                 let parent = self.add_fk_table(&parent, &mut found)?;
                 self.add_fk_constraint(key, at, parent, false, &mut found)?;
             }
-            for child in &table.constraints.referenced_by {
-                let child = self.table_by_id(*child)?;
-                let keys = child.constraints.foreign_keys.iter();
-                let affected = keys.filter(|key| {
-                    key.references == table.id && change.removes_any(&key.referenced)
-                });
-                for key in affected {
-                    let child = self.add_fk_table(&child, &mut found)?;
-                    self.add_fk_constraint(key, child, at, true, &mut found)?;
+            // The leaves of a partitioned child have copies of its keys.
+            let children = table
+                .referencing_tables()
+                .into_iter()
+                .filter_map(|id| self.context.catalog.table(id));
+            for child in children.filter(|child| !child.is_partitioned()).collect::<Vec<_>>() {
+                for key in
+                    child.constraints.foreign_keys.iter().filter(|key| table.is_referenced_by(key))
+                {
+                    let parent = self.table_by_id(key.references)?;
+                    let referenced =
+                        key.referenced.iter().map(|at| same_column(&parent, *at, &table));
+                    if !change.removes_any(&referenced.collect::<Vec<_>>()) {
+                        continue;
+                    }
+                    let (child, parent) = (
+                        self.add_fk_table(&child, &mut found)?,
+                        self.add_fk_table(&parent, &mut found)?,
+                    );
+                    self.add_fk_constraint(key, child, parent, true, &mut found)?;
                     let columns = || key.columns.iter().copied().collect();
                     let action = match change {
                         DmlKind::Delete => key.on_delete,
@@ -181,6 +203,7 @@ impl Binder<'_> {
                         let sets_default = action == ReferentialAction::SetDefault;
                         let defaults = if sets_default { &key.columns[..] } else { &[] };
                         self.require_referential_update(&found.tables[child], defaults)?;
+                        worklist.extend(self.plan_moving_action(key, child, &mut found)?);
                     }
                     self.access.write_indirectly(found.tables[child].table.id);
                     worklist.push((child, cascaded));
@@ -188,6 +211,67 @@ impl Binder<'_> {
             }
         }
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
+    }
+
+    /// Prepares for an action of `key` to update the table at position `child` in `found`. If that can
+    /// move a row to another partition, the action goes through the partitioned table that declares
+    /// the key. Returns the further changes of tables in `found` that it can then make.
+    fn plan_moving_action(
+        &mut self,
+        key: &ForeignKeyDef,
+        child: usize,
+        found: &mut ForeignKeyPlan,
+    ) -> SqlResult<Vec<(usize, DmlKind)>> {
+        let leaf = found.tables[child].table.clone();
+        let (mut root, mut oid) = (leaf.clone(), key.id.0);
+        while let (Some(from), Some(parent)) =
+            (root.partitioning.source_of(oid), root.partitioning.parent())
+        {
+            (root, oid) = (self.table_by_id(parent)?, from);
+        }
+        let columns: BTreeSet<ColumnIndex> =
+            key.columns.iter().map(|at| same_column(&leaf, *at, &root)).collect();
+        if !self.assigns_partition_key(&root, &columns) {
+            return Ok(Vec::new());
+        }
+        let planned = found.keys.iter_mut().filter(|of| of.child == child && of.name == key.name);
+        planned.for_each(|planned| planned.child_root = Some(root.clone()));
+        let change = (root, DmlKind::Update(columns));
+        if self.changes.iter().any(|(table, kind)| table.id == change.0.id && *kind == change.1) {
+            return Ok(Vec::new());
+        }
+        let of_leaves = self.leaf_changes(&change.0, &change.1);
+        self.changes.push(change);
+        of_leaves
+            .into_iter()
+            .map(|(leaf, kind)| Ok((self.add_fk_table(&leaf, found)?, kind)))
+            .collect()
+    }
+
+    /// Adds the leaves of the table at position `parent` in `found`, which `key` references. Returns
+    /// `None` if it is not partitioned.
+    fn referenced_partitions(
+        &mut self,
+        key: &ForeignKeyDef,
+        parent: usize,
+        found: &mut ForeignKeyPlan,
+    ) -> SqlResult<Option<Arc<ReferencedPartitions>>> {
+        let is_same =
+            |other: &&FkConstraint| (other.parent, &other.referenced) == (parent, &key.referenced);
+        if let Some(other) = found.keys.iter().find(is_same) {
+            return Ok(other.partitions.clone());
+        }
+        let Some(routing) = Routing::of(&found.tables[parent].table, self.context.catalog)? else {
+            return Ok(None);
+        };
+        let mut leaves = Vec::with_capacity(routing.leaves.len());
+        for leaf in &routing.leaves {
+            leaves.push((
+                self.add_fk_table(&leaf.table, found)?,
+                leaf.own_columns(key.referenced.iter().copied()),
+            ));
+        }
+        Ok(Some(Arc::new(ReferencedPartitions { routing, leaves })))
     }
 
     fn table_by_id(&self, id: TableId) -> SqlResult<TableRef> {
@@ -222,6 +306,7 @@ impl Binder<'_> {
             existing.may_lose_parents |= may_lose_parents;
             return Ok(());
         }
+        let partitions = self.referenced_partitions(key, parent, found)?;
         let table = found.tables[child].table.clone();
         let referenced = &found.tables[parent].table;
         let arbiter = match referenced.indexes.iter().position(|index| index.id == key.index) {
@@ -244,6 +329,8 @@ impl Binder<'_> {
             on_update: self.fk_action(key.on_update, &key.columns, &table)?,
             children,
             finds_by_key,
+            partitions,
+            child_root: None,
         });
         Ok(())
     }
@@ -279,17 +366,7 @@ impl Binder<'_> {
 /// If an index or the primary key helps, returns a lookup of the rows whose referencing columns
 /// equal the parameters, and true. Otherwise returns an unfiltered full scan, and false.
 fn child_scan(table: &TableRef, key: &ForeignKeyDef, parent: &TableRef) -> (Physical, bool) {
-    let scan = |conditions| {
-        lower(Logical::Scan(Scan {
-            sees_own_writes: false,
-            relation: Relation::Table(table.clone()),
-            alias: table.name.clone(),
-            conditions,
-            columns: (0..table.columns.len()).collect(),
-            skips_locked: false,
-            index: None,
-        }))
-    };
+    let scan = |conditions| lower(Logical::Scan(Scan { conditions, ..Scan::of_table(table) }));
     let type_of = |table: &TableRef, column: &ColumnIndex| table.columns[usize::from(*column)].ty;
     let mut pairs = key.columns.iter().zip(&key.referenced);
     if !pairs.all(|(own, other)| has_unique_match(type_of(table, own), type_of(parent, other))) {

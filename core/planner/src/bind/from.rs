@@ -28,6 +28,7 @@ use sqlparser::ast::{
 };
 
 use super::arguments::Arguments;
+use super::partition_recursion::own_rows;
 use super::query::{apply_column_aliases, table_scope};
 use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable, ambiguous};
 use super::set_returning::{TableFunction, plain_arguments};
@@ -235,9 +236,10 @@ impl Binder<'_> {
             TableFactor::Table { name, alias, args: None, .. } => {
                 reject_unsupported_clauses(factor)?;
                 self.rename_in_from(name, alias.as_ref())?;
+                let is_only = basalt_parser::is_only(name);
                 let (name, alias) = (object_name(name)?, alias.as_ref());
                 let (plan, scope) =
-                    self.as_from_item(|binder| binder.table_factor(&name, alias))?;
+                    self.as_from_item(|binder| binder.table_factor(&name, alias, is_only))?;
                 self.table_sample(plan, scope, factor)
             }
             TableFactor::Derived { lateral: false, subquery, alias, sample: None } => {
@@ -342,6 +344,7 @@ impl Binder<'_> {
         &mut self,
         name: &QualifiedName,
         alias: Option<&TableAlias>,
+        is_only: bool,
     ) -> SqlResult<(Logical, Scope)> {
         let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
@@ -377,7 +380,8 @@ impl Binder<'_> {
         }
         let (mut plan, mut scope) = self.scan(relation.clone(), alias)?;
         if let Relation::Table(table) = &relation {
-            plan = self.visible_rows(plan, table, &scope.tables[0].name)?;
+            plan =
+                self.visible_rows(own_rows(plan, table, is_only), table, &scope.tables[0].name)?;
             plan = self.with_current_names(plan, &scope)?;
         }
         self.protect_columns(&mut scope, id);

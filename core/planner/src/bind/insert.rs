@@ -9,7 +9,7 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::row_security::CheckedRow;
 use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
-use basalt_types::schema::{ColumnDef, ColumnIndex, TableRef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, TableRef};
 use sqlparser::ast::{
     self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject,
 };
@@ -281,14 +281,9 @@ impl Binder<'_> {
         if let Some(arbiter) = arbiter {
             self.require_reads(&scope, arbiter_columns(table, arbiter)?);
         }
-        let is_deferrable = |arbiter: Arbiter| {
-            let index = match arbiter {
-                Arbiter::PrimaryKey => table.primary_key_id,
-                Arbiter::Index(at) => table.indexes[at].id,
-            };
-            table.constraints.deferrable.contains(&index)
-        };
-        if arbiter.map_or(!table.constraints.deferrable.is_empty(), is_deferrable) {
+        let named = |at: &usize| arbiter.is_none_or(|arbiter| arbiter == Arbiter::Index(*at));
+        let arbiters = || (0..table.indexes.len()).filter(named).map(|at| &table.indexes[at]);
+        if arbiters().any(|index| index.deferral() != Deferral::NotDeferrable) {
             let message = "ON CONFLICT does not support deferrable unique constraints/exclusion constraints as arbiters";
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
@@ -303,6 +298,10 @@ impl Binder<'_> {
             )
             .with_hint("For example, ON CONFLICT (column_name)."));
         };
+        if arbiters().any(|index| index.exclusion.is_some()) {
+            let message = "ON CONFLICT DO UPDATE not supported with exclusion constraints";
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
         self.access.read(table.id);
         scope.append(target.protect(target_scope(table, "excluded")?))?;
         let [mut set, mut filter] = [(); 2].map(|()| ExprBinder::new(&scope, "ON CONFLICT"));
@@ -463,7 +462,7 @@ fn find_arbiter(table: &TableRef, sorted: &[ColumnIndex], conditions: &[Expr]) -
         return Some(Arbiter::PrimaryKey);
     }
     let matches = |index: &basalt_types::schema::IndexDef| {
-        index.unique
+        (index.unique || index.is_deferrable_key())
             && same(index.declared_columns().iter().map(|c| c.column).collect())
             && index
                 .predicate()

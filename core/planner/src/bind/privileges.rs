@@ -261,6 +261,7 @@ impl Binder<'_> {
                 .push(Required { role, requirement: Requirement::Relation(id, any) });
             self.access.read_indirectly(id);
             let Some(table) = catalog.table(id) else { continue };
+            self.descendants(&table).iter().for_each(|of| self.access.read_indirectly(of.id));
             let sources = table.view().into_iter().flat_map(|view| &view.sources);
             let sources = sources.filter_map(|id| catalog.table(*id)).filter(|s| is_lockable(s));
             worklist.extend(sources.map(|source| (source.id, reading_role(&table))));

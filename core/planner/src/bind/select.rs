@@ -17,7 +17,6 @@ use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, S
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::memcomparable;
-use basalt_types::schema::TableRef;
 use sqlparser::ast::{self, Distinct, Select, SelectItem, SelectItemQualifiedWildcardKind};
 use sqlparser::tokenizer::Span;
 
@@ -167,7 +166,7 @@ impl Binder<'_> {
         plan: &mut Logical,
         scope: &Scope,
         modifiers: QueryModifiers<'_>,
-    ) -> SqlResult<Vec<(TableRef, Vec<Expr>)>> {
+    ) -> SqlResult<Vec<(LockedTable, Vec<Expr>)>> {
         let mut locked = Vec::new();
         for lock in modifiers.skip_locked_clauses() {
             let of = lock.of.as_ref().map(object_name).transpose()?;
@@ -189,8 +188,11 @@ impl Binder<'_> {
                         "SKIP LOCKED on a relation that is not a table",
                     ));
                 };
-                let key = place.key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
-                locked.push((table, key.collect()));
+                let routing = basalt_plan::partition::Routing::of(&table, self.context.catalog)?;
+                let all: Vec<usize> = (place.first..place.first + place.count).collect();
+                let key = if routing.is_some() { &all } else { &place.key };
+                let key = key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
+                locked.push((LockedTable { table, key: Vec::new(), routing }, key.collect()));
                 mark_skip_locked_scan(plan, &place.name);
             }
             if let (Some(of), true) = (of, locked.len() == before) {
@@ -227,7 +229,7 @@ impl Binder<'_> {
         outputs: SelectList,
         order: Vec<(OrderItem, &ast::OrderByExpr)>,
         distinct: DistinctClause,
-        locked: Vec<(TableRef, Vec<Expr>)>,
+        locked: Vec<(LockedTable, Vec<Expr>)>,
         limit: BoundLimit,
     ) -> SqlResult<BoundQuery> {
         let SelectList { mut exprs, columns, .. } = outputs;
@@ -272,7 +274,7 @@ impl Binder<'_> {
         let mut place = |expr| find_or_append(expr, &mut exprs);
         let tables = locked.into_iter().map(|(table, key)| {
             let key = key.into_iter().map(&mut place).collect();
-            LockedTable { table, key }
+            LockedTable { key, ..table }
         });
         let tables: Vec<LockedTable> = tables.collect();
         let total = exprs.len();

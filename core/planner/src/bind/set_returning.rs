@@ -380,19 +380,12 @@ impl Binder<'_> {
                 let one = Expr::constant(basalt_types::Datum::Int4(1), SqlType::Int4);
                 self.srf_array("generate_series", vec![one, length])
             }
-            // The result is always empty, because partitioned tables are not supported.
-            ("pg_partition_tree", field) => {
-                let ty = match field {
-                    "isleaf" => SqlType::BoolArray,
-                    "level" => SqlType::Int4Array,
-                    _ => SqlType::OidArray,
-                };
-                self.srf_array("unnest", vec![Expr::Array { elements: Vec::new(), ty }])
-            }
             ("pg_options_to_table", "option_name") => {
                 self.srf_array("pg_options_to_table_name", vec![arg])
             }
-            ("aclexplode", _) => self.srf_array(&format!("{name}_{field}"), vec![arg]),
+            ("aclexplode" | "pg_partition_tree", _) => {
+                self.srf_array(&format!("{name}_{field}"), vec![arg])
+            }
             (_, "key") => self.srf_array(&format!("{name}_key"), vec![arg]),
             _ => self.srf_array(name, vec![arg]),
         }

@@ -226,7 +226,7 @@ pub(super) fn column_type_mismatch(column: &ColumnDef, kind: &str, from: SqlType
 
 /// Returns whether an expression's value depends only on its input row, and not on the session or
 /// the time.
-fn is_immutable(expr: &Expr) -> bool {
+pub(super) fn is_immutable(expr: &Expr) -> bool {
     let mut is_mutable = false;
     expr.walk(&mut |part| {
         // A cast to or from an enum is not immutable, because labels can be renamed.
@@ -242,7 +242,7 @@ fn not_immutable(message: &str) -> SqlError {
 }
 
 /// Rejects user code in an expression that the replicas must be able to evaluate by themselves.
-fn reject_user_code(expr: &Expr) -> SqlResult<()> {
+pub(super) fn reject_user_code(expr: &Expr) -> SqlResult<()> {
     match expr.calls_user_code() {
         true => Err(SqlError::unsupported(
             "a function that cannot be inlined, in an index or a generated column,",

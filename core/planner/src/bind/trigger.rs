@@ -1,5 +1,6 @@
 //! Triggers: their definition, and the ones that a statement can fire.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
@@ -11,10 +12,12 @@ use basalt_parser::{
     CreateTriggerStmt, Source, TriggerStmt, fold, parse_expression, split_trigger_condition,
 };
 use basalt_plan::catalog::Relation;
+use basalt_plan::exclusion::ExclusionPlan;
 use basalt_plan::foreign_key::FkAction;
-use basalt_plan::hosted::{BoundTrigger, ChangedTable};
+use basalt_plan::hosted::{BoundTrigger, ChangedPartitions, ChangedTable};
+use basalt_plan::partition::Routing;
 use basalt_plan::{Ddl, ForeignKeyPlan, RowCheckStep};
-use basalt_types::schema::{RelationKind, TableDef, TableRef};
+use basalt_types::schema::{ColumnIndex, IndexDef, RelationKind, TableDef, TableRef};
 use basalt_types::trigger::{TriggerDef, TriggerEvent, TriggerFiring, TriggerTiming};
 use sqlparser::ast::Ident;
 
@@ -155,26 +158,41 @@ impl Binder<'_> {
         let mut is_hosted =
             self.calls_user_code || self.needs_host || keys.is_some_and(has_user_defaults);
         for (table, kind) in &changes {
-            is_hosted |= table.view().is_some()
-                || table.constraints.triggers.iter().any(|def| fires(table, def));
-            let has_checks = matches!(kind, DmlKind::Insert | DmlKind::Update(_));
-            is_hosted |= has_checks
-                && RowCheckStep::for_table(table)?
-                    .iter()
-                    .any(|check| check.condition.calls_user_code());
+            is_hosted = is_hosted || is_hosted_change(table, kind, |def| fires(table, def))?;
         }
         let mut tables: Vec<Arc<ChangedTable>> = Vec::new();
-        for (table, _) in changes.iter().filter(|_| is_hosted) {
-            if tables.iter().all(|known| known.table.id != table.id) {
-                let triggers = table.constraints.triggers.iter().filter(|def| fires(table, def));
-                let triggers =
-                    triggers.map(|def| self.bound_trigger(table, def)).collect::<SqlResult<_>>()?;
-                tables.push(Arc::new(ChangedTable {
-                    table: table.clone(),
-                    row_type: table.row_type(),
-                    triggers,
-                }));
+        let mut positions = BTreeMap::new();
+        // A partitioned table refers to the entries of its leaves.
+        let (parents, stored): (Vec<_>, Vec<_>) =
+            changes.iter().partition(|(table, _)| table.is_partitioned());
+        for (table, kind) in stored.into_iter().chain(parents).filter(|_| is_hosted) {
+            if *positions.entry(table.id).or_insert(tables.len()) < tables.len() {
+                continue;
             }
+            let is_own = |def: &&TriggerDef| {
+                fires(table, def) && !(def.is_per_row && table.is_partitioned())
+            };
+            let triggers = table.constraints.triggers.iter().filter(is_own);
+            let routing =
+                Routing::of(table, self.context.catalog)?.filter(|_| *kind != DmlKind::Truncate);
+            let partitions = routing.map(|routing| {
+                let leaves =
+                    routing.leaves.iter().map(|leaf| tables[positions[&leaf.table.id]].clone());
+                ChangedPartitions { leaves: leaves.collect(), routing }
+            });
+            tables.push(Arc::new(ChangedTable {
+                table: table.clone(),
+                row_type: table.row_type(),
+                triggers: triggers
+                    .map(|def| self.bound_trigger(table, def))
+                    .collect::<SqlResult<_>>()?,
+                exclusions: if table.is_partitioned() {
+                    Vec::new()
+                } else {
+                    ExclusionPlan::all(table)?
+                },
+                partitions,
+            }));
         }
         Ok(is_hosted.then_some(tables))
     }
@@ -189,6 +207,40 @@ impl Binder<'_> {
         });
         Ok(BoundTrigger { def: Arc::new(def.clone()), condition: condition.transpose()? })
     }
+}
+
+/// Returns whether a statement that makes a change of `kind` to `table` must be hosted. `fires` tells
+/// which triggers it can fire.
+fn is_hosted_change(
+    table: &TableDef,
+    kind: &DmlKind,
+    fires: impl Fn(&TriggerDef) -> bool,
+) -> SqlResult<bool> {
+    if table.view().is_some() || table.constraints.triggers.iter().any(fires) {
+        return Ok(true);
+    }
+    let writes = |column: &ColumnIndex| match kind {
+        DmlKind::Update(assigned) => {
+            assigned.contains(column) || table.columns[usize::from(*column)].generated.is_some()
+        }
+        _ => true,
+    };
+    // A pending check follows a row whose primary key changes.
+    let is_affected = |index: &IndexDef| {
+        let mut columns = index.columns.iter().map(|key| &key.column).chain(&table.primary_key);
+        index.exclusion.is_some() && columns.any(writes)
+    };
+    Ok(match kind {
+        DmlKind::Truncate => false,
+        _ if table.is_partitioned() => true,
+        DmlKind::Delete => false,
+        DmlKind::Insert | DmlKind::Update(_) => {
+            table.indexes.iter().any(is_affected)
+                || RowCheckStep::for_table(table)?
+                    .iter()
+                    .any(|check| check.condition.calls_user_code())
+        }
+    })
 }
 
 fn event_of(kind: &DmlKind) -> TriggerEvent {
@@ -274,6 +326,19 @@ fn check_transition_tables(def: &TriggerDef, table: &TableDef) -> SqlResult<()> 
             )
             .with_detail("Triggers on views cannot have transition tables."));
         }
+        _ if def.is_per_row && table.is_partitioned() => {
+            return Err(SqlError::new(
+                FeatureNotSupported,
+                format!("\"{}\" is a partitioned table", table.name),
+            )
+            .with_detail(
+                "ROW triggers with transition tables are not supported on partitioned tables.",
+            ));
+        }
+        _ if def.is_per_row && table.is_partition() => (
+            FeatureNotSupported,
+            "ROW triggers with transition tables are not supported on partitions",
+        ),
         _ if def.timing != TriggerTiming::After => (
             InvalidObjectDefinition,
             "transition table name can only be specified for an AFTER trigger",

@@ -1,7 +1,7 @@
 //! Binding of `TRUNCATE`. Inside a transaction it runs as a `DELETE` on each table, so the tables
 //! are ordered to avoid foreign key violations.
 
-use basalt_base::{SqlError, SqlResult};
+use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
 use basalt_catalog::ddl::{DdlRequest, ObjectName, check_truncated};
 use basalt_plan::Ddl;
@@ -19,15 +19,28 @@ impl Binder<'_> {
         let mut tables: Vec<TableRef> = Vec::with_capacity(truncate.table_names.len());
         for target in &truncate.table_names {
             let table = self.target(&target.name)?;
-            if tables.iter().all(|existing| existing.id != table.id) {
-                tables.push(table);
+            if table.is_partitioned() && (target.only || basalt_parser::is_only(&target.name)) {
+                let message = "cannot truncate only a partitioned table";
+                return Err(SqlError::new(SqlState::WrongObjectType, message).with_hint(
+                    "Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
+                ));
+            }
+            let partitions = self.descendants(&table);
+            for table in [table].into_iter().chain(partitions) {
+                if tables.iter().all(|existing| existing.id != table.id) {
+                    self.access.write(table.id);
+                    tables.push(table);
+                }
             }
         }
         let mut notices = Vec::new();
         if truncate.cascade == Some(CascadeOption::Cascade) {
             self.add_children(&mut tables, &mut notices);
         }
-        for table in &tables {
+        let is_listed = |id| tables.iter().any(|table| table.id == id);
+        for table in
+            tables.iter().filter(|table| !table.partitioning.parent().is_some_and(is_listed))
+        {
             self.require(Requirement::Relation(table.id, Privileges::TRUNCATE));
         }
         self.changes.extend(
@@ -56,11 +69,14 @@ impl Binder<'_> {
         let mut at = 0;
         while let Some(table) = tables.get(at).cloned() {
             at += 1;
-            for child in &table.constraints.referenced_by {
+            for child in &table.referencing_tables() {
                 if tables.iter().any(|existing| existing.id == *child) {
                     continue;
                 }
                 let Some(child) = self.context.catalog.table(*child) else { continue };
+                if !child.constraints.foreign_keys.iter().any(|key| table.is_referenced_by(key)) {
+                    continue;
+                }
                 notices.push(format!("truncate cascades to table \"{}\"", child.name));
                 self.access.write(child.id);
                 tables.push(child);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
-use basalt_parser::{Stmt, fold, object_name, parse_cached};
+use basalt_parser::{Stmt, fold, is_only, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
 use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef};
@@ -24,6 +24,7 @@ use sqlparser::ast::{
 };
 
 use super::from::scope_expr;
+use super::partition_recursion::own_rows;
 use super::privileges::TargetRelation;
 use super::scope::Scope;
 use super::view::parsed_view_query;
@@ -41,6 +42,8 @@ pub(super) struct DmlTarget {
     views: Vec<ViewLayer>,
     /// The number of privilege requirements that were recorded before the target was resolved.
     pub first_requirement: usize,
+    /// Whether `ONLY` excludes the partitions of the base table.
+    is_only: bool,
 }
 
 struct ViewLayer {
@@ -56,7 +59,14 @@ struct ViewLayer {
 impl DmlTarget {
     pub fn from_table(table: TableRef) -> DmlTarget {
         let (order, views) = (Vec::new(), Vec::new());
-        DmlTarget { visible: table.clone(), table, order, views, first_requirement: 0 }
+        DmlTarget {
+            visible: table.clone(),
+            table,
+            order,
+            views,
+            first_requirement: 0,
+            is_only: false,
+        }
     }
 
     pub fn is_view(&self) -> bool {
@@ -115,7 +125,10 @@ impl Binder<'_> {
                 self.access.write_through(view.id);
                 self.view_target(view, action)?
             }
-            _ => DmlTarget::from_table(self.writable_table(relation)?),
+            _ => DmlTarget {
+                is_only: is_only(name),
+                ..DmlTarget::from_table(self.writable_table(relation)?)
+            },
         };
         Ok(DmlTarget { first_requirement: self.access.required.len(), ..target })
     }
@@ -148,7 +161,7 @@ impl Binder<'_> {
             let action = "modifying a view that has column aliases in FROM";
             return Err(SqlError::unsupported(action));
         }
-        let name = object_name(name)?;
+        let (is_only, name) = (is_only(name), object_name(name)?);
         let inner = match self.within_view(view, def, |binder| binder.relation(&name))? {
             Relation::Table(inner) if from.joins.is_empty() => inner,
             _ => return Err(not_updatable(single)),
@@ -158,7 +171,7 @@ impl Binder<'_> {
             self.within_view(view, def, |binder| binder.view_target(&inner, action))?
         } else if inner.kind == RelationKind::Table {
             self.access.write_indirectly(inner.id);
-            DmlTarget::from_table(inner)
+            DmlTarget { is_only, ..DmlTarget::from_table(inner) }
         } else {
             return Err(not_updatable(single));
         };
@@ -207,10 +220,13 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         if !target.is_view() {
             let (plan, scope) = self.base_rows(&target.table, alias)?;
-            return Ok((self.pending_target(plan, target), target.protect(scope)));
+            return Ok((
+                own_rows(self.pending_target(plan, target), &target.table, target.is_only),
+                target.protect(scope),
+            ));
         }
         let (plan, _) = self.base_rows(&target.table, None)?;
-        let mut plan = self.pending_target(plan, target);
+        let mut plan = own_rows(self.pending_target(plan, target), &target.table, target.is_only);
         for layer in &target.views {
             let (Some(condition), Some(def)) = (&layer.condition, layer.view.view()) else {
                 continue;

@@ -172,6 +172,8 @@ impl Binder<'_> {
             alterations,
             views,
             policies,
+            is_only: false,
+            partitions: Vec::new(),
         }
     }
 

@@ -61,6 +61,11 @@ pub struct CardinalityEstimator<'a>(pub &'a dyn Catalog);
 
 impl CardinalityEstimator<'_> {
     pub fn table_rows(&self, table: &TableDef) -> f64 {
+        if !table.partitioning.partitions.is_empty() {
+            let partitions =
+                table.partitioning.partitions.iter().filter_map(|of| self.0.table(of.table));
+            return partitions.map(|partition| self.table_rows(&partition)).sum();
+        }
         let bytes = self.0.table_bytes(table.id);
         bytes.map_or(DEFAULT_ROWS, |bytes| (bytes / ROW_BYTES).max(1) as f64)
     }

@@ -9,7 +9,8 @@
 //! 5. Column pruning and join ordering.
 //! 6. Limit pushdown.
 //! 7. Index join selection.
-//! 8. OR expansion.
+//! 8. Partition expansion and pruning.
+//! 9. OR expansion.
 
 mod cardinality;
 mod column_pruning;
@@ -23,6 +24,8 @@ mod leakproof;
 mod limit_pushdown;
 mod or_expansion;
 mod or_factoring;
+mod partition_expansion;
+mod partition_pruning;
 mod predicate_pushdown;
 
 pub use late_projection::LateProjection;
@@ -46,7 +49,9 @@ pub fn rewrite(plan: Logical, catalog: &dyn Catalog, params: &Cell<usize>) -> Lo
     let plan = constant_propagation::propagate_constants(plan);
     let plan =
         limit_pushdown::push_down_limits(column_pruning::prune(plan, estimator), estimator, params);
-    let plan = or_expansion::expand_ors(index_join::plan_index_joins(plan, estimator, params));
+    let plan = index_join::plan_index_joins(plan, estimator, params);
+    let plan =
+        or_expansion::expand_ors(partition_expansion::expand_partitions(plan, estimator, params));
     assert_eq!(plan.width(), width, "optimizer changed the number of columns");
     plan
 }

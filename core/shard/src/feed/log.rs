@@ -107,6 +107,7 @@ fn segment_table(number: u64) -> TableRef {
         global_indexes: Vec::new(),
         constraints: Constraints::default(),
         security: Default::default(),
+        partitioning: Default::default(),
         version: CatalogVersion(0),
     })
 }

@@ -81,12 +81,13 @@ fn index_constraint<'a>(table: &'a TableDef, index: &IndexInfo<'a>) -> Constrain
     ConstraintRow {
         oid: index.oid,
         name: index.name,
-        kind: if index.primary { 'p' } else { 'u' },
-        is_validated: true,
-        deferral: match index.is_deferrable {
-            true => Deferral::InitiallyImmediate,
-            false => Deferral::NotDeferrable,
+        kind: match (index.primary, index.unique) {
+            (true, _) => 'p',
+            (_, true) => 'u',
+            _ => 'x',
         },
+        is_validated: true,
+        deferral: index.deferral,
         schema: &table.schema,
         table: table.id.0,
         domain: 0,
@@ -154,6 +155,8 @@ pub(super) fn check_columns(check: &CheckDef) -> Vec<usize> {
 
 fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
     let key = c.foreign_key;
+    let table = view.ring.catalog.tables.get(basalt_base::TableId(c.table));
+    let source = table.and_then(|table| table.partitioning.source_of(c.oid));
     let action = |action: Option<ReferentialAction>| {
         letter(match action {
             None => ' ',
@@ -175,13 +178,13 @@ fn row(view: &VirtualTableContext<'_>, c: &ConstraintRow<'_>) -> Vec<Datum> {
         Datum::Oid(c.table),
         Datum::Oid(c.domain),
         Datum::Oid(c.index),
-        Datum::Oid(0),
+        Datum::Oid(source.filter(|_| c.kind != 'c').unwrap_or(0)),
         Datum::Oid(key.map_or(0, |key| key.references.0)),
         action(key.map(|key| key.on_update)),
         action(key.map(|key| key.on_delete)),
         letter(key.map_or(' ', |key| if key.match_full { 'f' } else { 's' })),
-        Datum::Bool(true),
-        Datum::Int4(0),
+        Datum::Bool(source.is_none()),
+        Datum::Int4(source.is_some().into()),
         Datum::Bool(c.kind != 'c'),
         c.columns.clone(),
         key.map_or(Datum::Null, |key| positions(&key.referenced)),

@@ -40,7 +40,8 @@ pub fn constraint_definition(
     name: impl Fn(&TableDef) -> String,
 ) -> Option<String> {
     if let Some((table, index)) = find_index(ring, oid) {
-        return index.is_constraint.then(|| key_constraint(table, &index));
+        let style = if pretty { DeparseStyle::Pretty } else { DeparseStyle::Definition };
+        return index.is_constraint.then(|| key_constraint(table, &index, style));
     }
     let domains = ring.catalog.types.iter().filter_map(|def| def.domain());
     if let Some(check) = domains.flat_map(|def| &def.checks).find(|check| check.id.0 == oid) {
@@ -82,8 +83,10 @@ pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: Depar
     let keys = index.columns.iter().map(|key| index_key(table, key, style) + class(key));
     let keys: Vec<String> = keys.collect();
     let method = if index.method == IndexMethod::Tree { "btree" } else { "gin" };
+    let method = if index.is_gist() { "gist" } else { method };
+    let only = if table.is_partitioned() { "ONLY " } else { "" };
     let mut text = format!(
-        "CREATE {unique}INDEX {} ON {}.{} USING {method} ({})",
+        "CREATE {unique}INDEX {} ON {only}{}.{} USING {method} ({})",
         quote_identifier(index.name),
         quote_identifier(&table.schema),
         quote_identifier(&table.name),
@@ -201,13 +204,41 @@ fn decode_condition(ring: &RingState, check: &CheckDef) -> CodecResult<Expr> {
 
 /// Formats the constraint that `index` enforces on `table` as SQL, such as `PRIMARY KEY (a, b)` or
 /// `UNIQUE (a)`.
-fn key_constraint(table: &TableDef, index: &IndexInfo<'_>) -> String {
+fn key_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
+    let deferrable = match index.deferral {
+        Deferral::NotDeferrable => "",
+        Deferral::InitiallyImmediate => " DEFERRABLE",
+        Deferral::InitiallyDeferred => " DEFERRABLE INITIALLY DEFERRED",
+    };
+    if index.exclusion.is_some() {
+        return exclusion_constraint(table, index, style) + deferrable;
+    }
     let kind = if index.primary { "PRIMARY KEY" } else { "UNIQUE" };
     let columns: Vec<String> = index
         .columns
         .iter()
         .map(|key| quote_identifier(&table.columns[usize::from(key.column)].name))
         .collect();
-    let deferrable = if index.is_deferrable { " DEFERRABLE" } else { "" };
     format!("{kind}{} ({}){deferrable}", nulls_clause(index), columns.join(", "))
+}
+
+/// Formats the `EXCLUDE` constraint that `index` supports, without its deferral.
+fn exclusion_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
+    let name = |column| index_deparse::deparse_key(table, column, style);
+    let operators = index.exclusion.iter().flat_map(|exclusion| &exclusion.elements);
+    let elements = index
+        .columns
+        .iter()
+        .zip(operators)
+        .map(|(key, of)| format!("{} WITH {}", name(key.column), of.operator));
+    let method = if index.is_gist() { "gist" } else { "btree" };
+    let mut text = format!("EXCLUDE USING {method} ({})", elements.collect::<Vec<_>>().join(", "));
+    if !index.include.is_empty() {
+        let columns: Vec<String> = index.include.iter().map(|column| name(*column)).collect();
+        text += &format!(" INCLUDE ({})", columns.join(", "));
+    }
+    let predicate =
+        index.predicate.and_then(|at| index_deparse::deparse_generation_expr(table, at, style));
+    text.extend(predicate.map(|predicate| format!(" WHERE ({predicate})")));
+    text
 }

@@ -2,7 +2,7 @@
 //! privileges, and table sizes on this instance.
 //!
 //! [`RingFunctions`] implements the catalog functions that do not depend on session state.
-//! Functions for features that Basalt lacks, such as partitions, return NULL, as
+//! Functions for features that Basalt lacks, such as extended statistics, return NULL, as
 //! PostgreSQL does for an object that does not use the feature. [`oid_aliases`] implements `regclass` and
 //! the other OID alias types, [`function_deparse`] the function descriptions, and [`privileges`] the
 //! privilege inquiry functions.
@@ -11,6 +11,7 @@ mod function_deparse;
 mod index_properties;
 mod object_identity;
 mod oid_aliases;
+mod partitions;
 mod privileges;
 mod sizes;
 pub(super) mod stored_text;
@@ -141,7 +142,7 @@ impl RingFunctions<'_> {
             ("pg_get_triggerdef", [Datum::Oid(oid), pretty @ ..]) => {
                 Ok(text_or_null(self.trigger_definition(*oid, pretty == [Datum::Bool(true)])))
             }
-            ("pg_get_partkeydef" | "pg_get_statisticsobjdef_columns", _) => Ok(Datum::Null),
+            ("pg_get_statisticsobjdef_columns", _) => Ok(Datum::Null),
             ("obj_description" | "shobj_description", [Datum::Oid(oid), class @ ..]) => {
                 Ok(self.comment(*oid, class.first()))
             }
@@ -212,6 +213,7 @@ impl RingFunctions<'_> {
                     .or_else(|| self.evaluate_index_property(name, args).map(Ok))
                     .or_else(|| self.evaluate_object_identity(name, args))
                     .or_else(|| type_sizes::evaluate(name, args).map(Ok))
+                    .or_else(|| self.evaluate_partition_function(name, args).map(Ok))
                     .or_else(|| acl::evaluate(&self.ring.catalog.users, name, args));
                 let functions = &self.ring.catalog.functions;
                 let described = || {

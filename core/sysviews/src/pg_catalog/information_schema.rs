@@ -554,7 +554,10 @@ pub(super) fn key_constraints<'a>(
 ) -> Vec<(&'a TableDef, IndexInfo<'a>)> {
     user_tables(view)
         .flat_map(|t| {
-            visible_indexes(t).into_iter().filter(|i| i.is_constraint).map(move |i| (t, i))
+            visible_indexes(t)
+                .into_iter()
+                .filter(|i| i.is_constraint && i.unique)
+                .map(move |i| (t, i))
         })
         .collect()
 }
@@ -580,7 +583,8 @@ fn table_constraints(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             true => row(table, index.name, "PRIMARY KEY", Datum::Null),
             false => row(table, index.name, "UNIQUE", yes_or_no(!index.nulls_not_distinct)),
         };
-        row[7] = yes_or_no(index.is_deferrable);
+        row[7] = yes_or_no(index.deferral != Deferral::NotDeferrable);
+        row[8] = yes_or_no(index.deferral == Deferral::InitiallyDeferred);
         row
     });
     let conditions = check_constraint_rows(view);

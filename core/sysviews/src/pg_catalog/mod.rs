@@ -36,6 +36,7 @@ pub mod functions;
 mod information_schema;
 mod operator_classes;
 mod operators;
+mod partitions;
 mod policies;
 mod privilege_views;
 mod publications;
@@ -54,7 +55,8 @@ use basalt_base::UserId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::roles::ADMIN;
-use basalt_types::schema::{ColumnIndex, IndexColumn, IndexMethod, TableDef};
+use basalt_types::exclusion::{Exclusion, ExclusionKind};
+use basalt_types::schema::{ColumnIndex, Deferral, IndexColumn, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
 
 use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
@@ -68,6 +70,7 @@ const HEAP: u32 = 2;
 /// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
 const VINYL: u32 = 9_000;
 const BTREE: u32 = 403;
+const GIST: u32 = 783;
 const GIN: u32 = 2742;
 
 /// Returns all virtual tables in `pg_catalog` and `information_schema`, except the `_pico_*`
@@ -83,6 +86,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)
         .chain([&triggers::TABLE])
+        .chain(&partitions::TABLES)
         .chain(&policies::TABLES)
         .chain(&publications::TABLES)
         .chain(&subscriptions::TABLES)
@@ -139,7 +143,9 @@ pub struct IndexInfo<'a> {
     pub nulls_not_distinct: bool,
     /// Whether the index backs the primary key or a `UNIQUE` constraint.
     pub is_constraint: bool,
-    pub is_deferrable: bool,
+    pub deferral: Deferral,
+    /// The constraint of an `EXCLUDE` index, whose elements are parallel to `columns`.
+    pub exclusion: Option<&'a Exclusion>,
     pub columns: Vec<IndexColumn>,
     /// The hidden column that stores the predicate of a partial index.
     pub predicate: Option<ColumnIndex>,
@@ -164,7 +170,6 @@ fn access_method(method: IndexMethod) -> u32 {
 pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
     let mut result = Vec::with_capacity(table.indexes.len() + 1);
     let hidden = |k: &ColumnIndex| table.columns[usize::from(*k)].hidden;
-    let is_deferrable = |index| table.constraints.deferrable.contains(&index);
     if !table.primary_key.iter().any(hidden) {
         let ascending = |&column| IndexColumn { column, descending: false, nulls_first: false };
         result.push(IndexInfo {
@@ -174,7 +179,8 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
             unique: true,
             nulls_not_distinct: false,
             is_constraint: true,
-            is_deferrable: is_deferrable(table.primary_key_id),
+            deferral: Deferral::NotDeferrable,
+            exclusion: None,
             columns: table.primary_key.iter().map(ascending).collect(),
             predicate: None,
             include: &[],
@@ -184,12 +190,13 @@ pub fn visible_indexes(table: &TableDef) -> Vec<IndexInfo<'_>> {
     result.extend(table.indexes.iter().map(|i| IndexInfo {
         oid: i.id.0,
         name: &i.name,
-        primary: false,
-        unique: i.unique,
+        primary: i.is_deferrable_primary_key(),
+        unique: i.unique || i.is_deferrable_key(),
         nulls_not_distinct: i.nulls_not_distinct,
         is_constraint: i.is_constraint,
-        is_deferrable: is_deferrable(i.id),
-        columns: i.declared_columns().to_vec(),
+        deferral: i.deferral(),
+        exclusion: i.exclusion.as_ref().filter(|exclusion| !exclusion.is_key()),
+        columns: i.written_columns(),
         predicate: i.predicate(),
         include: &i.include,
         method: i.method,
@@ -221,4 +228,11 @@ fn storage(ty: SqlType) -> char {
 
 fn is_by_value(ty: SqlType) -> bool {
     matches!(ty.info().len, 1 | 2 | 4 | 8) && ty != SqlType::Macaddr8
+}
+
+impl IndexInfo<'_> {
+    /// Returns whether the index was declared `USING gist`, as that of an exclusion constraint can be.
+    fn is_gist(&self) -> bool {
+        self.exclusion.is_some_and(|exclusion| exclusion.kind == ExclusionKind::Gist)
+    }
 }

@@ -248,6 +248,8 @@ struct ClassRow<'a> {
     options: Datum,
     /// The user-defined relation that the row describes, if it is not an index or a type.
     table: Option<&'a TableDef>,
+    is_partition: bool,
+    bound: Option<String>,
 }
 
 fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -266,8 +268,13 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             name: &table.name,
             schema,
             owner,
-            access_method: if table.has_rows() { super::table_access_method(table) } else { 0 },
+            access_method: if table.has_rows() && !table.is_partitioned() {
+                super::table_access_method(table)
+            } else {
+                0
+            },
             kind: match table.kind {
+                RelationKind::Table if table.is_partitioned() => 'p',
                 RelationKind::Table => 'r',
                 RelationKind::IndexTable { .. } => 'i',
                 RelationKind::Sequence(_) => 'S',
@@ -286,6 +293,8 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             acl: stored_acl(&view.ring.catalog, AclObject::Relation(table.id)),
             options: storage_parameters(view, table),
             table: Some(table),
+            is_partition: table.is_partition(),
+            bound: super::partitions::bound_definition(&view.ring.catalog, table),
         }));
         rows.extend(indexes.iter().map(|index| {
             class(&ClassRow {
@@ -293,8 +302,12 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 name: index.name,
                 schema,
                 owner,
-                access_method: access_method(index.method),
-                kind: 'i',
+                access_method: if index.is_gist() {
+                    super::GIST
+                } else {
+                    access_method(index.method)
+                },
+                kind: if table.is_partitioned() { 'I' } else { 'i' },
                 columns: index.columns.len() + index.include.len(),
                 checks: 0,
                 has_triggers: false,
@@ -305,6 +318,8 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 acl: Datum::Null,
                 options: Datum::Null,
                 table: None,
+                is_partition: table.partitioning.source_of(index.oid).is_some(),
+                bound: None,
             })
         }));
     }
@@ -326,6 +341,8 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             acl: Datum::Null,
             options: Datum::Null,
             table: None,
+            is_partition: false,
+            bound: None,
         })
     }));
     rows.extend(all().map(|t| {
@@ -346,6 +363,8 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             acl: Datum::Null,
             options: Datum::Null,
             table: None,
+            is_partition: false,
+            bound: None,
         })
     }));
     rows
@@ -401,7 +420,7 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         Datum::Oid(c.schema),
         // `reltype` must be nonzero, because some tools do not treat a relation without a row type
         // as a table.
-        Datum::Oid(if matches!(c.kind, 'r' | 'v' | 'm' | 'c') { c.oid } else { 0 }),
+        Datum::Oid(if matches!(c.kind, 'r' | 'p' | 'v' | 'm' | 'c') { c.oid } else { 0 }),
         Datum::Oid(0),
         Datum::Oid(c.owner),
         Datum::Oid(c.access_method),
@@ -417,20 +436,20 @@ fn class(c: &ClassRow<'_>) -> Vec<Datum> {
         letter(c.kind),
         small(c.columns),
         small(c.checks),
-        no.clone(),
+        no,
         Datum::Bool(c.has_triggers),
-        no.clone(),
+        Datum::Bool(c.table.is_some_and(|table| !table.partitioning.partitions.is_empty())),
         Datum::Bool(c.table.is_some_and(|table| table.security.is_enabled)),
         Datum::Bool(c.table.is_some_and(|table| table.security.is_forced)),
         Datum::Bool(c.is_populated),
         letter(c.replica_identity),
-        no,
+        Datum::Bool(c.is_partition),
         Datum::Oid(0),
         Datum::Int4(0),
         Datum::Int4(0),
         c.acl.clone(),
         c.options.clone(),
-        Datum::Null,
+        text_or_null(c.bound.clone()),
     ]
 }
 
@@ -452,6 +471,8 @@ struct AttributeRow<'a> {
 
 /// The position of `attacl` in a row of `pg_attribute`.
 const ATTACL_POSITION: usize = 22;
+/// The position of `attislocal`, which `attinhcount` follows.
+const ATTISLOCAL_POSITION: usize = 19;
 
 fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let mut rows = Vec::new();
@@ -473,6 +494,8 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 identity: c.identity,
                 is_generated: c.generated.is_some(),
             });
+            row[ATTISLOCAL_POSITION] = Datum::Bool(!table.is_partition());
+            row[ATTISLOCAL_POSITION + 1] = Datum::Int4(table.is_partition().into());
             row[ATTACL_POSITION] = stored_acl(&view.ring.catalog, AclObject::Column(table.id, id));
             row
         }));
@@ -680,10 +703,10 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 Datum::Bool(index.unique),
                 Datum::Bool(index.nulls_not_distinct),
                 Datum::Bool(index.primary),
+                Datum::Bool(index.exclusion.is_some()),
+                Datum::Bool(index.deferral == basalt_types::schema::Deferral::NotDeferrable),
                 no.clone(),
-                Datum::Bool(!index.is_deferrable),
-                no.clone(),
-                yes.clone(),
+                Datum::Bool(view.ring.catalog.tables.is_valid_index(table, index.oid)),
                 no.clone(),
                 yes.clone(),
                 yes.clone(),

@@ -279,6 +279,7 @@ fn access_methods(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![
         row(HEAP, "heap", 't'),
         row(BTREE, "btree", 'i'),
+        row(super::GIST, "gist", 'i'),
         row(GIN, "gin", 'i'),
         row(super::VINYL, "vinyl", 't'),
     ]

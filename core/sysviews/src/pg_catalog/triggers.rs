@@ -74,7 +74,7 @@ fn trigger_row(table: &TableDef, trigger: &TriggerDef) -> Vec<Datum> {
     vec![
         Datum::Oid(trigger.oid),
         Datum::Oid(table.id.0),
-        Datum::Oid(0),
+        Datum::Oid(table.partitioning.source_of(trigger.oid).unwrap_or(0)),
         text(trigger.name.as_str()),
         Datum::Oid(trigger.function),
         small(type_bits(trigger)),

@@ -87,7 +87,7 @@ impl RingFunctions<'_> {
 
     /// Builds a value of the OID alias type `reg<kind>` by looking up the object's display name.
     /// Returns NULL if `oid` is `None`.
-    fn oid_alias_value(&self, kind: &str, oid: Option<u32>) -> Datum {
+    pub(super) fn oid_alias_value(&self, kind: &str, oid: Option<u32>) -> Datum {
         let Some(oid) = oid else { return Datum::Null };
         let name = match kind {
             "class" => self.relation_display_name(oid),

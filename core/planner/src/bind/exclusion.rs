@@ -1,0 +1,150 @@
+//! Binding of `EXCLUDE` constraints and deferrable keys, which both become a nonunique index with
+//! an [`Exclusion`].
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::{CreateIndexRequest, CreateTableRequest, IndexKeyRequest};
+use basalt_expr::Expr;
+use basalt_parser::fold;
+use basalt_types::SqlType;
+use basalt_types::exclusion::{Exclusion, ExclusionElement, ExclusionKind};
+use basalt_types::schema::{ColumnIndex, IndexMethod};
+use sqlparser::ast::{
+    self, ExcludeConstraint, ExcludeConstraintElement, ExcludeConstraintOperator,
+};
+
+use super::Binder;
+use super::create_table::without_parens;
+use super::foreign_key::deferral;
+use super::select::column_name;
+
+impl Binder<'_> {
+    /// Adds the `EXCLUDE` constraint `stmt` to `table`, which is being defined.
+    pub(super) fn exclusion_constraint(
+        &mut self,
+        stmt: &ExcludeConstraint,
+        table: &mut CreateTableRequest,
+    ) -> SqlResult<()> {
+        let kind = match stmt.index_method.as_ref().map(fold).as_deref() {
+            None | Some("btree") => ExclusionKind::Btree,
+            Some("gist") => ExclusionKind::Gist,
+            Some(other) => {
+                return Err(SqlError::unsupported(format_args!("EXCLUDE USING {other}")));
+            }
+        };
+        let bound =
+            stmt.elements.iter().map(|element| self.exclusion_element(element, kind, table));
+        let bound: Vec<(IndexKeyRequest, String)> = bound.collect::<SqlResult<_>>()?;
+        // The index can look up only the equal columns, so they come first.
+        let mut order: Vec<usize> = (0..bound.len()).collect();
+        order.sort_by_key(|at| bound[*at].1 != "=");
+        let element = |(at, (_, operator)): (usize, &(IndexKeyRequest, String))| ExclusionElement {
+            position: order.iter().position(|of| *of == at).unwrap_or(at) as u16,
+            operator: operator.clone(),
+        };
+        let elements = bound.iter().enumerate().map(element).collect();
+        let exclusion =
+            Exclusion { kind, deferral: deferral(stmt.characteristics.as_ref())?, elements };
+        let predicate = stmt.where_clause.as_ref().map(|predicate| {
+            self.encode_index_expression(|binder| binder.index_predicate(predicate, table))
+        });
+        let index = CreateIndexRequest {
+            columns: order.iter().map(|at| bound[*at].0.clone()).collect(),
+            predicate: predicate.transpose()?,
+            include: stmt.include.iter().map(fold).collect(),
+            ..constraint_index(table, stmt.name.as_ref().map(fold), exclusion)
+        };
+        table.indexes.push(index);
+        Ok(())
+    }
+
+    /// Binds one element of a constraint of `kind`, and returns its key and its operator.
+    fn exclusion_element(
+        &mut self,
+        element: &ExcludeConstraintElement,
+        kind: ExclusionKind,
+        table: &CreateTableRequest,
+    ) -> SqlResult<(IndexKeyRequest, String)> {
+        let (column, expression, ty) = match without_parens(&element.column.column.expr) {
+            ast::Expr::Identifier(ident) => {
+                let column = &table.columns[usize::from(self.table_column(ident, table)?)];
+                (column.name.clone(), None, column.ty)
+            }
+            expr => {
+                let value =
+                    self.encode_index_expression(|binder| binder.index_expression(expr, table))?;
+                let ty = value.ty;
+                (column_name(expr).replace("?column?", "expr"), Some(value), ty)
+            }
+        };
+        let operator = match &element.operator {
+            ExcludeConstraintOperator::Token(name) => name.replace("!=", "<>"),
+            ExcludeConstraintOperator::PGOperator(parts) => {
+                parts.last().cloned().unwrap_or_default()
+            }
+        };
+        self.exprs.binary(&operator, Expr::column(0, ty), Expr::column(1, ty))?;
+        check_operator(&operator, ty, kind)?;
+        Ok((
+            IndexKeyRequest { column, expression, descending: false, nulls_first: false },
+            operator,
+        ))
+    }
+}
+
+fn check_operator(operator: &str, ty: SqlType, kind: ExclusionKind) -> SqlResult<()> {
+    let signature = format!("operator {operator}({0},{0})", ty.info().sql_name);
+    let (message, detail) = match (operator, kind) {
+        ("=", _) | ("&&" | "<>" | "-|-", ExclusionKind::Gist) => return Ok(()),
+        ("&&" | "<>" | "-|-", _) => (
+            format!("{signature} is not a member of operator family \"{}_ops\"", ty.info().name),
+            "The exclusion operator must be related to the index operator class for the constraint.",
+        ),
+        _ => (
+            format!("{signature} is not commutative"),
+            "Only commutative operators can be used in exclusion constraints.",
+        ),
+    };
+    Err(SqlError::new(SqlState::WrongObjectType, message).with_detail(detail))
+}
+
+/// Returns the index, without columns, for the constraint `exclusion` of `table`.
+fn constraint_index(
+    table: &CreateTableRequest,
+    name: Option<String>,
+    exclusion: Exclusion,
+) -> CreateIndexRequest {
+    CreateIndexRequest {
+        schema: table.schema.clone(),
+        table: table.name.clone(),
+        name,
+        if_not_exists: false,
+        columns: Vec::new(),
+        unique: false,
+        nulls_not_distinct: false,
+        predicate: None,
+        include: Vec::new(),
+        method: IndexMethod::Tree,
+        exclusion: Some(exclusion),
+        is_only: false,
+        expected_version: None,
+    }
+}
+
+/// Returns the index for the deferrable `key` of `table` on `columns`.
+pub(super) fn deferrable_key(
+    table: &CreateTableRequest,
+    name: Option<String>,
+    columns: &[ColumnIndex],
+    key: Exclusion,
+) -> CreateIndexRequest {
+    let column = |at: &ColumnIndex| IndexKeyRequest {
+        column: table.columns[usize::from(*at)].name.clone(),
+        expression: None,
+        descending: false,
+        nulls_first: false,
+    };
+    CreateIndexRequest {
+        columns: columns.iter().map(column).collect(),
+        ..constraint_index(table, name, key)
+    }
+}

@@ -1,0 +1,243 @@
+//! Extends statements on a partitioned table to its partitions.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::partition_bounds::{
+    partition_constraint, partition_keys, same_column, translate_columns,
+};
+use basalt_catalog::ddl::{
+    AlterTableRequest, ConstraintRequest, PartitionAlterations, TableAlteration, descendants,
+};
+use basalt_expr::Expr;
+use basalt_expr::tree::CaseArm;
+use basalt_plan::Logical;
+use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
+use basalt_types::{Datum, SqlType};
+
+use super::Binder;
+use super::foreign_key::DmlKind;
+use super::trigger::may_change_any_column;
+
+impl Binder<'_> {
+    /// Returns all partitions below `table`, each before its own partitions.
+    pub(super) fn descendants(&self, table: &TableDef) -> Vec<TableRef> {
+        descendants(table, &|id| self.context.catalog.table(id))
+    }
+
+    /// Returns the partitions below `table` that store rows.
+    pub(super) fn leaves(&self, table: &TableDef) -> Vec<TableRef> {
+        let mut all = self.descendants(table);
+        all.retain(|partition| !partition.is_partitioned());
+        all
+    }
+
+    /// Returns the changes of the leaves of `table` that make up its `change`, and records their
+    /// writes. An update that can move a row also deletes and inserts.
+    pub(super) fn leaf_changes(
+        &mut self,
+        table: &TableDef,
+        change: &DmlKind,
+    ) -> Vec<(TableRef, DmlKind)> {
+        let (leaves, mut changes) = (self.leaves(table), Vec::new());
+        let may_move = match change {
+            DmlKind::Update(columns) => {
+                self.assigns_partition_key(table, columns)
+                    || leaves.iter().any(|of| may_change_any_column(of))
+            }
+            DmlKind::Truncate => return changes,
+            DmlKind::Insert | DmlKind::Delete => false,
+        };
+        for leaf in leaves {
+            self.access.write_indirectly(leaf.id);
+            self.access.definitions.push(leaf.version);
+            let own = match change {
+                DmlKind::Update(columns) => {
+                    let visible =
+                        columns.iter().filter(|at| !table.columns[usize::from(**at)].hidden);
+                    let assigned = visible.map(|at| same_column(table, *at, &leaf));
+                    DmlKind::Update(
+                        assigned.chain(super::update::generated_columns(&leaf)).collect(),
+                    )
+                }
+                other => other.clone(),
+            };
+            let moves = [DmlKind::Insert, DmlKind::Delete].into_iter().filter(|_| may_move);
+            changes.extend([own].into_iter().chain(moves).map(|kind| (leaf.clone(), kind)));
+        }
+        changes
+    }
+
+    /// Returns whether a partition key of `table`, or of a partition below it, reads one of `columns`.
+    pub(super) fn assigns_partition_key(
+        &self,
+        table: &TableDef,
+        columns: &BTreeSet<ColumnIndex>,
+    ) -> bool {
+        let reads = |level: &TableDef| {
+            let keys = partition_keys(level).unwrap_or_default();
+            let mut read = keys.iter().flat_map(Expr::columns);
+            read.any(|at| columns.contains(&same_column(level, at as ColumnIndex, table)))
+        };
+        reads(table) || self.descendants(table).iter().any(|level| reads(level))
+    }
+
+    /// Returns the `tableoid` of a row of the partitioned `table`, over its columns. The row's key
+    /// determines it, so scans need no column for it.
+    pub(super) fn leaf_oid(&self, table: &TableDef) -> SqlResult<Expr> {
+        let mut arms = Vec::new();
+        for leaf in self.leaves(table) {
+            let when = partition_constraint(&leaf)?.map(|own| translate_columns(own, &leaf, table));
+            let then = Expr::constant(Datum::Oid(leaf.id.0), SqlType::Oid);
+            arms.extend(when.map(|when| CaseArm { when, then }));
+        }
+        let case = |arms| Expr::Case { operand: None, arms, otherwise: None, ty: SqlType::Oid };
+        Ok(if arms.is_empty() { Expr::null(SqlType::Oid) } else { case(arms) })
+    }
+
+    /// Adds to `request`, an `ALTER TABLE` of `table`, the actions on the columns of its partitions.
+    /// `bind` returns all of the statement's actions for a partition.
+    ///
+    /// # Errors
+    /// `42P16` or `42809` for an action that `ONLY` cannot limit to the table.
+    pub(super) fn recurse_alterations(
+        &mut self,
+        table: &TableRef,
+        request: &mut AlterTableRequest,
+        mut bind: impl FnMut(&mut Self, TableRef) -> SqlResult<Vec<TableAlteration>>,
+    ) -> SqlResult<()> {
+        if !table.is_partitioned() {
+            return Ok(());
+        }
+        request.expected_version = Some(table.version);
+        let partitions = self.descendants(table);
+        for alteration in request.alterations.iter().filter(|_| !partitions.is_empty()) {
+            check_recursion(alteration, table, &partitions, request.is_only)?;
+        }
+        if request.is_only || !request.alterations.iter().any(is_column_action) {
+            return Ok(());
+        }
+        let mut rewritten: BTreeSet<u32> = dependents(request).collect();
+        let is_rename =
+            request.alterations.iter().any(|of| matches!(of, TableAlteration::RenameColumn { .. }));
+        for partition in partitions {
+            let mut alterations = bind(self, partition.clone())?;
+            alterations.retain(is_column_action);
+            let own = self.alter_request(&partition, false, alterations);
+            if is_rename && !dependents(&own).all(|oid| rewritten.insert(oid)) {
+                let operation = "renaming a column of a partitioned table, if a view or policy reads \
+                                 several of its tables,";
+                return Err(SqlError::unsupported(operation));
+            }
+            let AlterTableRequest { alterations, views, policies, .. } = own;
+            let (table, version) = (partition.id, partition.version);
+            request.partitions.push(PartitionAlterations {
+                table,
+                version,
+                alterations,
+                views,
+                policies,
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Returns `rows`, a scan of `table`, or none of its rows if `ONLY` excludes its partitions.
+pub(super) fn own_rows(rows: Logical, table: &TableDef, is_only: bool) -> Logical {
+    match is_only && table.is_partitioned() {
+        true => Logical::Filter { input: Box::new(rows), conditions: vec![Expr::bool(false)] },
+        false => rows,
+    }
+}
+
+/// Iterates over the OIDs of the views and policies that `request` can rewrite.
+fn dependents(request: &AlterTableRequest) -> impl Iterator<Item = u32> {
+    request
+        .views
+        .iter()
+        .map(|view| view.id.0)
+        .chain(request.policies.iter().map(|policy| policy.oid))
+}
+
+fn is_column_action(alteration: &TableAlteration) -> bool {
+    matches!(
+        alteration,
+        TableAlteration::AddColumn(_)
+            | TableAlteration::DropColumn { .. }
+            | TableAlteration::RenameColumn { .. }
+            | TableAlteration::SetType(_)
+            | TableAlteration::SetDefault { .. }
+            | TableAlteration::SetNotNull { .. }
+            | TableAlteration::DropNotNull { .. }
+            | TableAlteration::DropExpression { .. }
+    )
+}
+
+/// Checks that `alteration` of `table` is possible for its `partitions`, or without them if `is_only`.
+fn check_recursion(
+    alteration: &TableAlteration,
+    table: &TableDef,
+    partitions: &[TableRef],
+    is_only: bool,
+) -> SqlResult<()> {
+    let is_nullable = |name: &str| {
+        partitions
+            .iter()
+            .any(|of| of.columns.iter().any(|column| column.name == name && column.nullable))
+    };
+    let lacks_not_null = |columns: &[ColumnIndex]| {
+        columns
+            .iter()
+            .filter_map(|at| table.columns.get(usize::from(*at)))
+            .any(|of| is_nullable(&of.name))
+    };
+    let message = match alteration {
+        TableAlteration::AddColumn(added) if added.column.identity.is_some() => {
+            "cannot recursively add identity column to table that has child tables".to_owned()
+        }
+        TableAlteration::AddColumn(added) if added.sequence.is_some() => {
+            return Err(SqlError::unsupported("adding a serial column to a table with partitions"));
+        }
+        _ if !is_only => return Ok(()),
+        TableAlteration::AddColumn(_) => "column must be added to child tables too".to_owned(),
+        TableAlteration::DropColumn { .. } => {
+            "cannot drop column from only the partitioned table when partitions exist".to_owned()
+        }
+        TableAlteration::RenameColumn { from, .. } => {
+            format!("inherited column \"{from}\" must be renamed in child tables too")
+        }
+        TableAlteration::SetType(new) => {
+            format!(
+                "type of inherited column \"{}\" must be changed in child tables too",
+                new.column
+            )
+        }
+        TableAlteration::DropExpression { .. } => {
+            "ALTER TABLE / DROP EXPRESSION must be applied to child tables too".to_owned()
+        }
+        TableAlteration::DropNotNull { .. } | TableAlteration::DropConstraint { .. } => {
+            "cannot remove constraint from only the partitioned table when partitions exist"
+                .to_owned()
+        }
+        TableAlteration::SetNotNull { column } if !is_nullable(column) => return Ok(()),
+        TableAlteration::AddConstraint(ConstraintRequest::PrimaryKey { columns, .. })
+            if !lacks_not_null(columns) =>
+        {
+            return Ok(());
+        }
+        TableAlteration::SetNotNull { .. }
+        | TableAlteration::AddConstraint(
+            ConstraintRequest::PrimaryKey { .. } | ConstraintRequest::Check { .. },
+        ) => "constraint must be added to child tables too".to_owned(),
+        TableAlteration::AddConstraint(ConstraintRequest::ForeignKey { key, .. }) => {
+            let message = format!(
+                "cannot use ONLY for foreign key on partitioned table \"{}\" referencing relation \"{}\"",
+                table.name, key.references.name
+            );
+            return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        _ => return Ok(()),
+    };
+    Err(SqlError::new(SqlState::InvalidTableDefinition, message))
+}
