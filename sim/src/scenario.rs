@@ -19,6 +19,7 @@
 //! | `hot-*` | one family each | short runs with contention on one invariant; see [`hot`] |
 //! | `plugin`, `plugin-tiers` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
 //! | `routines` | as `hot-*` | PL/pgSQL routines, and tables that triggers keep consistent |
+//! | `feed` | as `hot-*`, and clock jumps | subscribers of logical replication |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -35,6 +36,7 @@
 
 mod arbiter;
 mod cold_tables;
+mod feed;
 mod follower_reads;
 mod hot;
 mod plugin;
@@ -93,6 +95,7 @@ enum Shape {
     Plugin,
     PluginInTier,
     Routines,
+    Feed,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -315,6 +318,13 @@ pub const SCENARIOS: &[Scenario] = &[
         extra_kinds: &[],
         shape: Shape::Routines,
     },
+    Scenario {
+        name: "feed",
+        description: "subscribers of logical replication, with the hot scenarios' faults and clock jumps",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::Feed,
+    },
     Scenario::hot(
         "hot-tiers",
         hot::Stress::Tiers,
@@ -416,8 +426,9 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
             let scenario = scenario.name.to_owned();
             Plan { scenario, ..plugin_plan(routines::spec(), seed, capabilities) }
         }
+        Shape::Feed if is_sql => feed::plan(scenario.name, seed, capabilities),
         // Registers are the only contended workload without SQL.
-        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier | Shape::Routines => {
+        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier | Shape::Routines | Shape::Feed => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }
         _ => mixed_plan(scenario, seed, capabilities),

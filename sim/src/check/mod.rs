@@ -55,6 +55,7 @@ pub enum Check {
     Replicas,
     Sql,
     Acks,
+    Feed,
     Liveness,
     ResponseTime,
     Resources,
@@ -78,6 +79,7 @@ impl Check {
         (Check::Replicas, "replicas match at equal applied index, also after recovery"),
         (Check::Sql, "every result is well formed and matches a simple model"),
         (Check::Acks, "acknowledged writes persist, failed ones never appear, errors have causes"),
+        (Check::Feed, "subscribers get exactly the committed transactions, whole and in order"),
         (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
         (
             Check::ResponseTime,
@@ -101,6 +103,7 @@ impl Check {
             Check::Replicas => "replicas",
             Check::Sql => "sql",
             Check::Acks => "acks",
+            Check::Feed => "feed",
             Check::Liveness => "liveness",
             Check::ResponseTime => "answers",
             Check::Resources => "resources",

@@ -7,8 +7,8 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    COLD_SPILL_BYTES, ENTRY_ROWS, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES,
-    IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    COLD_SPILL_BYTES, ENTRY_ROWS, FEED_SUBSCRIPTION, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES,
+    IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
@@ -76,6 +76,18 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["HandlerKeepsWrites", "KeepDeferredTriggers", "TriggersSkipForeignKeys"],
     ),
     (ordinary("routines", |plan| plan.topology.has_several_sets()), &["TriggerTargetsUnlocked"]),
+    // Logical replication.
+    (
+        ordinary("feed", |plan| !plan.limits.contains_key(FEED_SUBSCRIPTION)),
+        &["ConfirmSentPosition"],
+    ),
+    (ordinary("feed", |plan| plan.limits.contains_key(FEED_SUBSCRIPTION)), &["ApplyCopiedChanges"]),
+    (
+        ordinary("feed", |plan| {
+            plan.limits.contains_key(FEED_SUBSCRIPTION) && count(plan, StepPowerLoss) > 1
+        }),
+        &["ProgressAfterCommit", "ConfirmBeforeCommit"],
+    ),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),

@@ -6,6 +6,7 @@
 //! - [`Transaction`]: a multi-statement list-append operation.
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
 //! - [`program`]: clients that run generated SQL instead of operations.
+//! - [`feed`]: the consumers of logical replication.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -15,6 +16,7 @@ mod client;
 mod databases;
 mod ddl;
 mod exported_snapshot;
+pub mod feed;
 mod generate;
 mod history;
 mod multi_statement;

@@ -27,6 +27,7 @@ mod program_clients;
 mod shadow;
 mod step_faults;
 mod turns;
+mod upstreams;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -185,6 +186,7 @@ pub struct World<'a, N: Node> {
     pinned_clients: BTreeMap<u16, u16>,
     /// The clients that run generated SQL programs, by client ID.
     program_clients: BTreeMap<u16, ProgramClient>,
+    upstreams: upstreams::Upstreams,
     /// The TCP ports of plugins, by host and incarnation.
     plugin_sockets: BTreeMap<(u16, u32), crate::plugin::sockets::Sockets>,
     connections: Vec<Connection>,
@@ -280,6 +282,7 @@ impl<'a, N: Node> World<'a, N> {
             client_connection: Vec::new(),
             pinned_clients: BTreeMap::new(),
             program_clients: BTreeMap::new(),
+            upstreams: BTreeMap::new(),
             plugin_sockets: BTreeMap::new(),
             connections: Vec::new(),
             history: History::default(),

@@ -87,6 +87,17 @@ impl<N: Node> World<'_, N> {
         }
     }
 
+    /// Ends the request `number` of the current process of `host` with `result`.
+    pub(super) fn schedule_network_result(
+        &mut self,
+        host: u16,
+        number: u64,
+        result: &NetworkResult,
+    ) {
+        let event = self.result_event(host, number, result);
+        self.queue.push(self.now_ns + SOCKET_LATENCY_NS, event);
+    }
+
     fn result_event(&self, host: u16, number: u64, result: &NetworkResult) -> SimEvent {
         let incarnation = self.hosts[usize::from(host)].incarnation;
         SimEvent::NetworkResult { host, incarnation, number, message: encode(result).into() }
@@ -118,6 +129,9 @@ impl<N: Node> World<'_, N> {
                 }
                 request => {
                     let request = request.expect("an instance encodes its requests correctly");
+                    let Some(request) = self.execute_upstream(host, number, request) else {
+                        return;
+                    };
                     let mut rng = self.root.fork(&format!("socket/{at_ns}/{number}"));
                     let is_faulty = self.has_plugin_faults();
                     let events = self.sockets(host).execute(number, request, is_faulty, &mut rng);

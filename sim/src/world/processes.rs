@@ -71,6 +71,7 @@ impl<N: Node> World<'_, N> {
             self.monitor.process_ended(host);
             self.network.process_ended(self.now_ns, host, power.is_some(), &mut self.queue);
             self.close_connections_of(host, power.is_some());
+            self.close_upstreams_of(host);
         }
     }
 

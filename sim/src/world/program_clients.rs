@@ -34,8 +34,13 @@ impl<N: Node> World<'_, N> {
         self.program_clients.values().all(ProgramClient::is_done)
     }
 
-    /// Delivers `input` to the client `id` if it runs a program, and returns whether it does.
+    /// Delivers `input` to the client `id` if it runs a program or carries an instance's connection,
+    /// and returns whether it does.
     pub(super) fn drive_program_client(&mut self, id: u16, input: impl FnOnce() -> Input) -> bool {
+        if self.upstreams.contains_key(&id) {
+            self.drive_upstream(id, input());
+            return true;
+        }
         if !self.program_clients.contains_key(&id) {
             return false;
         }
@@ -46,6 +51,7 @@ impl<N: Node> World<'_, N> {
             Err(Problem::Unavailable(message)) => self.fail(Check::Liveness, message),
             Err(Problem::Wrong(message)) => self.fail(Check::Sql, message),
             Err(Problem::Violation(message)) => self.fail(Check::Invariants, message),
+            Err(Problem::Feed(message)) => self.fail(Check::Feed, message),
         }
         true
     }

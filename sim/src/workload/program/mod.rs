@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 
 pub use client::ProgramClient;
 pub use history::{Attempt, AttemptOutcome, Exchange, ProgramEvent, ProgramHistory};
-pub use session::{ClusterView, Input, Interruption, Problem, SECOND_NS, Session};
+pub use session::{
+    ClusterView, Input, Interruption, Problem, Retries, SECOND_NS, Session, StreamEvent,
+};
 
 /// The generated programs of a plan, and the way in which their clients run them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_core::pgwire::client::{Client as PgClient, ClientEvent};
+use basalt_core::pgwire::client::{Client as PgClient, ClientEvent, CopyEvent};
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Namespace, Reply, Request};
 use bytes::{Bytes, BytesMut};
@@ -66,6 +66,17 @@ pub enum Problem {
     Wrong(String),
     /// A plugin broke an invariant of its test.
     Violation(String),
+    /// A subscriber received something other than the committed transactions.
+    Feed(String),
+}
+
+/// The next thing that happens on a replication connection.
+#[derive(Debug)]
+pub enum StreamEvent {
+    Copy(CopyEvent),
+    /// The end of the command, or `None` if the connection has been lost.
+    Other(Option<ClientEvent>),
+    Timeout,
 }
 
 /// The reason why a request has no reply that the oracle could judge.
@@ -111,7 +122,7 @@ pub struct Session {
     reply_timeout_ns: u64,
     uses_extended_protocol: bool,
     /// The settings of the startup packet.
-    settings: &'static [(&'static str, &'static str)],
+    pub settings: &'static [(&'static str, &'static str)],
 }
 
 impl Session {
@@ -181,7 +192,8 @@ impl Session {
         .await
     }
 
-    fn set_timer(&self, after_ns: u64) -> u64 {
+    /// Sets the timer to fire after `after_ns`, and returns that time.
+    pub fn set_timer(&self, after_ns: u64) -> u64 {
         let deadline_ns = self.now_ns() + after_ns;
         self.act(ClientAction::WakeAt(deadline_ns));
         deadline_ns
@@ -286,6 +298,32 @@ impl Session {
         Ok(Err(reason))
     }
 
+    /// Sends the messages that `write` produces.
+    pub fn send_bytes(&self, write: impl FnOnce(&mut BytesMut)) {
+        let mut bytes = BytesMut::new();
+        write(&mut bytes);
+        self.act(ClientAction::Send(bytes.into()));
+    }
+
+    /// Returns the next event of a replication stream. The caller must have set the timer to
+    /// `deadline_ns`.
+    pub async fn stream_event(&mut self, deadline_ns: u64) -> Result<StreamEvent, Problem> {
+        while let Some(connection) = &mut self.connection {
+            if let Some(event) = connection.copy_event() {
+                return Ok(StreamEvent::Copy(event));
+            }
+            if let Some(event) = connection.event() {
+                return Ok(StreamEvent::Other(Some(event)));
+            }
+            match self.input(deadline_ns).await {
+                Some(Input::Bytes(bytes)) => self.receive(bytes)?,
+                Some(_) => self.connection = None,
+                None => return Ok(StreamEvent::Timeout),
+            }
+        }
+        Ok(StreamEvent::Other(None))
+    }
+
     /// Opens a session unless one is open, trying random instances until one accepts.
     pub async fn connect(&mut self) -> Result<(), Problem> {
         let mut retries = Retries::default();
@@ -308,7 +346,9 @@ impl Session {
         let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
         let Some(Input::Opened) = self.input(deadline_ns).await else { return Ok(false) };
         let (connection, startup) = wire::start_connection(self.settings);
-        self.connection = Some(connection);
+        let is_replication = self.settings.iter().any(|(name, _)| *name == "replication");
+        self.connection =
+            Some(if is_replication { connection.streaming_copies() } else { connection });
         self.act(ClientAction::Send(startup.to_vec()));
         let is_ready = matches!(self.event(CONNECT_TIMEOUT_NS).await?, Ok(ClientEvent::Ready));
         // An instance that cannot confirm that its catalog is current says so in a notice.

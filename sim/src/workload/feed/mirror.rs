@@ -1,0 +1,140 @@
+//! The operator of a subscription of the database `mirror` to the default database.
+//!
+//! The worker of the subscription connects to the same cluster, so the faults strike both sides. Each
+//! copied table must be consistent at all times, and all must equal their sources in the end.
+
+use super::replica::{FIXED_TABLES, Tables, check_table, difference};
+use super::{drop_slots, parse_tables, request, select_tables};
+use crate::workload::program::{Problem, Retries, SECOND_NS, Session};
+
+const CHECK_INTERVAL_NS: u64 = SECOND_NS / 10;
+const SUBSCRIBE: &str = "CREATE SUBSCRIPTION mirror CONNECTION 'host=cluster user=admin dbname=basalt' \
+                         PUBLICATION mirrored WITH (create_slot = false)";
+const COPIED_TABLES: &str =
+    "SELECT srrelid::regclass FROM pg_subscription_rel WHERE srsubstate = 'r'";
+/// Parts of the messages with which a subscription reports a conflict and a lost slot.
+const CONFLICT: &str = "duplicate key";
+const SLOT_LOST: &str = "cannot read from logical replication slot";
+
+type Outcome<T = ()> = Result<T, Problem>;
+
+struct Operator {
+    session: Session,
+    may_lose_slot: bool,
+}
+
+/// Creates and watches the subscription, and drops it at the end of the run.
+pub async fn run(session: Session, may_lose_slot: bool) -> Outcome {
+    let mut operator = Operator { session, may_lose_slot };
+    operator.subscribe().await?;
+    while operator.session.view().healthy_since_ns.is_none() {
+        operator.check_copied_tables().await?;
+        operator.session.sleep(CHECK_INTERVAL_NS).await?;
+    }
+    if operator.wait_until_equal().await? {
+        operator.resolve_conflict().await?;
+    }
+    operator.execute("DROP SUBSCRIPTION IF EXISTS mirror").await?;
+    drop_slots(&mut operator.session, "mirror").await?;
+    operator.session.close();
+    Ok(())
+}
+
+impl Operator {
+    /// Runs `sql` until it succeeds, and returns all values of its result.
+    async fn execute(&mut self, sql: &str) -> Outcome<Vec<String>> {
+        let reply = self.session.require(&request(&self.session, sql)).await?;
+        Ok(reply.results.into_iter().flat_map(|result| result.rows).flatten().flatten().collect())
+    }
+
+    /// Makes the next statements run in the database `mirror`, or else in its source.
+    fn use_mirror(&mut self, is_mirror: bool) {
+        self.session.close();
+        self.session.settings = if is_mirror { &[("database", "mirror")] } else { &[] };
+    }
+
+    async fn subscribe(&mut self) -> Outcome {
+        self.use_mirror(true);
+        let create = FIXED_TABLES.map(|name| {
+            format!("CREATE TABLE IF NOT EXISTS {name} (id bigint PRIMARY KEY, version bigint, value bigint)")
+        });
+        self.execute(&create.join("; ")).await?;
+        let mut retries = Retries::default();
+        while self.execute("SELECT subname FROM pg_subscription").await?.is_empty() {
+            let exchange = self.session.insist(request(&self.session, SUBSCRIBE)).await?;
+            self.session
+                .back_off(&mut retries, &format!("to subscribe: {:?}", exchange.reply))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, names: &[impl AsRef<str>]) -> Outcome<Tables> {
+        let select = request(&self.session, &select_tables(names));
+        self.session.require(&select).await.map(|reply| parse_tables(&reply))
+    }
+
+    async fn last_error(&mut self) -> Outcome<String> {
+        Ok(self.execute("SELECT last_error FROM pg_stat_subscription_stats").await?.concat())
+    }
+
+    async fn check_copied_tables(&mut self) -> Outcome {
+        let names = self.execute(COPIED_TABLES).await?;
+        if !names.is_empty() {
+            let tables = self.read(&names).await?;
+            let checked = names.iter().try_for_each(|name| check_table(&tables, name));
+            checked.map_err(|problem| Problem::Feed(format!("in the mirror, {problem}")))?;
+        }
+        match self.last_error().await? {
+            error if error.contains(CONFLICT) => {
+                Err(Problem::Feed(format!("the mirror failed: {error}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until the mirror equals its source. Returns `false` if the slot has been lost.
+    async fn wait_until_equal(&mut self) -> Outcome<bool> {
+        let mut retries = Retries::default();
+        loop {
+            self.use_mirror(false);
+            let expected = self.read(&FIXED_TABLES).await?;
+            self.use_mirror(true);
+            let Some(difference) = difference(&expected, &self.read(&FIXED_TABLES).await?) else {
+                return Ok(true);
+            };
+            let error = self.last_error().await?;
+            if self.may_lose_slot && error.contains(SLOT_LOST) {
+                return Ok(false);
+            }
+            if self.session.back_off(&mut retries, "to mirror").await.is_err() {
+                return Err(Problem::Feed(format!(
+                    "in the mirror, {difference}. Last error: {error}"
+                )));
+            }
+        }
+    }
+
+    /// Makes an insert conflict with a local row, which must stop the subscription until it is gone.
+    async fn resolve_conflict(&mut self) -> Outcome {
+        let insert = |value| {
+            format!("INSERT INTO observation VALUES (0, 0, {value}) ON CONFLICT DO NOTHING")
+        };
+        self.execute(&insert(2)).await?;
+        self.use_mirror(false);
+        self.execute(&insert(1)).await?;
+        self.use_mirror(true);
+        let mut retries = Retries::default();
+        loop {
+            match self.last_error().await? {
+                error if error.contains(CONFLICT) => break,
+                error if self.may_lose_slot && error.contains(SLOT_LOST) => return Ok(()),
+                _ => self.session.back_off(&mut retries, "to report a conflict").await?,
+            }
+        }
+        self.execute("DELETE FROM observation WHERE id = 0 AND value = 2").await?;
+        // A change of the subscription makes it try again at once.
+        self.execute("ALTER SUBSCRIPTION mirror ENABLE").await?;
+        self.wait_until_equal().await.map(drop)
+    }
+}

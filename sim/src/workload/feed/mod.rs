@@ -1,0 +1,87 @@
+//! The consumers of logical replication in the `feed` scenario.
+//!
+//! - `subscriber`: a client that streams a slot, crashes at any point, and compares what it has
+//!   received with snapshots.
+//! - `replica`: its copy of the tables, with the rules that every stream must obey.
+//! - `mirror`: a client that watches a subscription of a second database to the first.
+
+mod mirror;
+mod replica;
+mod subscriber;
+
+use basalt_core::runtime::Rng;
+use basalt_sqlgen::program::{Purpose, Reply, Request};
+
+use super::program::{Markers, Problem, ProgramClient, Session, SqlPlan};
+use crate::faults::FaultKind;
+use crate::plan::{FEED_READERS, FEED_SUBSCRIPTION, Plan};
+use replica::Tables;
+
+/// The SQLSTATE for reading a slot that has been invalidated.
+const SLOT_LOST: &str = "55000";
+
+/// Returns the consumers that `plan` asks for.
+pub fn clients(plan: &Plan, rng: &Rng) -> Vec<ProgramClient> {
+    // A replica set discards its changes when its disk is full.
+    let may_lose_slots = plan.faults.iter().any(|fault| fault.kind == FaultKind::DiskFull);
+    let subscriber = |number: u64| {
+        client(rng.fork(&format!("subscriber/{number}")), move |session| {
+            subscriber::run(session, number, may_lose_slots)
+        })
+    };
+    let count = plan.limits.get(FEED_READERS).copied().unwrap_or(0);
+    let mut clients: Vec<_> = (0..count).map(subscriber).collect();
+    if plan.limits.contains_key(FEED_SUBSCRIPTION) {
+        clients.push(client(rng.fork("mirror"), |session| mirror::run(session, may_lose_slots)));
+    }
+    clients
+}
+
+fn client<F: Future<Output = Result<(), Problem>> + 'static>(
+    rng: Rng,
+    work: impl FnOnce(Session) -> F,
+) -> ProgramClient {
+    let options = SqlPlan {
+        without: Vec::new(),
+        markers: Markers::None,
+        checks_outage: false,
+        reads_from_followers: false,
+        uses_extended_protocol: false,
+        think_us: 10_000,
+        reply_timeout_ms: 2_500,
+        hang_up_percent: 0,
+        programs: Vec::new(),
+    };
+    ProgramClient::with_task(&options, 0, rng, |mut session| {
+        session.setup.text = "reset search_path".to_owned();
+        work(session)
+    })
+}
+
+fn request(session: &Session, text: &str) -> Request {
+    Request { text: text.to_owned(), purpose: Purpose::MultiStatement, ..session.setup.clone() }
+}
+
+/// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.
+fn select_tables(names: &[impl AsRef<str>]) -> String {
+    let select = |name: &str| format!("SELECT '{name}', id, version, value FROM {name}");
+    names.iter().map(|name| select(name.as_ref())).collect::<Vec<_>>().join(" UNION ALL ")
+}
+
+fn parse_tables(reply: &Reply) -> Tables {
+    let mut tables = Tables::new();
+    for row in reply.results.iter().flat_map(|result| &result.rows) {
+        let number = |at: usize| row[at].as_ref().and_then(|text| text.parse().ok()).unwrap_or(-1);
+        tables.insert((row[0].clone().unwrap_or_default(), number(1)), [number(2), number(3)]);
+    }
+    tables
+}
+
+/// Drops the slots whose names start with `prefix`, so that the replica sets release their changes.
+async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Problem> {
+    let sql = format!(
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
+         WHERE slot_name LIKE '{prefix}%' AND NOT temporary"
+    );
+    session.require(&request(session, &sql)).await.map(drop)
+}

@@ -1,0 +1,334 @@
+//! A model subscriber that speaks the replication protocol.
+//!
+//! It copies the tables from the snapshot of a new slot, and then streams the slot through random
+//! instances. It crashes at random, which loses what it has not made durable. From time to time, it
+//! takes the snapshot of another slot, which must equal its copy when the stream reaches that slot's
+//! position. A transaction that is sent again must be identical.
+
+use std::collections::BTreeMap;
+
+use basalt_core::pgwire::client::{self, ClientEvent, CopyEvent};
+use basalt_core::pgwire::pgoutput::{Message, Relation};
+use basalt_core::pgwire::replication::{Feedback, StreamMessage};
+use basalt_core::types::lsn;
+use basalt_sqlgen::program::Reply;
+
+use super::replica::{Replica, difference, is_tracked};
+use super::{SLOT_LOST, drop_slots, parse_tables, request, select_tables};
+use crate::workload::program::{Problem, Retries, SECOND_NS, Session, StreamEvent};
+
+/// The longest time for which one connection streams while there are faults.
+const STREAM_NS_MAX: u64 = SECOND_NS * 3 / 4;
+/// The SQLSTATEs with which a fault, or the slot's previous connection, can fail a command.
+const RETRYABLE: [&str; 8] =
+    ["08006", "08007", "40001", "40003", "55006", "57014", "57P01", "57P03"];
+
+/// The way in which a client confirms positions. Each is that of a real client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Confirmation {
+    /// The end of the last durable transaction, which lags behind.
+    Durable,
+    /// The position of every message, plus `offset`, even within a transaction.
+    EveryMessage { offset: u64 },
+}
+
+struct Subscriber {
+    session: Session,
+    slot: String,
+    confirmation: Confirmation,
+    may_lose_slot: bool,
+    replica: Replica,
+    /// The state to which a crash returns.
+    durable: Replica,
+    /// The snapshot that `replica` must equal when it reaches its position.
+    audit: Option<Replica>,
+    /// The changes of every transaction that has been received, by commit position.
+    history: BTreeMap<u64, Vec<Message>>,
+    /// The position before which `history` has all transactions.
+    received: u64,
+}
+
+/// The state of one stream.
+#[derive(Default)]
+struct Stream {
+    relations: BTreeMap<u32, Relation>,
+    /// The position before which no further transaction may commit.
+    position: u64,
+    /// The commit position and the changes of the transaction in progress.
+    open: Option<(u64, Vec<Message>)>,
+}
+
+/// The way in which a stream has ended.
+enum End {
+    Closed,
+    Failed(String),
+    SlotLost,
+}
+
+/// Runs the subscriber `number` until it has passed an audit in the healed cluster.
+pub async fn run(mut session: Session, number: u64, may_lose_slot: bool) -> Result<(), Problem> {
+    session.settings = &[("replication", "database")];
+    let confirmation = match session.rng.below(4) {
+        offset @ 0..2 => Confirmation::EveryMessage { offset },
+        _ => Confirmation::Durable,
+    };
+    let (replica, durable, history) = Default::default();
+    let slot = String::new();
+    let mut subscriber = Subscriber {
+        session,
+        slot,
+        confirmation,
+        may_lose_slot,
+        replica,
+        durable,
+        audit: None,
+        history,
+        received: 0,
+    };
+    let prefix = format!("subscriber{number}_");
+    for generation in 0.. {
+        subscriber.slot = format!("{prefix}{generation}");
+        if subscriber.copy().await? && subscriber.follow().await? {
+            break;
+        }
+        subscriber.session.close();
+        drop_slots(&mut subscriber.session, &prefix).await?;
+    }
+    drop_slots(&mut subscriber.session, &prefix).await?;
+    subscriber.session.close();
+    Ok(())
+}
+
+impl Subscriber {
+    /// Sends `sql` once. Returns `None` if it has failed in a way that a fault explains.
+    async fn send(&mut self, sql: &str) -> Result<Option<Reply>, Problem> {
+        let Ok(reply) = self.session.send(&request(&self.session, sql)).await? else {
+            return Ok(None);
+        };
+        match reply.sqlstate() {
+            None => Ok(Some(reply)),
+            // A slot that is being created is dropped when its instance is considered offline.
+            Some(state) if RETRYABLE.contains(&state) || state == "42704" => Ok(None),
+            Some(_) => Err(Problem::Feed(format!("{sql} failed with: {reply}"))),
+        }
+    }
+
+    /// Creates a slot with the name and attributes `definition`, and reads all tables at its position.
+    async fn snapshot(&mut self, definition: &str) -> Result<Option<Replica>, Problem> {
+        self.session.connect().await?;
+        let mut replies = Vec::new();
+        for sql in [
+            "BEGIN READ ONLY ISOLATION LEVEL REPEATABLE READ",
+            &format!("CREATE_REPLICATION_SLOT {definition} LOGICAL pgoutput (SNAPSHOT 'use')"),
+            "SELECT tablename FROM pg_publication_tables WHERE pubname = 'everything'",
+        ] {
+            let Some(mut reply) = self.send(sql).await? else { return Ok(None) };
+            replies.push(reply.results.remove(0).rows);
+        }
+        let position = replies[1][0][1].as_deref().and_then(|text| lsn::parse(text).ok());
+        let position =
+            position.ok_or_else(|| Problem::Feed(format!("no position: {replies:?}")))?;
+        let names: Vec<_> =
+            replies[2].iter().flatten().flatten().filter(|name| is_tracked(name)).collect();
+        let Some(reply) = self.send(&select_tables(&names)).await? else { return Ok(None) };
+        let snapshot = Replica { position, tables: parse_tables(&reply) };
+        snapshot.check().map_err(|problem| Problem::Feed(format!("in a snapshot, {problem}")))?;
+        Ok(self.send("COMMIT").await?.map(|_| snapshot))
+    }
+
+    /// Tries to create the slot and to copy the tables, and returns whether that has worked.
+    async fn copy(&mut self) -> Result<bool, Problem> {
+        let Some(replica) = self.snapshot(&self.slot.clone()).await? else { return Ok(false) };
+        (self.received, self.audit, self.history) = (replica.position, None, BTreeMap::new());
+        (self.durable, self.replica) = (replica.clone(), replica);
+        Ok(true)
+    }
+
+    /// Streams the slot until the end of the run. Returns `false` if it has been lost.
+    async fn follow(&mut self) -> Result<bool, Problem> {
+        let (mut retries, mut is_last_audit) = (Retries::default(), false);
+        while !is_last_audit || self.audit.is_some() {
+            let is_healthy = self.session.view().healthy_since_ns.is_some();
+            if self.audit.is_none() && (is_healthy || self.session.rng.below(3) == 0) {
+                let name = format!("audit_{} TEMPORARY", self.session.rng.next_u64());
+                self.audit = self.snapshot(&name).await?;
+                is_last_audit = is_healthy && self.audit.is_some();
+                self.session.close();
+            }
+            match self.stream().await? {
+                End::Closed => {}
+                End::Failed(reason) => self.session.back_off(&mut retries, &reason).await?,
+                End::SlotLost => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Streams the slot for a while, and then ends the stream or crashes.
+    async fn stream(&mut self) -> Result<End, Problem> {
+        self.session.connect().await?;
+        let start = lsn::format(self.replica.position * self.session.rng.below(2));
+        let command = format!(
+            "START_REPLICATION SLOT {} LOGICAL {start} (proto_version '1', publication_names 'everything')",
+            self.slot
+        );
+        self.session.send_bytes(|out| client::query(out, &command));
+        let is_after_faults = self.session.view().is_after_faults;
+        let (duration_ns, messages) = match is_after_faults {
+            true => (STREAM_NS_MAX * 4, u64::MAX),
+            false => (self.session.rng.below(STREAM_NS_MAX), 4 << self.session.rng.below(10)),
+        };
+        let (deadline_ns, stream) = (self.session.set_timer(duration_ns), &mut Stream::default());
+        let mut has_started = false;
+        for _ in 0..messages {
+            match self.session.stream_event(deadline_ns).await? {
+                StreamEvent::Copy(CopyEvent::Data(bytes)) => {
+                    let message = StreamMessage::decode(&bytes).map_err(|error| error.to_string());
+                    message
+                        .and_then(|message| self.receive(stream, message))
+                        .map_err(Problem::Feed)?;
+                }
+                StreamEvent::Copy(_) => has_started = true,
+                StreamEvent::Timeout => break,
+                StreamEvent::Other(event) => return self.fail(event),
+            }
+            if is_after_faults && has_started && self.audit.is_none() {
+                break;
+            }
+        }
+        // A transaction that is not complete has already changed the copy.
+        if has_started && stream.open.is_none() && self.session.rng.below(2) == 0 {
+            self.end_stream().await?;
+        } else {
+            self.crash();
+        }
+        Ok(End::Closed)
+    }
+
+    fn crash(&mut self) {
+        self.session.close();
+        self.replica = self.durable.clone();
+    }
+
+    /// Handles the `event` with which the server has ended a stream, or `None` for a lost connection.
+    fn fail(&mut self, event: Option<ClientEvent>) -> Result<End, Problem> {
+        self.crash();
+        let error = match event {
+            None => return Ok(End::Failed("to keep a stream open".to_owned())),
+            Some(
+                ClientEvent::Closed(error)
+                | ClientEvent::Reply(client::Reply { error: Some(error), .. }),
+            ) => error,
+            Some(other) => return Err(Problem::Feed(format!("the stream ended with {other:?}"))),
+        };
+        match error.code() {
+            SLOT_LOST if self.may_lose_slot => Ok(End::SlotLost),
+            state if RETRYABLE.contains(&state) => {
+                Ok(End::Failed(format!("to stream with: {error}")))
+            }
+            _ => Err(Problem::Feed(format!("the stream failed with: {error}"))),
+        }
+    }
+
+    /// Ends the stream with `CopyDone`, after which the connection must be usable.
+    async fn end_stream(&mut self) -> Result<(), Problem> {
+        self.session.send_bytes(client::copy_done);
+        let deadline_ns = self.session.set_timer(SECOND_NS);
+        loop {
+            match self.session.stream_event(deadline_ns).await? {
+                StreamEvent::Copy(_) => {}
+                StreamEvent::Other(Some(ClientEvent::Reply(reply))) if reply.error.is_none() => {
+                    return match reply.results.len() {
+                        2 => Ok(()),
+                        _ => Err(Problem::Feed(format!("the stream ended with {reply:?}"))),
+                    };
+                }
+                _ => {
+                    self.crash();
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    fn receive(&mut self, stream: &mut Stream, message: StreamMessage) -> Result<(), String> {
+        let (StreamMessage::Data { lsn, .. } | StreamMessage::Keepalive { lsn, .. }) = message;
+        match message {
+            StreamMessage::Data { payload, .. } => {
+                let message = Message::decode(&payload).map_err(|error| error.to_string())?;
+                self.apply(stream, message)?;
+            }
+            StreamMessage::Keepalive { .. } if stream.open.is_none() => {
+                self.advance(stream, lsn)?
+            }
+            StreamMessage::Keepalive { .. } => {}
+        }
+        let flushed = match self.confirmation {
+            Confirmation::EveryMessage { offset } => lsn + offset,
+            Confirmation::Durable if self.session.rng.below(8) == 0 => self.durable.position,
+            Confirmation::Durable => return Ok(()),
+        };
+        let feedback = Feedback { written: lsn, flushed, applied: flushed, ..Feedback::default() };
+        self.session.send_bytes(|out| client::copy_data(out, feedback.encode()));
+        Ok(())
+    }
+
+    fn apply(&mut self, stream: &mut Stream, message: Message) -> Result<(), String> {
+        match (message, &mut stream.open) {
+            (Message::Begin { commit_lsn, .. }, None) if commit_lsn >= stream.position => {
+                self.compare_with_audit(commit_lsn)?;
+                stream.open = Some((commit_lsn, Vec::new()));
+            }
+            (Message::Commit { commit_lsn, end_lsn, .. }, Some((open, changes)))
+                if commit_lsn == *open =>
+            {
+                let changes = std::mem::take(changes);
+                if commit_lsn < self.received && self.history.get(&commit_lsn) != Some(&changes) {
+                    let earlier = self.history.get(&commit_lsn);
+                    return Err(format!(
+                        "{changes:?} was sent at {commit_lsn:X}, but {earlier:?} before"
+                    ));
+                }
+                self.history.insert(commit_lsn, changes);
+                self.replica.check().map_err(|problem| format!("at {commit_lsn:X}, {problem}"))?;
+                stream.open = None;
+                self.advance(stream, end_lsn)?;
+            }
+            (Message::Relation(relation), Some(_)) => {
+                drop(stream.relations.insert(relation.oid, relation))
+            }
+            (message @ (Message::Begin { .. } | Message::Commit { .. }), _) | (message, None) => {
+                return Err(format!("{message:?} is out of order after {:X}", stream.position));
+            }
+            (change, Some((commit_lsn, changes))) => {
+                if *commit_lsn >= self.replica.position {
+                    self.replica.apply(&stream.relations, &change)?;
+                }
+                changes.push(change);
+            }
+        }
+        Ok(())
+    }
+
+    /// Records that every transaction before `position` has been received.
+    fn advance(&mut self, stream: &mut Stream, position: u64) -> Result<(), String> {
+        stream.position = stream.position.max(position);
+        self.received = self.received.max(position);
+        self.replica.position = self.replica.position.max(position);
+        if self.confirmation != Confirmation::Durable || self.session.rng.below(16) == 0 {
+            self.durable = self.replica.clone();
+        }
+        self.compare_with_audit(position)
+    }
+
+    /// Compares the copy, which has the transactions before `position`, with the audit if it is due.
+    fn compare_with_audit(&mut self, position: u64) -> Result<(), String> {
+        let Some(audit) = self.audit.take_if(|audit| audit.position <= position) else {
+            return Ok(());
+        };
+        match difference(&audit.tables, &self.replica.tables) {
+            Some(difference) => Err(format!("at the snapshot {:X}, {difference}", audit.position)),
+            None => Ok(()),
+        }
+    }
+}
