@@ -20,6 +20,7 @@
 //! | `plugin`, `plugin-tiers` | as `hot-*` | a plugin's clients, while it is upgraded and reconfigured |
 //! | `routines` | as `hot-*` | PL/pgSQL routines, and tables that triggers keep consistent |
 //! | `feed` | as `hot-*`, and clock jumps | subscribers of logical replication |
+//! | `partitions` | as `hot-*` | partitioned tables, exclusion constraints, deferred keys and policies |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -39,6 +40,7 @@ mod cold_tables;
 mod feed;
 mod follower_reads;
 mod hot;
+mod partitions;
 mod plugin;
 mod routines;
 mod server_limits;
@@ -96,6 +98,7 @@ enum Shape {
     PluginInTier,
     Routines,
     Feed,
+    Partitions,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -325,6 +328,13 @@ pub const SCENARIOS: &[Scenario] = &[
         extra_kinds: &[],
         shape: Shape::Feed,
     },
+    Scenario {
+        name: "partitions",
+        description: "partitioned tables and exclusion constraints, with the hot scenarios' faults",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::Partitions,
+    },
     Scenario::hot(
         "hot-tiers",
         hot::Stress::Tiers,
@@ -427,8 +437,17 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
             Plan { scenario, ..plugin_plan(routines::spec(), seed, capabilities) }
         }
         Shape::Feed if is_sql => feed::plan(scenario.name, seed, capabilities),
+        Shape::Partitions if is_sql => {
+            let scenario = scenario.name.to_owned();
+            Plan { scenario, ..plugin_plan(partitions::spec(seed), seed, capabilities) }
+        }
         // Registers are the only contended workload without SQL.
-        Shape::Hot(_) | Shape::Plugin | Shape::PluginInTier | Shape::Routines | Shape::Feed => {
+        Shape::Hot(_)
+        | Shape::Plugin
+        | Shape::PluginInTier
+        | Shape::Routines
+        | Shape::Feed
+        | Shape::Partitions => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }
         _ => mixed_plan(scenario, seed, capabilities),

@@ -61,6 +61,7 @@ def run(command, directory):
         "README.md",
         "docs/tutorial.md",
         "docs/cold-tables.md",
+        "docs/partitioning.md",
         "docs/collations.md",
         "docs/databases.md",
         "docs/plpgsql.md",

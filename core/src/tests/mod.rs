@@ -45,6 +45,7 @@ mod missed_notifications;
 mod motions;
 mod notifications;
 mod online_migration;
+mod partitions;
 mod placement;
 mod privilege_scripts;
 mod privileges;

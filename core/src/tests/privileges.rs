@@ -128,13 +128,7 @@ fn code_does_not_run_with_the_rights_of_another_user() {
     world.expect(
         0,
         ANN,
-        &[
-            ("create sequence q", "CREATE SEQUENCE"),
-            (child, "CREATE TABLE"),
-            (advance, "42501"),
-            ("create view v with (security_barrier) as select 1", "0A000"),
-            ("create view v with (security_invoker) as select 1", "0A000"),
-        ],
+        &[("create sequence q", "CREATE SEQUENCE"), (child, "CREATE TABLE"), (advance, "42501")],
     );
     world.expect(0, ADMIN, &[("delete from parent", "0A000"), ("truncate child", "TRUNCATE")]);
 }

@@ -88,6 +88,12 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         }),
         &["ProgressAfterCommit", "ConfirmBeforeCommit"],
     ),
+    // Partitions and exclusion constraints.
+    (
+        ordinary("partitions", |plan| !plan.topology.has_several_sets()),
+        &["MovedRowStays", "ForgetDeferredKeys"],
+    ),
+    (ordinary("partitions", |plan| plan.topology.has_several_sets()), &["ExclusionLocksOwnRow"]),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),

@@ -7,7 +7,7 @@
 
 use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec};
 
-const READ_COMMITTED: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
+pub const READ_COMMITTED: &str = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
 const INVARIANTS: [&str; 4] = [
     "SELECT sum(balance) = 600 FROM account",
@@ -20,15 +20,19 @@ const INVARIANTS: [&str; 4] = [
     "SELECT count(*) = 0 FROM entry WHERE folder NOT IN (SELECT id FROM folder)",
 ];
 
-/// Returns the schema, clients and invariants of the test.
-pub fn spec() -> SimulationSpec {
-    let client = |text: &str| ClientSpec {
+/// Returns a client that repeats `text`, in which `$1` and `$2` are 1 to 6, and `$3` is 1 to 3.
+pub fn sql_client(text: &str) -> ClientSpec {
+    ClientSpec {
         method: None,
         tcp: None,
         text: text.to_owned(),
         arguments: vec![1..=6, 1..=6, 1..=3],
         check: None,
-    };
+    }
+}
+
+/// Returns the schema, clients and invariants of the test.
+pub fn spec() -> SimulationSpec {
     let both_levels = [
         "UPDATE account SET balance = balance + CASE id WHEN $1 THEN -$3 ELSE $3 END \
          WHERE id IN ($1, 1 + $1 % 6)",
@@ -36,16 +40,17 @@ pub fn spec() -> SimulationSpec {
         "WITH gone AS (DELETE FROM folder WHERE id = $3 RETURNING id) SELECT id FROM gone",
     ];
     let logged_once = "SELECT count(*) = 1 FROM entry_log WHERE id = $0 AND delta = 1";
-    let add_entry = |text: &str| ClientSpec { check: Some(logged_once.to_owned()), ..client(text) };
+    let add_entry =
+        |text: &str| ClientSpec { check: Some(logged_once.to_owned()), ..sql_client(text) };
     let mut clients = vec![
-        client("SELECT transfer($1, $2, $3)"),
-        client("CALL retry_transfer($0, $1, $2)"),
-        client("INSERT INTO folder VALUES (1), (2), (3) ON CONFLICT DO NOTHING"),
+        sql_client("SELECT transfer($1, $2, $3)"),
+        sql_client("CALL retry_transfer($0, $1, $2)"),
+        sql_client("INSERT INTO folder VALUES (1), (2), (3) ON CONFLICT DO NOTHING"),
         add_entry("INSERT INTO entry VALUES ($0, $3)"),
         add_entry(&format!("{READ_COMMITTED}; INSERT INTO entry VALUES ($0, $3)")),
     ];
     for text in both_levels {
-        clients.extend([client(text), client(&format!("{READ_COMMITTED}; {text}"))]);
+        clients.extend([sql_client(text), sql_client(&format!("{READ_COMMITTED}; {text}"))]);
     }
     SimulationSpec {
         has_faults: true,
