@@ -192,6 +192,11 @@ impl Catalog {
                     self.functions.remove(*oid);
                     self.comments.remove(PG_PROC, *oid);
                 }
+                SchemaOp::PutExtension(def) => self.put_extension(def),
+                SchemaOp::DropExtension(oid) => {
+                    self.extensions.retain(|def| def.oid != *oid);
+                    self.comments.remove(crate::ddl::PG_EXTENSION, *oid);
+                }
                 SchemaOp::PutComment(comment) => self.comments_mut(comment.class).put(comment),
                 SchemaOp::ChangePlugin(change) => change.apply(&mut self.plugins),
                 SchemaOp::CreateDatabase(new) => self.databases.create(&new.def, &new.objects),

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, UserId, Wire, wire_struct};
+use basalt_types::extension::ExtensionDef;
 use basalt_types::schema::TableRef;
 
 use crate::access::Acls;
@@ -36,9 +37,20 @@ pub struct DatabaseObjects {
     pub comments: Comments,
     pub acls: Acls,
     pub replication: Replication,
+    /// The installed extensions, in the order of their creation.
+    pub extensions: Vec<ExtensionDef>,
 }
 
-wire_struct!(DatabaseObjects { namespaces, tables, types, functions, comments, acls, replication });
+wire_struct!(DatabaseObjects {
+    namespaces,
+    tables,
+    types,
+    functions,
+    comments,
+    acls,
+    replication,
+    extensions
+});
 
 /// The properties of a database, as in `pg_database`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::task::{Poll, ready};
 
-use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState};
+use basalt_base::codec::Writer;
+use basalt_base::{BucketId, IndexId, SqlError, SqlResult, SqlState, Wire};
 use basalt_expr::context::NoRow;
 use basalt_expr::{EvalContext, Expr};
 use basalt_plan::access_path;
 use basalt_plan::explain::Carrier;
+use basalt_plan::inverted_search::Searchable;
 use basalt_plan::logical::Series;
 use basalt_plan::physical::{Access, BoundExpr, Buckets, RangeExprs, TableScan, VirtualScan};
 use basalt_types::datetime::{Interval, arithmetic};
-use basalt_types::schema::{ColumnIndex, IndexColumn, TableDef};
+use basalt_types::inverted::{InvertedColumn, OperatorClass};
+use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowRef, SqlType, memcomparable};
 
 use super::ExecContext;
@@ -500,6 +503,9 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
             }
             key.ranges(range, buckets, context)?
         }
+        Access::Inverted { index, conditions, buckets } => {
+            Vec::from_iter(search(table, &table.indexes[*index], conditions, buckets, context)?)
+        }
     };
     let mut others = ranges.into_iter();
     let Some(PrefixedRange { source, prefix, range }) = others.next() else {
@@ -516,6 +522,44 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         filter,
     };
     Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
+}
+
+/// Returns the scan of the inverted `index` for `conditions`, or a scan of the table if their values
+/// let the index exclude no row. Returns `None` if no row can match.
+fn search(
+    table: &TableDef,
+    index: &IndexDef,
+    conditions: &[Expr],
+    buckets: &Buckets,
+    context: &ExecContext<'_>,
+) -> SqlResult<Option<PrefixedRange>> {
+    let bucket = match buckets {
+        Buckets::One(values) => match bucket_of(table, values, context)? {
+            None => return Ok(None),
+            bucket => bucket,
+        },
+        _ => None,
+    };
+    let operand = |expr: &Expr, column: InvertedColumn| {
+        let value = value(expr, context)?;
+        Ok(match column.class {
+            OperatorClass::Scalar => match coerce_key(value, column.ty) {
+                KeyCoercion::Exact(value) => value,
+                _ => Datum::Null,
+            },
+            _ => value,
+        })
+    };
+    let searchable = Searchable::new(table, index, context.eval.session.current_style());
+    let query = searchable.search_all(conditions).map(|search| search.query(&operand));
+    let query = query.transpose()?.flatten();
+    let mut start = Writer::new();
+    query.iter().for_each(|query| query.write(&mut start));
+    Ok(Some(PrefixedRange {
+        source: ScanSource::new(query.map(|_| index.id), bucket),
+        prefix: Vec::new(),
+        range: KeyRange { start: start.into_vec(), end: None },
+    }))
 }
 
 /// Returns whether `plan` finds its rows through a global index. The local index is cheaper if it has

@@ -224,7 +224,7 @@ pub struct ScanRequest<'a> {
     pub table: &'a TableDef,
     pub source: ScanSource,
     /// The range of primary keys, or of index keys (the indexed columns followed by the primary
-    /// key).
+    /// key). For an inverted index, the start is the encoded query and there is no end.
     pub range: KeyRange,
     /// Whether the scan is exempt from validation at commit, because the rows that matter are
     /// locked instead.
@@ -232,6 +232,17 @@ pub struct ScanRequest<'a> {
     /// A serialized condition over all columns of the table. The reader may omit rows that do not
     /// satisfy it.
     pub filter: Option<Bytes>,
+}
+
+impl ScanRequest<'_> {
+    /// Returns the scanned index if it is inverted. Such a scan returns every row that the query
+    /// selects once, and may return other rows too.
+    pub fn inverted_index(&self) -> Option<IndexId> {
+        let (ScanSource::Index(id) | ScanSource::IndexInBucket(id, _)) = self.source else {
+            return None;
+        };
+        self.table.indexes.iter().any(|index| index.id == id && !index.is_tree()).then_some(id)
+    }
 }
 
 /// The buckets or index that a scan reads.

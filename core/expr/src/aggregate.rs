@@ -165,6 +165,8 @@ pub static AGGREGATES: &[Aggregate] = &[
     row(2245, "min", &[BPCHAR], BPCHAR, AggKind::Min),
     row(3565, "min", &[SqlType::Inet], SqlType::Inet, AggKind::Min),
     row(3564, "max", &[SqlType::Inet], SqlType::Inet, AggKind::Max),
+    row(11_030, "min", &[SqlType::Citext], SqlType::Citext, AggKind::Min),
+    row(11_031, "max", &[SqlType::Citext], SqlType::Citext, AggKind::Max),
     row(4190, "min", &[SqlType::PgLsn], SqlType::PgLsn, AggKind::Min),
     row(4189, "max", &[SqlType::PgLsn], SqlType::PgLsn, AggKind::Max),
     row(5100, "min", &[SqlType::Xid8], SqlType::Xid8, AggKind::Min),

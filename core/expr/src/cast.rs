@@ -15,10 +15,11 @@ use basalt_types::datetime::{self, DAY_MICROS, Interval, TimeTz, arithmetic};
 use basalt_types::inet::Inet;
 use basalt_types::{
     Array, Datum, Numeric, Record, SqlType, TextContext, bit_string, compare, composite, lsn,
-    macaddr, money, numeric, text_format, typmod,
+    macaddr, money, numeric, text_format, text_search, typmod,
 };
 
 use super::cast::CastContext::{Assignment, Explicit, Implicit};
+use crate::functions::extensions::hstore;
 
 /// The syntactic context of a cast, which determines whether it is allowed. Each context also
 /// allows the casts of the preceding ones.
@@ -91,6 +92,9 @@ static CASTS: &[CastRule] = &[
     (SqlType::Cidr, &[SqlType::Inet], Implicit),
     (SqlType::Inet, &[SqlType::Cidr], Assignment),
     (SqlType::Xid8, &[SqlType::Xid], Explicit),
+    (SqlType::Citext, &[SqlType::Text, SqlType::Varchar], Implicit),
+    (SqlType::Hstore, &[SqlType::Json, SqlType::Jsonb], Explicit),
+    (SqlType::TextArray, &[SqlType::Hstore], Explicit),
     (SqlType::Bit, &[SqlType::Varbit], Implicit),
     (SqlType::Varbit, &[SqlType::Bit], Implicit),
     (SqlType::Bit, &[SqlType::Int4, SqlType::Int8], Explicit),
@@ -151,12 +155,13 @@ pub fn cast_context(from: SqlType, to: SqlType) -> Option<CastContext> {
     if let Some((_, _, context)) = listed {
         return Some(*context);
     }
+    let is_object = |ty: SqlType| ty.is_oid_alias() || ty.is_search_object();
     match (from.element(), to.element()) {
         (Some(from), Some(to)) => cast_context(from, to),
         // An object identifier type such as `regclass` is an OID that is displayed as a name.
-        _ if from.is_oid_alias() && to == SqlType::Oid => Some(Implicit),
-        _ if to.is_oid_alias() && is_oid_or_integer(from) => Some(Implicit),
-        _ if from.is_oid_alias() && matches!(to, SqlType::Int4 | SqlType::Int8) => Some(Assignment),
+        _ if is_object(from) && to == SqlType::Oid => Some(Implicit),
+        _ if is_object(to) && is_oid_or_integer(from) => Some(Implicit),
+        _ if is_object(from) && matches!(to, SqlType::Int4 | SqlType::Int8) => Some(Assignment),
         _ if is_string(to) => Some(Assignment),
         _ if is_string(from) => Some(Explicit),
         _ => None,
@@ -229,6 +234,10 @@ pub fn convert(
     match (value, to) {
         (value @ Datum::Record(_), SqlType::Record) => Ok(value),
         (Datum::Record(record), SqlType::Composite(to)) => convert_record(record, to, context),
+        (Datum::Bytea(pairs), SqlType::Json | SqlType::Jsonb) => {
+            hstore::to_json(&pairs).map(Datum::text)
+        }
+        (Datum::Array(array), SqlType::Hstore) => hstore::from_array(&array),
         (value @ Datum::Ranges(_), _) if to.is_multirange() => Ok(value),
         (value, SqlType::Bit) if is_integer_to_bits(from, to) => integer_to_bits(&value, -1),
         (Datum::Bytea(bits), SqlType::Int4 | SqlType::Int8) => bits_to_integer(&bits, to),
@@ -463,6 +472,7 @@ fn int4_to_char(value: i32) -> SqlResult<Datum> {
 /// numeric.
 fn convert_number(value: &Datum, to: SqlType) -> SqlResult<Option<Datum>> {
     let converted = match value {
+        Datum::Oid(oid) if to.is_search_object() => Some(text_search::object(to, *oid)),
         Datum::Int2(v) => convert_integer(i64::from(*v), to)?,
         Datum::Int4(v) => convert_integer(i64::from(*v), to)?,
         Datum::Int8(v) => convert_integer(*v, to)?,
@@ -496,6 +506,9 @@ fn convert_integer(value: i64, to: SqlType) -> SqlResult<Option<Datum>> {
         SqlType::Money => {
             let cents = value.checked_mul(100).ok_or_else(|| numeric::out_of_range("bigint"))?;
             money::to_datum(Some(cents))?
+        }
+        SqlType::Regconfig | SqlType::Regdictionary => {
+            text_search::object(to, narrow(value, SqlType::Oid)?)
         }
         SqlType::Oid => match (u32::try_from(value), i32::try_from(value)) {
             (Ok(oid), _) => Datum::Oid(oid),

@@ -12,8 +12,10 @@
 //! Except in plans, a user-defined type appears as a [reference by OID](stored_name).
 
 use basalt_types::collation::Collation;
+use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType, quote_identifier, stored_name, text_format, typmod};
 
+use super::function::Function;
 use super::functions::{point, record};
 use super::operator::{self, LikeForm};
 use super::tree::{CompareOp, Expr, Truth};
@@ -110,7 +112,7 @@ impl Deparser<'_> {
                 (Some(op), [operand]) => format!("{op} {}", sub(operand)),
                 (_, args) => self.special_call(function.name, args, expr).unwrap_or_else(|| {
                     let args: Vec<String> = args.iter().map(text).collect();
-                    format!("{}({})", function.name, args.join(", "))
+                    format!("{}({})", self.function_name(function), args.join(", "))
                 }),
             },
             Expr::Compare { op, left, right } => infix(left, op.name(), right),
@@ -205,6 +207,13 @@ impl Deparser<'_> {
         let text = self.bare(array);
         let is_name = matches!(array, Expr::Column { .. } | Expr::Param { .. });
         if is_name { text } else { format!("({text})") }
+    }
+
+    fn function_name(&self, function: &Function) -> String {
+        match Extension::of_oid(function.oid).filter(|_| self.style != DeparseStyle::Plan) {
+            Some(_) => stored_name::reference(function.oid, function.name),
+            None => function.name.to_owned(),
+        }
     }
 
     fn type_name(&self, ty: SqlType, typmod: i32) -> String {

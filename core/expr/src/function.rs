@@ -4,6 +4,7 @@
 //! PostgreSQL, operators are implemented by functions in the same table: `1 + 2` is `int4pl(1, 2)`.
 
 use basalt_base::SqlResult;
+use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, SqlType};
 
 use super::context::EvalContext;
@@ -150,7 +151,17 @@ impl std::fmt::Debug for Function {
     }
 }
 
-/// Returns all built-in functions.
+/// Returns the functions of all extensions, whether or not they are installed.
+pub fn of_extensions() -> impl Iterator<Item = &'static Function> {
+    functions::extensions::TABLES.iter().flat_map(|(_, table)| table.iter())
+}
+
+/// Returns the functions that exist in a database with the `installed` extensions.
+pub fn available(installed: ExtensionSet) -> impl Iterator<Item = &'static Function> {
+    all().chain(of_extensions().filter(move |f| installed.provides(f.oid)))
+}
+
+/// Returns all built-in functions that belong to no extension.
 pub fn all() -> impl Iterator<Item = &'static Function> {
     functions::TABLES.iter().flat_map(|table| table.iter())
 }
@@ -162,7 +173,7 @@ pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
 
 /// Returns the function with the given OID, if any.
 pub fn by_oid(oid: u32) -> Option<&'static Function> {
-    all().chain(functions::collated_case::ROWS).find(|f| f.oid == oid)
+    all().chain(functions::collated_case::ROWS).chain(of_extensions()).find(|f| f.oid == oid)
 }
 
 #[cfg(test)]

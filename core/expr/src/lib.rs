@@ -24,7 +24,7 @@
 //! | [`function`], `functions`, [`operator`], [`cast`] | `pg_proc`, `pg_operator` and `pg_cast` |
 //! | [`foreign_key_types`] | the type in which a foreign key compares two columns |
 //! | [`aggregate`], `statistics`, `polymorphic_aggregates`, [`window`] | aggregate and window functions |
-//! | [`like`], [`regex`] | pattern matching |
+//! | [`like`], [`regex`], `query_cache` | pattern matching, and parsed text search queries |
 //! | [`context`] | the inputs of evaluation: [`EvalContext`] and [`ColumnSource`] |
 //! | [`eval`], [`step_budget`] | evaluation, and the step budget that bounds it |
 //! | [`fold`], `volatility` | constant folding and volatility analysis |
@@ -55,6 +55,7 @@ pub mod like;
 pub mod operator;
 pub mod overload;
 mod polymorphic_aggregates;
+mod query_cache;
 pub mod regex;
 mod statistical_aggregates;
 pub mod step_budget;
@@ -64,6 +65,8 @@ pub mod typecheck;
 pub mod user_function;
 mod volatility;
 pub mod window;
+
+pub use functions::record_sets::row_type;
 
 pub use aggregate::{Accumulator, Aggregate};
 pub use cast::CastContext;

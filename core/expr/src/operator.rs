@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use basalt_types::SqlType;
+use basalt_types::extension::ExtensionSet;
 use basalt_types::sql_type::RANGE_FAMILIES;
 
 use super::function::{self, Function};
-use super::functions::{bit_string, macaddr, money, point, range};
+use super::functions::{bit_string, extensions, macaddr, money, point, range, text_search};
 use super::tree::CompareOp;
 
 /// The implementation of an operator: a comparison, a function call or a LIKE match.
@@ -106,6 +107,12 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
     (SqlType::Macaddr, SqlType::Macaddr),
     (SqlType::Macaddr8, SqlType::Macaddr8),
     (SqlType::Money, SqlType::Money),
+    (SqlType::TsVector, SqlType::TsVector),
+    (SqlType::TsQuery, SqlType::TsQuery),
+    (SqlType::Regconfig, SqlType::Regconfig),
+    (SqlType::Regdictionary, SqlType::Regdictionary),
+    (SqlType::Citext, SqlType::Citext),
+    (SqlType::Hstore, SqlType::Hstore),
     (SqlType::Int4Multirange, SqlType::Int4Multirange),
     (SqlType::Int8Multirange, SqlType::Int8Multirange),
     (SqlType::NumMultirange, SqlType::NumMultirange),
@@ -121,7 +128,8 @@ static COMPARABLE: &[(SqlType, SqlType)] = &[
 ];
 
 /// The types that LIKE accepts as its left operand. The pattern is always `text`.
-const LIKE_INPUT_TYPES: [SqlType; 3] = [SqlType::Text, SqlType::Name, SqlType::Bpchar];
+const LIKE_INPUT_TYPES: [SqlType; 4] =
+    [SqlType::Text, SqlType::Name, SqlType::Bpchar, SqlType::Citext];
 
 /// An operator's name, left operand type, right operand type and function OID.
 type OperatorEntry = (&'static str, Option<SqlType>, SqlType, u32);
@@ -226,7 +234,6 @@ static UNSUPPORTED: &[(&str, SqlType, SqlType)] = &[
     ("||", SqlType::Text, SqlType::Bytea),
     ("~~", SqlType::Bytea, SqlType::Bytea),
     ("!~~", SqlType::Bytea, SqlType::Bytea),
-    ("@@", SqlType::Text, SqlType::Text),
     ("~<~", SqlType::Text, SqlType::Text),
     ("~<=~", SqlType::Text, SqlType::Text),
     ("~>=~", SqlType::Text, SqlType::Text),
@@ -255,8 +262,8 @@ fn like_named(name: &str) -> Option<(&'static str, OperatorAction)> {
 }
 
 /// Returns all binary overloads of the operator `name`, or all prefix overloads if `binary` is
-/// false.
-pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
+/// false, in a database with the `installed` extensions.
+pub fn named(name: &str, binary: bool, installed: ExtensionSet) -> impl Iterator<Item = Operator> {
     let op = compare_named(name).filter(|_| binary);
     let like = like_named(name).filter(|_| binary);
     let compared = op.into_iter().flat_map(|op| {
@@ -267,26 +274,44 @@ pub fn named(name: &str, binary: bool) -> impl Iterator<Item = Operator> {
         })
     });
     let matched = like.into_iter().flat_map(|(name, action)| {
-        LIKE_INPUT_TYPES.map(|left| bool_operator(name, left, SqlType::Text, action))
+        LIKE_INPUT_TYPES.map(|left| {
+            let mut action = action;
+            if let OperatorAction::Like { case_insensitive, .. } = &mut action {
+                *case_insensitive |= left == SqlType::Citext;
+            }
+            bool_operator(name, left, SqlType::Text, action)
+        })
     });
-    let called = calls(name).chain(calls_by_type(name)).filter(move |o| o.left.is_some() == binary);
+    let called = calls(name)
+        .chain(calls_by_type(name, installed))
+        .filter(move |o| o.left.is_some() == binary);
     compared.chain(matched).chain(called)
 }
 
-/// Returns every overload of every operator, ordered by name.
-pub fn all() -> impl Iterator<Item = Operator> {
+/// Returns every overload of every operator, ordered by name, in a database with the `installed`
+/// extensions.
+pub fn all(installed: ExtensionSet) -> impl Iterator<Item = Operator> {
     let others =
         CompareOp::ALL.map(CompareOp::name).into_iter().chain(["~~", "!~~", "~~*", "!~~*"]);
-    let by_type = BY_TYPE.iter().flat_map(|(operators, _)| *operators).map(|(name, _)| *name);
+    let by_type = BY_TYPE
+        .iter()
+        .chain(&extensions::TABLES)
+        .flat_map(|(operators, _)| *operators)
+        .map(|(name, _)| *name);
     let names: BTreeSet<&str> =
         CALLS.iter().map(|call| call.0).chain(by_type).chain(others).collect();
-    names.into_iter().flat_map(|name| named(name, true).chain(named(name, false)))
+    names
+        .into_iter()
+        .flat_map(move |name| named(name, true, installed).chain(named(name, false, installed)))
 }
 
 /// Returns the name of the operator that `function` implements, if any.
 pub fn name_of(function: &Function) -> Option<&'static str> {
     let listed = CALLS.iter().map(|(name, .., oid)| (*name, *oid));
-    let by_type = BY_TYPE.iter().flat_map(|(operators, _)| operators.iter().copied());
+    let by_type = BY_TYPE
+        .iter()
+        .chain(&extensions::TABLES)
+        .flat_map(|(operators, _)| operators.iter().copied());
     listed.chain(by_type).find(|(_, oid)| *oid == function.oid).map(|(name, _)| name)
 }
 
@@ -294,7 +319,9 @@ pub fn name_of(function: &Function) -> Option<&'static str> {
 pub(crate) type TypeOperators = &'static [(&'static str, u32)];
 
 /// The operators that are declared next to their functions, each with the table of those.
-static BY_TYPE: [(TypeOperators, &[Function]); 5] = [
+static BY_TYPE: [(TypeOperators, &[Function]); 7] = [
+    (text_search::queries::OPERATORS, text_search::queries::ROWS),
+    (text_search::vectors::OPERATORS, text_search::vectors::ROWS),
     (bit_string::OPERATORS, bit_string::ROWS),
     (macaddr::OPERATORS, macaddr::ROWS),
     (money::OPERATORS, money::ROWS),
@@ -302,11 +329,13 @@ static BY_TYPE: [(TypeOperators, &[Function]); 5] = [
     (range::OPERATORS, range::ROWS),
 ];
 
-/// Returns the operators in [`BY_TYPE`] that are called `name`. A polymorphic one has an overload
+/// Returns the operators in [`BY_TYPE`] and in the `installed` extensions that are called `name`. A polymorphic one has an overload
 /// for each range type.
-fn calls_by_type(name: &str) -> impl Iterator<Item = Operator> {
-    let functions = BY_TYPE.iter().flat_map(move |(operators, rows)| {
-        let named = operators.iter().filter(move |(candidate, _)| *candidate == name);
+fn calls_by_type(name: &str, installed: ExtensionSet) -> impl Iterator<Item = Operator> {
+    let functions = BY_TYPE.iter().chain(&extensions::TABLES).flat_map(move |(operators, rows)| {
+        let named = operators
+            .iter()
+            .filter(move |(candidate, oid)| *candidate == name && installed.provides(*oid));
         named.filter_map(|(name, oid)| Some((*name, rows.iter().find(|row| row.oid == *oid)?)))
     });
     functions.flat_map(|(name, function)| {

@@ -19,17 +19,25 @@ use super::cast::{self, CastContext};
 use super::function::{self, ANY, ANY_ARRAY, Function};
 use super::operator::{self, Operator};
 pub use crate::functions::unsupported::is_unsupported;
+use crate::functions::unsupported::is_unsupported_in;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::collation::Collation;
 use basalt_types::composite::{CompositeField, CompositeType};
+use basalt_types::extension::ExtensionSet;
 use basalt_types::{SqlType, memcomparable};
 
-/// Selects the overload of operator `name` for the operand types. `left` is `None` for a prefix
+/// Selects the overload of operator `name` for the operand types, in a database with the `installed`
+/// extensions. `left` is `None` for a prefix
 /// operator.
 ///
 /// Errors: 42883 `operator does not exist: integer = text`, 42725 `operator is not unique: …`, and
 /// 0A000 for a PostgreSQL operator that is not implemented.
-pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlResult<Operator> {
+pub fn resolve_operator(
+    name: &str,
+    left: Option<SqlType>,
+    right: SqlType,
+    installed: ExtensionSet,
+) -> SqlResult<Operator> {
     // PostgreSQL's parser treats `!=` as an alias of `<>`.
     let name = if name == "!=" { "<>" } else { name };
     let (left, right) = (left.map(SqlType::uncollated), right.uncollated());
@@ -45,14 +53,16 @@ pub fn resolve_operator(name: &str, left: Option<SqlType>, right: SqlType) -> Sq
         return Ok(comparison);
     }
     // Fast path: rule 1 almost always decides, without building a candidate list.
-    let mut all = operator::named(name, left.is_some());
+    let mut all = operator::named(name, left.is_some(), installed);
     if let Some(exact) = all.find(|o| (o.left, o.right) == assumed) {
         return Ok(exact);
     }
     let operands = |left: Option<SqlType>, right| left.into_iter().chain([right]).collect();
     let given: Vec<SqlType> = operands(left, right);
     let candidates: Vec<(Operator, Vec<SqlType>)> =
-        operator::named(name, left.is_some()).map(|o| (o, operands(o.left, o.right))).collect();
+        operator::named(name, left.is_some(), installed)
+            .map(|o| (o, operands(o.left, o.right)))
+            .collect();
     match choose_overload(candidates, &given, &operands(assumed.0, assumed.1)) {
         OverloadChoice::One(operator) => Ok(operator),
         OverloadChoice::None
@@ -181,14 +191,24 @@ fn ambiguous_operator(name: &str, left: Option<SqlType>, right: SqlType) -> SqlE
     )
 }
 
-/// Selects the overload of function `name` for the argument types.
+/// Selects the overload of function `name` for the argument types, in a database with the `installed`
+/// extensions.
 ///
 /// Errors: 42883 `function foo(integer) does not exist`, 42725 `function … is not unique`.
-pub fn resolve_function(name: &str, args: &[SqlType]) -> SqlResult<&'static Function> {
-    let candidates: Vec<(&'static Function, Vec<SqlType>)> =
-        function::named(name).filter_map(|f| Some((f, expanded_arguments(f, args)?))).collect();
+pub fn resolve_function(
+    name: &str,
+    args: &[SqlType],
+    installed: ExtensionSet,
+) -> SqlResult<&'static Function> {
+    let candidates: Vec<(&'static Function, Vec<SqlType>)> = function::available(installed)
+        .filter(|f| f.name == name)
+        .filter_map(|f| Some((f, expanded_arguments(f, args)?)))
+        .collect();
     match choose_overload(candidates, args, args) {
         OverloadChoice::One(function) => Ok(function),
+        OverloadChoice::None if is_unsupported_in(installed, name) => {
+            Err(SqlError::unsupported(format_args!("function {name}()")))
+        }
         OverloadChoice::None => Err(no_function(name, args)),
         OverloadChoice::Ambiguous => Err(ambiguous_function(name, args)),
     }
@@ -409,7 +429,7 @@ mod tests {
     use SqlType::*;
 
     fn operator(name: &str, left: SqlType, right: SqlType) -> String {
-        match resolve_operator(name, Some(left), right) {
+        match resolve_operator(name, Some(left), right, ExtensionSet::default()) {
             Ok(o) => operator_text(o.name, o.left, o.right),
             Err(error) => error.message,
         }
@@ -463,7 +483,7 @@ mod tests {
         ] {
             assert_eq!(operator(name, left, right), expected, "{left:?} {name} {right:?}");
         }
-        let prefix = |right| resolve_operator("-", None, right);
+        let prefix = |right| resolve_operator("-", None, right, ExtensionSet::default());
         assert_eq!(prefix(Int4).unwrap().result, Int4);
         assert_eq!(prefix(Unknown).unwrap_err().message, "operator is not unique: - unknown");
         assert_eq!(prefix(Text).unwrap_err().message, "operator does not exist: - text");
@@ -471,7 +491,11 @@ mod tests {
 
     #[test]
     fn functions() {
-        let resolve = |name: &str, args: &[SqlType]| match resolve_function(name, args) {
+        let resolve = |name: &str, args: &[SqlType]| match resolve_function(
+            name,
+            args,
+            ExtensionSet::default(),
+        ) {
             Ok(f) => format!("{} {}", signature(f.name, f.args), f.result.info().name),
             Err(error) => error.message,
         };

@@ -10,6 +10,7 @@ mod arrays;
 mod collations;
 mod composites;
 mod enums;
+mod extensions;
 mod json;
 mod tracked_literals;
 
@@ -18,6 +19,7 @@ pub use collations::check_sort_collation;
 pub(crate) use json::untyped_argument_error;
 
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typmod as modifier};
 
 use super::cast::{self, CastContext};
@@ -88,6 +90,10 @@ pub struct ExprBuilder {
     copied_nodes: usize,
     /// The string literals of a text that is about to be stored in the catalog.
     tracked: Vec<tracked_literals::TrackedLiteral>,
+    /// The extensions whose functions and operators exist.
+    pub installed: ExtensionSet,
+    /// The extensions whose functions and operators have been resolved.
+    pub used: ExtensionSet,
 }
 
 fn mismatch(message: String) -> SqlError {
@@ -100,7 +106,7 @@ fn take(slot: &mut Expr) -> Expr {
 
 impl ExprBuilder {
     pub fn new(params: ParamTypes, style: FormatSettings) -> ExprBuilder {
-        ExprBuilder { params, style, copied_nodes: 0, tracked: Vec::new() }
+        ExprBuilder { params, style, ..ExprBuilder::default() }
     }
 
     /// Sets the format settings for subsequent literals and returns the previous settings.
@@ -143,9 +149,8 @@ impl ExprBuilder {
     }
 
     fn uncollated_binary(&mut self, name: &str, left: Expr, right: Expr) -> SqlResult<Expr> {
-        // Two untyped literals resolve to `text @@ text`, which is full-text search.
-        if (name, left.ty(), right.ty()) == ("@@", SqlType::Unknown, SqlType::Unknown) {
-            return Err(SqlError::unsupported("operator text @@ text"));
+        if name == "#=" && self.is_populated_by_hstore(&left) {
+            return self.populate_from_hstore(left, right);
         }
         let (left, right) = match self.array_operator(name, left, right)? {
             Ok(call) => return Ok(call),
@@ -153,7 +158,7 @@ impl ExprBuilder {
         };
         let (left, right) =
             if name == "||" { self.coerce_concat_operands(left, right)? } else { (left, right) };
-        let operator = overload::resolve_operator(name, Some(left.ty()), right.ty())?;
+        let operator = self.operator(name, Some(left.ty()), right.ty())?;
         let (left, right) = self.coerce_operands(&operator, left, right)?;
         Ok(match operator.action {
             OperatorAction::Compare(op) => {
@@ -174,13 +179,11 @@ impl ExprBuilder {
     /// `text || anynonarray`.
     fn coerce_concat_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
         let types = [left.ty(), right.ty()];
-        if types.contains(&SqlType::Jsonb)
-            && types.iter().all(|ty| matches!(ty, SqlType::Jsonb | SqlType::Unknown))
-        {
-            return Ok((left, right));
-        }
-        let is_bits = |ty: &SqlType| ty.info().category == 'V';
-        if types.iter().any(is_bits) && types.contains(&SqlType::Unknown) {
+        let has_own_operator = |ty: &SqlType| {
+            use SqlType::{Bit, Hstore, Jsonb, TsQuery, TsVector, Varbit};
+            matches!(ty, Bit | Hstore | Jsonb | TsQuery | TsVector | Varbit)
+        };
+        if types.iter().any(has_own_operator) && types.contains(&SqlType::Unknown) {
             return Ok((left, right));
         }
         let is_text = |ty: SqlType| ty.info().category == 'S' || ty == SqlType::Unknown;
@@ -221,7 +224,7 @@ impl ExprBuilder {
 
     /// Builds the prefix operator `name operand`, such as `-`, `+`, `~` or `@`.
     pub fn unary(&mut self, name: &str, operand: Expr) -> SqlResult<Expr> {
-        let operator = overload::resolve_operator(name, None, operand.ty())?;
+        let operator = self.operator(name, None, operand.ty())?;
         let operand = self.coerce_argument(operand, operator.right)?;
         match operator.action {
             OperatorAction::Call(function) => Ok(Expr::Call { function, args: vec![operand] }),
@@ -274,13 +277,18 @@ impl ExprBuilder {
         {
             return Ok(values);
         }
+        if let ("populate_record", [base, pairs]) = (name, &mut args[..])
+            && self.is_populated_by_hstore(base)
+        {
+            return self.populate_from_hstore(take(base), take(pairs));
+        }
         let args = match self.array_call(name, args)? {
             Ok(call) => return Ok(call),
             Err(args) => args,
         };
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
-        let function = match overload::resolve_function(name, &types) {
-            Ok(function) => function,
+        let function = match overload::resolve_function(name, &types, self.installed) {
+            Ok(function) => self.note_use(function),
             Err(error) => return self.function_style_cast(name, args, error),
         };
         let counts_from_zero = types.first().is_some_and(|ty| ty.is_vector());
@@ -301,8 +309,9 @@ impl ExprBuilder {
         error: SqlError,
     ) -> SqlResult<Expr> {
         let ty = SqlType::ALL.into_iter().find(|t| t.info().name == name && t.element().is_none());
-        match (ty, args.len()) {
+        match (ty.filter(|ty| self.installed.provides(ty.info().oid)), args.len()) {
             (Some(ty), 1) if cast::can_coerce(args[0].ty(), ty, CastContext::Explicit) => {
+                ty.extension().into_iter().for_each(|extension| self.used.insert(extension));
                 self.coerce(args.swap_remove(0), ty, -1, CastContext::Explicit)
             }
             _ => Err(error),
@@ -547,7 +556,7 @@ impl ExprBuilder {
     /// Resolves the `=` operator for `left` and `right`, and returns both expressions coerced to
     /// its operand types.
     fn equal_operands(&mut self, left: Expr, right: Expr) -> SqlResult<(Expr, Expr)> {
-        let operator = overload::resolve_operator("=", Some(left.ty()), right.ty())?;
+        let operator = self.operator("=", Some(left.ty()), right.ty())?;
         self.coerce_operands(&operator, left, right)
     }
 
@@ -645,7 +654,7 @@ impl ExprBuilder {
             return self.in_disjunction(input, list, negated);
         };
         let collation = collations::derive(std::iter::once(&input).chain(&list))?;
-        let operator = overload::resolve_operator("=", Some(input.ty()), common)?;
+        let operator = self.operator("=", Some(input.ty()), common)?;
         let input = self.coerce_argument(input, operator.left.unwrap_or(common))?;
         let list = list
             .into_iter()
@@ -675,7 +684,7 @@ impl ExprBuilder {
     ) -> SqlResult<Expr> {
         let name = like_name(form);
         let collation = collations::derive([&input, &pattern])?;
-        let operator = overload::resolve_operator(name, Some(input.ty()), pattern.ty())?;
+        let operator = self.operator(name, Some(input.ty()), pattern.ty())?;
         let (input, pattern) = self.coerce_operands(&operator, input, pattern)?;
         let escape = escape.map(|e| self.coerce_argument(e, SqlType::Text)).transpose()?;
         let like = Expr::Like {
@@ -683,7 +692,10 @@ impl ExprBuilder {
             pattern: Box::new(pattern),
             escape: escape.map(Box::new),
             negated: form.negated,
-            case_insensitive: form.case_insensitive,
+            case_insensitive: matches!(
+                operator.action,
+                OperatorAction::Like { case_insensitive: true, .. }
+            ),
         };
         collations::apply(like, collation)
     }
@@ -703,7 +715,7 @@ impl ExprBuilder {
             }
         };
         let collation = collations::derive([&left, &array])?;
-        let operator = overload::resolve_operator(op, Some(left.ty()), element)?;
+        let operator = self.operator(op, Some(left.ty()), element)?;
         if operator.result != SqlType::Bool {
             let message = "op ANY/ALL (array) requires operator to yield boolean";
             return Err(SqlError::new(SqlState::WrongObjectType, message));
@@ -742,6 +754,10 @@ impl ExprBuilder {
     pub fn subscript(&mut self, array: Expr, subscript: Expr) -> SqlResult<Expr> {
         if array.ty() == SqlType::Jsonb {
             return self.jsonb_subscript(array, subscript);
+        }
+        if array.ty() == SqlType::Hstore {
+            let key = self.hstore_key(subscript)?;
+            return self.binary("->", array, key);
         }
         if array.ty() == SqlType::Point {
             let at = self.coerce(subscript, SqlType::Int4, -1, CastContext::Assignment)?;

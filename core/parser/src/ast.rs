@@ -146,6 +146,7 @@ pub enum Definition {
         change: ViewChange,
     },
     Type(TypeStmt),
+    Extension(ExtensionStmt),
     Function(FunctionStmt),
     /// `REASSIGN OWNED BY`.
     ReassignOwned {
@@ -354,6 +355,15 @@ pub enum AttributeAction {
     Drop { name: String, if_exists: bool },
     SetType(AttributeDef),
     Rename { from: String, to: String },
+}
+
+/// `CREATE`, `ALTER` or `DROP EXTENSION`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExtensionStmt {
+    Create { name: String, schema: Option<String>, version: Option<String>, if_not_exists: bool },
+    Update { name: String, version: Option<String> },
+    SetSchema { name: String, schema: String },
+    Drop { names: Vec<String>, if_exists: bool, cascade: bool },
 }
 
 /// `CREATE`, `ALTER` or `DROP COLLATION`.
@@ -652,10 +662,6 @@ pub enum SessionStmt {
         channel: String,
         /// The payload, or an empty string if none was specified.
         payload: String,
-    },
-    CreateExtension {
-        name: String,
-        if_not_exists: bool,
     },
     /// A maintenance command such as `VACUUM` or `ANALYZE`. It has no effect, because row versions,
     /// statistics, indexes and the WAL are maintained automatically.

@@ -223,6 +223,13 @@ impl Dialect for BasaltDialect {
             Token::Plus => (UnaryOperator::Plus, COLLATE),
             Token::Tilde => (UnaryOperator::BitwiseNot, other),
             Token::AtSign => (UnaryOperator::PGAbs, other),
+            Token::DoubleExclamationMark => (UnaryOperator::PGPrefixFactorial, other),
+            Token::CustomBinaryOperator(name) if name == "%%" || name == "%#" => {
+                // The syntax tree has no place for these operators of `hstore`.
+                let function = if name == "%%" { "hstore_to_array" } else { "hstore_to_matrix" };
+                parser.advance_token();
+                return Some(parser.parse_subexpr(other).map(|operand| call(function, operand)));
+            }
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
             // sqlparser would parse `NOT EXISTS (…)` as a single operand, ignoring the precedence
@@ -575,4 +582,23 @@ fn ends_name(token: &Token) -> bool {
 
 fn next_is_exists(parser: &Parser) -> bool {
     matches!(&parser.peek_nth_token_ref(1).token, Token::Word(word) if is_word(word, "EXISTS"))
+}
+
+/// Builds the call `name(argument)`.
+fn call(name: &str, argument: Expr) -> Expr {
+    use sqlparser::ast::{
+        Function, FunctionArg, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
+    };
+    let args = vec![FunctionArg::Unnamed(argument.into())];
+    let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
+    Expr::Function(Function {
+        name: ObjectName::from(vec![Ident::new(name)]),
+        uses_odbc_syntax: false,
+        parameters: FunctionArguments::None,
+        args: FunctionArguments::List(list),
+        filter: None,
+        null_treatment: None,
+        over: None,
+        within_group: Vec::new(),
+    })
 }

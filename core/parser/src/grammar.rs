@@ -12,6 +12,7 @@ mod create_table_as;
 mod database;
 mod distribution;
 mod do_block;
+mod extension;
 mod function;
 mod plugin;
 mod policy;
@@ -67,6 +68,7 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Stmt>> {
         user_type::parse,
         replication::parse,
         collation::parse,
+        extension::parse,
         comment::parse,
         trigger::parse,
         policy::parse,

@@ -11,16 +11,19 @@
 //!    confined to known buckets and the index enforces no other condition.
 //! 3. A scan of one bucket, then a full scan.
 //!
+//! A search of an inverted index replaces 2 and 3, unless the range [is selective](is_selective).
+//!
 //! A range of either kind reads only the [`Buckets`] that the conditions allow.
 
 use basalt_catalog::ddl::generation_expr;
 use basalt_expr::operator::OperatorAction;
 use basalt_expr::{CompareOp, Expr};
 use basalt_types::schema::{ColumnIndex, IndexColumn, IndexDef, TableDef};
-use basalt_types::{Datum, KeyOrder, SqlType, memcomparable};
+use basalt_types::{Datum, FormatSettings, KeyOrder, SqlType, memcomparable};
 use itertools::Itertools;
 
 use super::physical::{Access, BoundExpr, Buckets, RangeExprs};
+use crate::inverted_search::Searchable;
 
 /// An access path and the conditions that it enforces.
 pub struct AccessPath {
@@ -75,7 +78,7 @@ impl AccessPath {
     /// Returns the cost of this path as [`lookup_cost`] defines it.
     pub fn lookup_cost(&self) -> Option<f64> {
         let (range, cost) = match &self.access {
-            Access::Get { .. } => return Some(1.0),
+            Access::Get { .. } | Access::Inverted { .. } => return Some(1.0),
             Access::KeyRange { range, buckets: Buckets::All } => (range, ALL_BUCKETS_COST),
             Access::KeyRange { range, .. } | Access::Index { range, .. } => (range, 1.0),
             Access::Full => return None,
@@ -116,14 +119,59 @@ pub fn substitute_index_exprs(table: &TableDef, mut conditions: Vec<Expr>) -> Ve
 /// passed through [`substitute_index_exprs`].
 pub fn choose(table: &TableDef, conditions: &[Expr]) -> AccessPath {
     let prefixes: Vec<Expr> = conditions.iter().filter_map(like_prefix_bounds).flatten().collect();
-    if prefixes.is_empty() {
-        return choose_by(table, conditions);
-    }
     // Append the bounds implied by LIKE patterns. A path can enforce these bounds, but the pattern
     // itself must remain a filter.
-    let mut path = choose_by(table, &[conditions, &prefixes].concat());
+    let mut path = match prefixes.is_empty() {
+        true => choose_by(table, conditions),
+        false => choose_by(table, &[conditions, &prefixes].concat()),
+    };
+    let uses_prefix = path.enforced.iter().any(|at| *at >= conditions.len());
     path.enforced.retain(|at| *at < conditions.len());
-    path
+    if uses_prefix || is_selective(table, &path.access) {
+        return path;
+    }
+    inverted_path(table, conditions).unwrap_or(path)
+}
+
+/// Returns whether `access` is expected to find fewer rows than the search of an inverted index. It
+/// must fix a column that has many values and does not merely select a bucket, as a tenant does.
+fn is_selective(table: &TableDef, access: &Access) -> bool {
+    let has_many_values = |column: ColumnIndex| {
+        !table.distribution_columns().contains(&column)
+            && !matches!(table.columns[usize::from(column)].ty, SqlType::Bool | SqlType::Enum(_))
+    };
+    match access {
+        Access::Get { .. } => true,
+        Access::KeyRange { range, .. } => {
+            table.primary_key.iter().copied().take(range.fixed_columns()).any(has_many_values)
+        }
+        Access::Index { index, range, .. } => {
+            let columns = table.indexes[*index].columns.iter().map(|key| key.column);
+            columns.take(range.fixed_columns()).any(has_many_values)
+        }
+        Access::Inverted { .. } | Access::Full => false,
+    }
+}
+
+/// Returns a search of the inverted index that can use the most `conditions`, if any can.
+pub fn inverted_path(table: &TableDef, conditions: &[Expr]) -> Option<AccessPath> {
+    let usable = table.indexes.iter().enumerate().filter(|(_, def)| {
+        !def.is_tree()
+            && def.predicate().is_none_or(|at| implied_by(table, at, conditions).is_some())
+    });
+    let searches = usable.map(|(index, def)| {
+        let searchable = Searchable::new(table, def, FormatSettings::defaults());
+        let is_useful =
+            |of: &&Expr| searchable.search(of).is_some_and(|search| !search.is_futile());
+        (index, conditions.iter().filter(is_useful).collect::<Vec<_>>())
+    });
+    let (index, searched) = searches.rev().max_by_key(|(_, searched)| searched.len())?;
+    let bucket = one_bucket(table, &SargableConditions::new(table, conditions).bounds);
+    let buckets = bucket.filter(|_| !table.is_global()).unwrap_or(Buckets::All);
+    let conditions: Vec<Expr> = searched.into_iter().cloned().collect();
+    let access =
+        (!conditions.is_empty()).then_some(Access::Inverted { index, conditions, buckets })?;
+    Some(AccessPath { access, enforced: Vec::new() })
 }
 
 /// Derives `column >= 'abc'` and `column < 'abd'` from `column LIKE 'abc%'`. Returns `None` for
@@ -250,7 +298,7 @@ pub fn matching_key_order(
 ) -> Option<(Vec<(SqlType, KeyOrder)>, bool)> {
     let primary = table.primary_key.iter().map(|column| (*column, KeyOrder::ASCENDING));
     let keys: Vec<(ColumnIndex, KeyOrder)> = match access {
-        Access::Get { .. } => return None,
+        Access::Get { .. } | Access::Inverted { .. } => return None,
         Access::Full => primary.collect(),
         Access::KeyRange { range, .. } => primary.skip(range.fixed_columns()).collect(),
         Access::Index { index, range, .. } => {

@@ -86,6 +86,10 @@ pub trait Catalog {
     fn collation(&self, _schema: &str, _name: &str) -> Option<Arc<TypeDef>> {
         None
     }
+    /// Returns the installed extensions.
+    fn extensions(&self) -> &[basalt_types::extension::ExtensionDef] {
+        &[]
+    }
     /// Returns all overloads of the user-defined function with this name.
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         let _ = (schema, name);

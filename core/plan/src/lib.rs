@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`logical`], [`physical`], `lower` | logical and physical plans, and lowering between them |
 //! | [`access_path`], [`point_query`] | the choice of keys and indexes, and point queries |
+//! | [`inverted_search`] | the conditions that an inverted index can search for |
 //! | [`distribute`], [`fragment`] | motions, and the parts of a plan that each replica set executes |
 //! | [`window`], [`foreign_key`] | plans for window functions and foreign key enforcement |
 //! | [`partition`], [`exclusion`] | the routing of rows to partitions, and exclusion constraints |
@@ -47,6 +48,7 @@ pub mod explain;
 pub mod foreign_key;
 pub mod fragment;
 pub mod hosted;
+pub mod inverted_search;
 pub mod logical;
 mod lower;
 pub mod partition;

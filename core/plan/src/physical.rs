@@ -112,7 +112,7 @@ pub struct TableScan {
     pub skips_locked: bool,
 }
 
-/// The access path of a table scan. All its expressions are row-independent.
+/// The access path of a table scan. The expressions for its keys are row-independent.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Access {
     /// Point lookups by full primary key, each in one bucket. An array value stands for each of its
@@ -129,6 +129,13 @@ pub enum Access {
     Index {
         index: usize,
         range: RangeExprs,
+        buckets: Buckets,
+    },
+    /// A search of an inverted index for `conditions`, which are over the table's columns. It can
+    /// find other rows too, so the conditions are also part of the scan's filter.
+    Inverted {
+        index: usize,
+        conditions: Vec<Expr>,
         buckets: Buckets,
     },
     Full,
@@ -507,6 +514,10 @@ impl TableScan {
                 }
                 exprs
             }
+            Access::Inverted { conditions, buckets: Buckets::One(values), .. } => {
+                conditions.iter_mut().chain(values).collect()
+            }
+            Access::Inverted { conditions, .. } => conditions.iter_mut().collect(),
             Access::Full => Vec::new(),
         };
         of_access.into_iter().chain(&mut self.filter).collect()
@@ -518,15 +529,16 @@ impl TableScan {
             self.access,
             Access::Full
                 | Access::Index { buckets: Buckets::All, .. }
+                | Access::Inverted { buckets: Buckets::All, .. }
                 | Access::KeyRange { buckets: Buckets::All, .. }
         );
         reads_all_buckets && !self.table.distribution_columns().is_empty()
     }
 
-    /// Returns whether the scan finds its rows by equality on a key or index prefix.
+    /// Returns whether the scan finds its rows by equality on a key or index prefix, or by terms.
     pub fn is_lookup(&self) -> bool {
         match &self.access {
-            Access::Get { .. } => true,
+            Access::Get { .. } | Access::Inverted { .. } => true,
             Access::KeyRange { range, .. } | Access::Index { range, .. } => {
                 range.fixed_columns() > 0
             }

@@ -133,6 +133,12 @@ canaries! {
     SnapshotDropsRow => "replicas",
     /// Index entries are left in place when their row version is rolled back or garbage collected.
     KeepIndexEntry => "sql invariants",
+    /// A search of an inverted index ignores the entries of the transaction's own writes.
+    SearchSkipsOwnWrites => "sql invariants",
+    /// A search of an inverted index adds no terms to the read set.
+    ForgetSearchedTerms => "invariants serializability sql",
+    /// The rows that are loaded from a snapshot get no entries in inverted indexes.
+    LoadSkipsTerms => "replicas invariants sql crash",
     /// A row is written even though its key already exists in a unique index.
     SkipUniqueCheck => "sql",
     /// A bulk insert does not look for stored rows with its primary keys.

@@ -108,6 +108,4 @@ pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
-pub use utility::{
-    check_changes_view, check_follower_snapshot, check_read_only, create_extension, write_command,
-};
+pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};

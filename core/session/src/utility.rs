@@ -9,7 +9,6 @@ use basalt_parser::{
     DiscardTarget, Maintenance, SessionStmt, SetScope, SetValue, TransactionModes,
 };
 use basalt_plan::{Copy, Plan, Prepared, ResultColumn, RowLock};
-use basalt_sysviews::virtual_table::EXTENSIONS;
 use basalt_types::{Datum, SqlType};
 
 use super::cursors::no_cursor;
@@ -94,10 +93,6 @@ pub(super) fn run<E: Engine>(
             Maintenance::Reindex => "REINDEX",
             Maintenance::Cluster => "CLUSTER",
         }),
-        SessionStmt::CreateExtension { name, if_not_exists } => {
-            session.client.notice(&create_extension(name, *if_not_exists)?);
-            done("CREATE EXTENSION")
-        }
         SessionStmt::SetConstraints { .. } => {
             let message = "SET CONSTRAINTS can only be used in transaction blocks";
             let warning = SqlError::new(SqlState::NoActiveSqlTransaction, message);
@@ -121,27 +116,6 @@ pub(super) fn run<E: Engine>(
         | SessionStmt::Release { .. } => {
             Err(SqlError::internal("unexpected blocking statement on the non-blocking path"))
         }
-    }
-}
-
-/// Executes `CREATE EXTENSION`, and returns its notice. All available extensions are built in.
-///
-/// # Errors
-/// `0A000` for any other extension, and `42710` without `if_not_exists`.
-pub fn create_extension(name: &str, if_not_exists: bool) -> SqlResult<Notice> {
-    if !EXTENSIONS.iter().any(|(known, _)| *known == name) {
-        return Err(SqlError::unsupported(format_args!("extension \"{name}\"")));
-    }
-    let exists = |rest: &str| {
-        SqlError::new(
-            SqlState::DuplicateObject,
-            format!("extension \"{name}\" already exists{rest}"),
-        )
-    };
-    if if_not_exists {
-        Ok(Notice { severity: "NOTICE", message: exists(", skipping") })
-    } else {
-        Err(exists(""))
     }
 }
 

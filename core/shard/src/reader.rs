@@ -9,6 +9,7 @@
 //! wait](StoreReader::take_wait), and can repeat the read after it.
 
 mod cold;
+mod inverted;
 
 use std::cell::{Cell, RefCell};
 use std::iter::{Peekable, Rev};
@@ -361,6 +362,10 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_buckets(bucket);
         }
         let table = request.table.id;
+        if let Some(index) = request.inverted_index() {
+            let scan = inverted::InvertedScan { reader: self, shard, request, index };
+            return scan.run(position, limit, rows);
+        }
         if store.is_cold(table) {
             return self.scan_cold(shard, request, position, limit, rows);
         }

@@ -55,7 +55,11 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
-        self.ring.catalog.functions.by_oid(oid).cloned()
+        self.ring.catalog.functions.callable(oid).cloned()
+    }
+
+    fn extensions(&self) -> &[basalt_types::extension::ExtensionDef] {
+        &self.ring.catalog.extensions
     }
 
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::built_in_routines::{VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN};
 use basalt_catalog::roles::ADMIN;
 use basalt_exec::Host;
 use basalt_exec::hosted::TriggerCall;
@@ -58,6 +59,9 @@ impl SqlHost<'_> {
 
     /// Runs the function of a trigger.
     pub(super) fn call_trigger(&mut self, call: &TriggerCall<'_>) -> SqlResult<Option<Vec<Datum>>> {
+        if [VECTOR_TRIGGER, VECTOR_TRIGGER_COLUMN].contains(&call.trigger.function) {
+            return super::vector_trigger::update_vector(call).map(Some);
+        }
         let def = self.definition(call.trigger.function)?;
         // The plans of a trigger function depend on the row type.
         let program = self.program(&def, call.table.id.0)?;
@@ -81,8 +85,14 @@ impl SqlHost<'_> {
     }
 
     fn definition(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
-        let def =
-            self.instance.borrow().ring_for(&self.context)?.catalog.functions.by_oid(oid).cloned();
+        let def = self
+            .instance
+            .borrow()
+            .ring_for(&self.context)?
+            .catalog
+            .functions
+            .callable(oid)
+            .cloned();
         def.ok_or_else(|| {
             SqlError::new(
                 SqlState::UndefinedFunction,

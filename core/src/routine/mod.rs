@@ -32,3 +32,4 @@ mod own_transaction;
 pub mod routed;
 mod services;
 mod utility;
+mod vector_trigger;

@@ -9,7 +9,7 @@ use basalt_plan::{CallArguments, CallPlan, Plan, Prepared, ResultColumn};
 use basalt_plpgsql::RoutineHost;
 use basalt_session::listen_notify::ChannelAction;
 use basalt_session::settings::SESSION_AUTHORIZATION;
-use basalt_session::{Engine, LockWait, create_extension};
+use basalt_session::{Engine, LockWait};
 use basalt_types::lock_tag::TableLockMode;
 use basalt_types::{Datum, SqlType};
 
@@ -74,9 +74,6 @@ impl SqlHost<'_> {
                 self.fire_deferred(false)
             }
             SessionStmt::Close { name: Some(name) } => self.close_cursor(name),
-            SessionStmt::CreateExtension { name, if_not_exists } => {
-                create_extension(name, *if_not_exists).map(|notice| self.add_notice(notice))
-            }
             SessionStmt::Maintenance(Maintenance::Vacuum) => Err(SqlError::new(
                 SqlState::ActiveSqlTransaction,
                 "VACUUM cannot be executed from a function",

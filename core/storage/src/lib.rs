@@ -9,6 +9,7 @@
 //! | `btree`, [`inline_key`] | the B+tree that holds the newest row versions |
 //! | `bucket_trees`, `merge_iter` | the buckets of a table, and scans across them in key order |
 //! | [`secondary`] | secondary indexes |
+//! | [`posting_lists`], [`term_search`] | the entries of inverted indexes, and their search |
 //! | [`cold`] | tables whose rows are on disk |
 //! | `detached_bucket` | the rows of a migrated bucket, until they are freed |
 //! | `intents` | the provisional rows of large transactions |
@@ -49,6 +50,7 @@ mod merge_iter;
 pub mod model_disk;
 mod mvcc_tree;
 pub mod ordered_map;
+pub mod posting_lists;
 mod read_ahead;
 mod row_changes;
 mod scan;
@@ -60,6 +62,7 @@ pub mod store;
 #[cfg(test)]
 mod store_tests;
 pub mod table;
+pub mod term_search;
 mod verify;
 pub mod version;
 pub mod wal;

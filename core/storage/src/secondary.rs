@@ -10,18 +10,23 @@
 //!
 //!   reader at 20: 1·7 → version 10 has a=1: a hit;   2·7 → version 10 has a=1: skipped
 //! ```
+//!
+//! An inverted index has one such entry for each term of a row, in [`PostingLists`].
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use basalt_base::BucketId;
-use basalt_types::schema::{IndexDef, TableDef};
+use basalt_types::inverted::InvertedColumn;
+use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
 use basalt_types::{Datum, KeyOrder, RowLayout, RowRef, SqlType, memcomparable};
+use itertools::Either;
 
 use super::sorted_runs::SortedRuns;
 use super::version::VersionRef;
 use crate::inline_key::Key;
 use crate::ordered_map::{ALL_KEYS, OrderedMap};
+use crate::posting_lists::{Posting, PostingLists};
 
 /// The value of an index entry: the location of its row and a reference count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,6 +66,10 @@ pub struct SecondaryIndex {
     loaded: SortedRuns<IndexEntry>,
     /// For keys in `loaded`, the number of their entries whose row versions have been removed since.
     canceled: BTreeMap<Key, u32>,
+    /// The declared columns of an inverted index, each with its position in the table.
+    inverted: Vec<(ColumnIndex, InvertedColumn)>,
+    /// The entries of an inverted index, which uses neither `entries` nor `loaded`.
+    postings: PostingLists,
 }
 
 impl SecondaryIndex {
@@ -78,6 +87,8 @@ impl SecondaryIndex {
             bytes: 0,
             loaded: SortedRuns::default(),
             canceled: BTreeMap::new(),
+            inverted: def.inverted_columns(table),
+            postings: PostingLists::default(),
         }
     }
 
@@ -87,8 +98,9 @@ impl SecondaryIndex {
 
     /// Returns whether this index implements `def`, ignoring its name.
     pub fn implements(&self, def: &IndexDef) -> bool {
-        let IndexDef { id, columns, unique, is_partial, .. } = &self.def;
-        (id, columns, unique, is_partial) == (&def.id, &def.columns, &def.unique, &def.is_partial)
+        let IndexDef { id, columns, unique, is_partial, method, .. } = &self.def;
+        (id, columns, unique, is_partial, method)
+            == (&def.id, &def.columns, &def.unique, &def.is_partial, &def.method)
     }
 
     pub fn rename(&mut self, name: &str) {
@@ -101,18 +113,45 @@ impl SecondaryIndex {
         &self.entries
     }
 
-    pub fn bytes(&self) -> u64 {
-        self.bytes
+    /// Returns the entries of an inverted index, or `None` for a tree.
+    pub fn postings(&self) -> Option<&PostingLists> {
+        (!self.def.is_tree()).then_some(&self.postings)
     }
 
-    /// Returns whether `row` has no entry by design: the index is not a tree, or it is partial and
-    /// the row does not satisfy its predicate.
+    pub fn bytes(&self) -> u64 {
+        self.bytes + self.postings.bytes()
+    }
+
+    /// Returns whether the index is partial and `row` does not satisfy its predicate.
     pub fn excludes(&self, layout: &RowLayout, row: &[u8]) -> bool {
         let fails_predicate = || {
             let value = RowRef::new(layout, row).and_then(|row| row.datum(self.columns[0].column));
             value.is_ok_and(|value| value != Datum::Bool(true))
         };
-        !self.def.is_tree() || (self.def.is_partial && fails_predicate())
+        self.def.is_partial && fails_predicate()
+    }
+
+    /// Returns the keys of all entries of a row, in ascending order.
+    pub fn keys_of(
+        &self,
+        layout: &RowLayout,
+        row: &[u8],
+        primary_key: &[u8],
+    ) -> impl ExactSizeIterator<Item = Vec<u8>> + use<> {
+        if self.def.is_tree() {
+            return Either::Left(self.key_of(layout, row, primary_key).into_iter());
+        }
+        let mut keys = Vec::new();
+        let row = RowRef::new(layout, row).ok().filter(|_| !self.excludes(layout, row));
+        for (at, column) in &self.inverted {
+            if let Some(value) = row.and_then(|row| row.datum(usize::from(*at)).ok()) {
+                column.add_terms(&value, &mut keys);
+            }
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        keys.iter_mut().for_each(|term| term.extend_from_slice(primary_key));
+        Either::Right(keys.into_iter())
     }
 
     /// Returns the index key of a row. Returns `None` if a partial index excludes the row, the
@@ -159,13 +198,20 @@ impl SecondaryIndex {
             key.clear();
             if self.write_key(layout, row, primary_key, &mut key).is_some() {
                 self.queue(&key, bucket, primary_key);
+            } else if !self.def.is_tree() && !basalt_runtime::canary!(LoadSkipsTerms) {
+                let keys = self.keys_of(layout, row, primary_key);
+                keys.for_each(|key| self.postings.add(&key, bucket));
             }
         }
     }
 
     /// Adds a reference to the entry `key` as [`SecondaryIndex::add`] does, but defers that to
-    /// [`SecondaryIndex::fill_loaded`], which must not have started on the queued entries.
+    /// [`SecondaryIndex::fill_loaded`], which must not have started on the queued entries. An inverted
+    /// index defers nothing, because its queue would be much larger than its entries.
     pub fn queue(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
+        if !self.def.is_tree() {
+            return self.postings.add(key, bucket);
+        }
         let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
         let key = Key::new(key);
         self.bytes += entry_bytes(&key);
@@ -195,10 +241,18 @@ impl SecondaryIndex {
     }
 
     /// Returns the entries as they will be once the queued ones are inserted, for verification.
-    pub fn all_entries(&self) -> BTreeMap<&Key, IndexEntry> {
-        let mut all: BTreeMap<&Key, IndexEntry> = BTreeMap::new();
+    pub fn all_entries(&self) -> BTreeMap<Key, IndexEntry> {
+        let postings = self.postings.iter().map(|(term, posting)| {
+            let Posting { primary_key, bucket, versions } = posting;
+            let entry =
+                IndexEntry { bucket, primary_key_bytes: primary_key.len() as u16, versions };
+            (Key::new(&[term, primary_key].concat()), entry)
+        });
+        let mut all: BTreeMap<Key, IndexEntry> = postings.collect();
         for (key, entry) in self.entries.range(ALL_KEYS).chain(self.loaded.iter()) {
-            all.entry(key).and_modify(|known| known.versions += entry.versions).or_insert(*entry);
+            all.entry(key.clone())
+                .and_modify(|known| known.versions += entry.versions)
+                .or_insert(*entry);
         }
         for (key, count) in &self.canceled {
             all.get_mut(key).expect("a canceled entry is queued").versions -= count;
@@ -231,6 +285,9 @@ impl SecondaryIndex {
     /// Increments the reference count of the index entry `key` for a new row version, creating the
     /// entry if necessary. `bucket` and `primary_key` locate the row.
     pub fn add(&mut self, key: &[u8], bucket: BucketId, primary_key: &[u8]) {
+        if !self.def.is_tree() {
+            return self.postings.add(key, bucket);
+        }
         let Ok(primary_key_bytes) = u16::try_from(primary_key.len()) else { return };
         self.insert(Key::new(key), IndexEntry { bucket, primary_key_bytes, versions: 1 });
     }
@@ -249,6 +306,9 @@ impl SecondaryIndex {
     /// Drops a removed row version's reference to the entry `key`, and the entry with its last
     /// reference.
     pub fn remove(&mut self, key: &[u8]) {
+        if !self.def.is_tree() {
+            return self.postings.remove(key);
+        }
         let is_queued = self.has_queued();
         match self.entries.entry(Key::new(key)) {
             Entry::Occupied(last) if last.get().versions == 1 => {
@@ -264,7 +324,7 @@ impl SecondaryIndex {
 
     /// Frees up to `budget` entries of a dropped index and returns how many.
     pub fn sweep(&mut self, budget: usize) -> usize {
-        let mut swept = 0;
+        let mut swept = self.postings.sweep(budget);
         while swept < budget
             && let Some((key, _)) = self.entries.pop_first()
         {
@@ -284,7 +344,7 @@ impl SecondaryIndex {
     /// Recomputes [`Self::bytes`] from scratch, for verification.
     pub fn recount_bytes(&self) -> u64 {
         let all = self.entries.range(ALL_KEYS).chain(self.loaded.iter());
-        all.map(|(key, _)| entry_bytes(key)).sum()
+        all.map(|(key, _)| entry_bytes(key)).sum::<u64>() + self.postings.recount_bytes()
     }
 }
 

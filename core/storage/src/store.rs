@@ -654,22 +654,23 @@ impl Store {
             let since = versions[seen.unwrap_or(0)..].iter();
             let written = since.filter(|version| version.commit_position(commit).is_some());
             let rows = written.filter_map(|version| version.row);
-            let keys = rows.filter_map(|row| index.key_of(table.layout(), row, key));
+            let keys = rows.flat_map(|row| index.keys_of(table.layout(), row, key));
             keys.collect::<Vec<Vec<u8>>>()
         })
     }
 
-    /// Returns the key that a row would have in an index, or `None` if the index does not exist or
-    /// excludes the row.
-    pub fn index_key(
+    /// Returns the keys that a row would have in an index, which are none if the index does not exist
+    /// or excludes the row.
+    pub fn index_keys(
         &self,
         table: TableId,
         index: IndexId,
         row: &[u8],
         primary_key: &[u8],
-    ) -> Option<Vec<u8>> {
-        let table = self.tables.get(&table)?;
-        table.index(index)?.key_of(table.layout(), row, primary_key)
+    ) -> impl Iterator<Item = Vec<u8>> + use<> {
+        let found = self.tables.get(&table).and_then(|table| Some((table, table.index(index)?)));
+        let keys = found.map(|(table, index)| index.keys_of(table.layout(), row, primary_key));
+        keys.into_iter().flatten()
     }
 
     /// Returns the approximate number of row writes after the timestamp `at` that the store still

@@ -303,11 +303,16 @@ impl Table {
             tree.range(range).map(move |(key, chain)| (bucket, key, chain))
         });
         let (mut filled, mut last) = (0, None);
-        for (bucket, key, chain) in rows.take(budget) {
+        for (bucket, key, chain) in rows {
+            if filled >= budget {
+                break;
+            }
             let key = key.to_key();
             for row in chain.versions().filter_map(|version| version.row) {
                 let index = &mut backfill.index;
-                if let Some(index_key) = index.key_of(&self.layout, row, key.as_slice()) {
+                let index_keys = index.keys_of(&self.layout, row, key.as_slice());
+                filled += index_keys.len() / 2;
+                for index_key in index_keys {
                     match self.cold {
                         None => index.queue(&index_key, bucket, key.as_slice()),
                         Some(_) => index.add(&index_key, bucket, key.as_slice()),
@@ -317,6 +322,7 @@ impl Table {
             filled += 1;
             last = Some((bucket, key));
         }
+        filled = filled.min(budget);
         backfill.progress = match last {
             Some((bucket, key)) if filled == budget => BackfillProgress::UpTo(bucket, key),
             _ => BackfillProgress::Complete,
@@ -586,7 +592,7 @@ impl Table {
         let Some(row) = version.row else { return };
         let backfill = self.backfill.as_mut().filter(|b| b.covers(bucket, key));
         for index in self.indexes.iter_mut().chain(backfill.map(|b| &mut b.index)) {
-            if let Some(index_key) = index.key_of(&self.layout, row, key) {
+            for index_key in index.keys_of(&self.layout, row, key) {
                 index.add(&index_key, bucket, key);
             }
         }
@@ -654,10 +660,8 @@ impl Table {
 
 /// Drops the reference that a version of the row with the primary key `key` has in `index`.
 fn unindex_row(index: &mut SecondaryIndex, layout: &RowLayout, row: &[u8], key: &[u8]) {
-    if !basalt_runtime::canary!(KeepIndexEntry)
-        && let Some(index_key) = index.key_of(layout, row, key)
-    {
-        index.remove(&index_key);
+    if !basalt_runtime::canary!(KeepIndexEntry) {
+        index.keys_of(layout, row, key).for_each(|index_key| index.remove(&index_key));
     }
 }
 

@@ -125,10 +125,11 @@ impl Store {
                     if index.excludes(table.layout(), row) {
                         continue;
                     }
-                    let index_key = index.key_of(table.layout(), row, key);
-                    let index_key =
-                        index_key.ok_or_else(|| format!("row {key:02x?} is corrupt"))?;
-                    expected.entry(index_key).or_insert((bucket, 0)).1 += 1;
+                    let index_keys = index.keys_of(table.layout(), row, key);
+                    if index.def().is_tree() && index_keys.len() == 0 {
+                        return Err(format!("row {key:02x?} is corrupt"));
+                    }
+                    index_keys.for_each(|key| expected.entry(key).or_insert((bucket, 0)).1 += 1);
                 }
             }
         }

@@ -22,21 +22,6 @@ use basalt_types::{Datum, SqlType};
 
 use super::{pg_catalog, system_tables};
 
-/// The PostgreSQL extensions reported as installed, with their versions. Of `uuid-ossp` and
-/// `pgcrypto`, only random UUID generation is implemented.
-pub const EXTENSIONS: [(&str, &str); 3] =
-    [("plpgsql", "1.0"), ("uuid-ossp", "1.1"), ("pgcrypto", "1.3")];
-
-/// The OID of the first entry in [`EXTENSIONS`].
-const FIRST_EXTENSION_OID: u32 = 13_500;
-
-pub fn extension_oid(name: &str) -> Option<u32> {
-    (FIRST_EXTENSION_OID..)
-        .zip(EXTENSIONS)
-        .find(|(_, (known, _))| *known == name)
-        .map(|(oid, _)| oid)
-}
-
 /// The input from which virtual tables compute their rows: a snapshot of the cluster as seen by one
 /// session.
 #[derive(Clone, Copy)]

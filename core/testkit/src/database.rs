@@ -573,6 +573,15 @@ impl Reader for TestDb {
         limit: usize,
         rows: &mut dyn ScanSink<'s>,
     ) -> SqlResult<usize> {
+        if request.inverted_index().is_some() {
+            let (source, range) = (ScanSource::AllBuckets, Default::default());
+            return self.scan(
+                &ScanRequest { source, range, ..request.clone() },
+                position,
+                limit,
+                rows,
+            );
+        }
         let all: Box<dyn Iterator<Item = (BucketId, Vec<u8>, Bytes)>> = match request.source {
             ScanSource::Index(id) | ScanSource::IndexInBucket(id, _) => {
                 let rows = self.index_rows(request.table, id).into_iter();

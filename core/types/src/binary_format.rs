@@ -62,7 +62,11 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         SqlType::Collated(ty) => receive(ty.base(), bytes),
         SqlType::Enum(ty) => ty.value_by_label(decode_text(bytes)?),
         SqlType::EnumArray(ty) => decode_array(SqlType::Enum(ty), receive, 1, bytes),
-        ty => validate(ty, decode(ty, bytes)?),
+        ty => match (ty.byte_codec(), ty.element().filter(|of| of.is_stored_raw())) {
+            (Some(codec), _) => Ok(Datum::Bytea((codec.receive)(bytes)?.into())),
+            (_, Some(element)) => decode_array(element, receive, 1, bytes),
+            (None, None) => validate(ty, decode(ty, bytes)?),
+        },
     }
 }
 
@@ -71,7 +75,11 @@ pub fn receive(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
 ///
 /// Errors: as [`decode`].
 pub fn decode_sent(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
-    if ty.is_enum() || ty.has_rows() { receive(ty, bytes) } else { decode(ty, bytes) }
+    if ty.is_enum() || ty.has_rows() || ty.element().unwrap_or(ty).is_stored_raw() {
+        receive(ty, bytes)
+    } else {
+        decode(ty, bytes)
+    }
 }
 
 /// Appends the client wire format of a non-NULL value. This differs from [`encode`] for values that
@@ -86,7 +94,12 @@ pub fn send(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         }
         (_, Datum::Object { oid, .. }) => out.extend_from_slice(&oid.to_be_bytes()),
         (_, Datum::Record(record)) => record.send(out)?,
-        (_, Datum::Array(elements)) if ty.has_rows() => {
+        (_, Datum::Bytea(bytes)) if ty.is_stored_raw() => {
+            ty.byte_codec().map_or(Ok(()), |codec| (codec.send)(bytes, out))?;
+        }
+        (_, Datum::Array(elements))
+            if ty.has_rows() || ty.element().is_some_and(SqlType::is_stored_raw) =>
+        {
             encode_array(ty.element().unwrap_or(ty), send, 1, elements, out)?;
         }
         (ty, value) => encode(ty, value, out)?,
@@ -139,7 +152,11 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
         | SqlType::Bpchar
         | SqlType::Name
         | SqlType::Json
+        | SqlType::Citext
         | SqlType::Refcursor => Datum::text(decode_text(bytes)?),
+        SqlType::Regconfig | SqlType::Regdictionary => {
+            crate::text_search::object(ty, u32::from_be_bytes(fixed(bytes)?))
+        }
         SqlType::Record | SqlType::Composite(_) => Datum::Record(Record::decode(ty, bytes)?),
         SqlType::Collated(ty) => decode(ty.base(), bytes)?,
         SqlType::Trigger
@@ -164,7 +181,7 @@ pub fn decode(ty: SqlType, bytes: &[u8]) -> SqlResult<Datum> {
             [byte] if byte.is_ascii() => Datum::text(char::from(byte).to_string()),
             _ => return Err(SqlError::unsupported("a \"char\" that is not ASCII")),
         },
-        SqlType::Bytea => Datum::Bytea(bytes.into()),
+        ty if ty == SqlType::Bytea || ty.is_stored_raw() => Datum::Bytea(bytes.into()),
         SqlType::Date => match i32::from_be_bytes(fixed(bytes)?) {
             days if datetime::date_is_valid(days) => Datum::Date(days),
             _ => return Err(datetime::out_of_range("date")),
@@ -231,7 +248,10 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Float4, Datum::Float4(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Float8, Datum::Float8(v)) => out.extend_from_slice(&v.to_be_bytes()),
         (SqlType::Oid | SqlType::Xid, Datum::Oid(v)) => out.extend_from_slice(&v.to_be_bytes()),
-        (SqlType::Enum(_), Datum::Object { oid, .. }) => out.extend_from_slice(&oid.to_be_bytes()),
+        (
+            SqlType::Enum(_) | SqlType::Regconfig | SqlType::Regdictionary,
+            Datum::Object { oid, .. },
+        ) => out.extend_from_slice(&oid.to_be_bytes()),
         (ty, Datum::Object { oid, name }) if ty.is_oid_alias() => {
             out.extend_from_slice(&oid.to_be_bytes());
             out.extend_from_slice(name.as_bytes());
@@ -246,6 +266,7 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             | SqlType::Bpchar
             | SqlType::Name
             | SqlType::Json
+            | SqlType::Citext
             | SqlType::Refcursor,
             Datum::Text(v),
         ) => out.extend_from_slice(v.as_bytes()),
@@ -261,7 +282,9 @@ pub fn encode(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
             out.push(JSONB_VERSION);
             out.extend_from_slice(v.as_bytes());
         }
-        (SqlType::Bytea, Datum::Bytea(v)) => out.extend_from_slice(v),
+        (_, Datum::Bytea(v)) if ty == SqlType::Bytea || ty.is_stored_raw() => {
+            out.extend_from_slice(v)
+        }
         (_, Datum::Bytea(v)) if ty.byte_codec().is_some() => {
             ty.byte_codec().map_or(Ok(()), |codec| (codec.send)(v, out))?;
         }

@@ -2,7 +2,8 @@
 //!
 //! A value of such a type is a [`Datum::Bytea`](crate::Datum::Bytea) whose bytes sort in the type's
 //! order, if it has one, and are identical for equal values. Comparison, keys and the bucket hash therefore treat it
-//! as `bytea`, and the type defines only its conversions from and to PostgreSQL's formats.
+//! as `bytea`, and the type defines only its conversions from and to PostgreSQL's formats. The
+//! exception is `tsquery`, of which only a prefix is compared.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 
@@ -34,6 +35,9 @@ impl SqlType {
             SqlType::Macaddr8 => &macaddr::MACADDR8,
             SqlType::Money => &money::CODEC,
             SqlType::Point => &point::CODEC,
+            SqlType::TsVector => &crate::text_search::TSVECTOR,
+            SqlType::TsQuery => &crate::text_search::TSQUERY,
+            SqlType::Hstore => &crate::text_search::HSTORE,
             _ => return None,
         })
     }

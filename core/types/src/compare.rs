@@ -1,6 +1,7 @@
 //! Value comparison, following PostgreSQL's B-tree ordering for each type.
 //!
 //! - Text is compared bytewise unless its type has a collation. `char(n)` ignores trailing spaces.
+//! - `citext` is compared in lowercase, and `tsquery` without its weights and prefix flags.
 //! - For floats, -0 equals 0 and NaN is greater than every other value.
 //! - Numerics are compared by value, regardless of scale.
 //! - Arrays and rows are compared element by element, then by length.
@@ -10,6 +11,8 @@
 //! widths, and dates and timestamps can be compared with each other.
 
 use std::cmp::Ordering;
+
+use basalt_search::{lowercase, query};
 
 use super::datetime::{self, DAY_MICROS};
 use super::{Array, Datum, Record, SqlType, range};
@@ -28,10 +31,14 @@ pub fn compare(ty: SqlType, a: &Datum, b: &Datum) -> Ordering {
         (Datum::Text(a), Datum::Text(b)) if ty == SqlType::Jsonb && a != b => compare_jsonb(a, b),
         (Datum::Text(a), Datum::Text(b)) => match ty {
             SqlType::Collated(ty) => ty.compare(a, b),
+            SqlType::Citext => lowercase(a).cmp(&lowercase(b)),
             _ => a.as_bytes().cmp(b.as_bytes()),
         },
         (Datum::Bool(a), Datum::Bool(b)) => a.cmp(b),
         (Datum::Numeric(a), Datum::Numeric(b)) => a.cmp(b),
+        (Datum::Bytea(a), Datum::Bytea(b)) if ty == SqlType::TsQuery => {
+            query::sort_key(a).cmp(query::sort_key(b))
+        }
         (Datum::Bytea(a), Datum::Bytea(b)) => a.cmp(b),
         (Datum::Uuid(a), Datum::Uuid(b)) => a.cmp(b),
         (Datum::Date(a), Datum::Date(b)) => a.cmp(b),

@@ -1,4 +1,4 @@
-//! The session settings that affect the text input and output of values.
+//! The session settings that affect the text input and output of values, and text search.
 //!
 //! | setting | field |
 //! |---|---|
@@ -7,11 +7,13 @@
 //! | `IntervalStyle` | [`FormatSettings::interval_style`] |
 //! | `extra_float_digits` | [`FormatSettings::float_digits`] |
 //! | `bytea_output` | [`FormatSettings::bytea_escape`] |
+//! | `default_text_search_config`, `pg_trgm.*` | [`FormatSettings::search`] |
 
 use std::cell::Cell;
 use std::sync::LazyLock;
 
 use super::datetime::zone::TimeZone;
+use crate::text_search::SearchSettings;
 
 /// The output format component of the `DateStyle` setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,6 +66,7 @@ pub struct FormatSettings {
     /// Whether `bytea` output uses the `escape` format (octal escapes such as `\000`) instead of
     /// `hex`.
     pub bytea_escape: bool,
+    pub search: SearchSettings,
 }
 
 impl Default for FormatSettings {
@@ -75,6 +78,7 @@ impl Default for FormatSettings {
             interval_style: IntervalStyle::default(),
             float_digits: 1,
             bytea_escape: false,
+            search: SearchSettings::default(),
         }
     }
 }

@@ -9,6 +9,7 @@
 //! | [`numeric`], [`float`], [`datetime`], [`inet`] | numbers, dates, times and addresses |
 //! | [`byte_codec`], [`bit_string`], [`lsn`], [`macaddr`], [`money`], [`point`] | other built-in types, whose values are byte strings |
 //! | [`array`], [`array_text`], [`range`], [`range_format`], [`json`] | arrays, ranges and JSON |
+//! | [`text_search`], [`extension`] | the types and settings of text search, and the extensions |
 //! | [`user_type`], [`enum_type`], [`composite`], [`record`] | user-defined types and row values |
 //! | [`collation`] | the sort order of strings |
 //! | [`text_format`], [`binary_format`], [`format_settings`] | input and output formats |
@@ -17,6 +18,7 @@
 //! | [`byte_arena`] | shared allocations for the keys and rows of many writes |
 //! | [`bucket`] | the hash that maps a row to its bucket |
 //! | [`schema`], `schema_codec` | table definitions and their encoding |
+//! | [`inverted`] | the terms and queries of inverted indexes |
 //! | [`global_index`] | the hidden tables that enforce unique keys across buckets |
 //! | [`sequence`], [`function_def`], [`object_kind`] | other schema objects |
 //! | [`stored_name`] | references to objects in stored SQL text |
@@ -49,12 +51,14 @@ pub mod datum;
 mod datum_codec;
 pub mod enum_type;
 pub mod exclusion;
+pub mod extension;
 pub mod float;
 pub mod format_settings;
 pub mod function_def;
 pub mod global_index;
 pub mod identifier;
 pub mod inet;
+pub mod inverted;
 pub mod json;
 pub mod lock_tag;
 pub mod lsn;
@@ -79,6 +83,7 @@ pub mod sequence;
 pub mod sql_type;
 pub mod stored_name;
 pub mod text_format;
+pub mod text_search;
 pub mod trigger;
 pub mod typmod;
 pub mod user_type;

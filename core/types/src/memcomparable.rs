@@ -222,6 +222,10 @@ fn encode_body(ty: SqlType, value: &Datum, out: &mut Vec<u8>) -> SqlResult<()> {
         (SqlType::Text | SqlType::Varchar | SqlType::Name | SqlType::Unknown, Datum::Text(v)) => {
             encode_bytes(v.as_bytes(), out)
         }
+        (SqlType::Citext, Datum::Text(v)) => {
+            encode_bytes(basalt_search::lowercase(v).as_bytes(), out)
+        }
+        (SqlType::TsQuery, Datum::Bytea(v)) => encode_bytes(basalt_search::query::sort_key(v), out),
         (SqlType::Point, _) => return Err(not_orderable(ty)),
         (_, Datum::Bytea(v)) if ty == SqlType::Bytea || ty.byte_codec().is_some() => {
             encode_bytes(v, out);
@@ -393,7 +397,15 @@ fn decode_body(ty: SqlType, input: &mut KeyReader) -> SqlResult<Datum> {
             byte if byte.is_ascii() => Datum::text(char::from(byte).to_string()),
             _ => return Err(corrupt("non-ASCII \"char\" value in key")),
         },
-        SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Name | SqlType::Unknown => {
+        SqlType::Regconfig | SqlType::Regdictionary => {
+            crate::text_search::object(ty, u32::from_be_bytes(input.take()?))
+        }
+        SqlType::Text
+        | SqlType::Varchar
+        | SqlType::Bpchar
+        | SqlType::Name
+        | SqlType::Citext
+        | SqlType::Unknown => {
             let bytes = input.bytes()?;
             Datum::text(binary_format::decode_text(&bytes)?)
         }
@@ -665,6 +677,18 @@ mod tests {
             // Letters that differ at each level, contractions, expansions and ignorable characters.
             SqlType::Collated(_) if ty.element().is_none() => {
                 "[aAäÄcChHsßeé\u{301}\u{ad} _\\-019あア]{0,4}".prop_map(Datum::text).boxed()
+            }
+            SqlType::Citext => "[aAäÄİ ]{0,3}".prop_map(Datum::text).boxed(),
+            SqlType::TsVector | SqlType::TsQuery | SqlType::Hstore => {
+                let pattern = match ty {
+                    SqlType::TsVector => "([aé]{1,2}(:[1-3][AB]?)? ){0,3}",
+                    SqlType::TsQuery => "(!?[aé]{1,2}( [&|] | <-> )){0,2}[ab]",
+                    _ => "([aé]{1,2}=>(NULL|[ab]),){0,2}a=>b",
+                };
+                pattern.prop_map(move |text| text_format::parse(ty, -1, &text).unwrap()).boxed()
+            }
+            SqlType::Regconfig | SqlType::Regdictionary => {
+                (3740u32..3770).prop_map(move |oid| crate::text_search::object(ty, oid)).boxed()
             }
             SqlType::Date => any::<i32>().prop_map(Datum::Date).boxed(),
             SqlType::Timestamp | SqlType::TimestampTz => {

@@ -13,6 +13,7 @@ use crate::composite::{CompositeDef, CompositeField, CompositeType, ROW_ARRAY_OI
 use crate::exclusion::{Exclusion, ExclusionKind};
 use crate::format_settings::DateOrder;
 use crate::global_index::GlobalIndex;
+use crate::inverted::{InvertedColumn, InvertedIndex};
 use crate::memcomparable::KeyOrder;
 use crate::partition::Partitioning;
 use crate::policy::RowSecurity;
@@ -263,15 +264,24 @@ pub struct IndexDef {
 pub enum IndexMethod {
     /// A B-tree, ordered by the index columns.
     Tree,
-    /// A GIN index on `jsonb` or arrays. It exists only in the catalog: it has no entries and is
-    /// never used by queries.
-    Gin,
-    /// Like `Gin`, with the `jsonb_path_ops` operator class.
-    GinPaths,
+    /// An [inverted index](crate::inverted), which has several entries for each row.
+    Inverted(InvertedIndex),
 }
 
 impl IndexDef {
-    /// Returns whether this is a B-tree index, the only kind that has entries and supports lookups.
+    /// Returns the declared columns of an inverted index of `table`, each with its position in the
+    /// table. Returns nothing for a B-tree.
+    pub fn inverted_columns(&self, table: &TableDef) -> Vec<(ColumnIndex, InvertedColumn)> {
+        let IndexMethod::Inverted(inverted) = self.method else { return Vec::new() };
+        let declared = (0..).zip(self.declared_columns()).zip(inverted.classes());
+        let typed = declared.filter_map(|((position, key), class)| {
+            let ty = table.columns.get(usize::from(key.column))?.ty;
+            Some((key.column, InvertedColumn { position, ty, class }))
+        });
+        typed.collect()
+    }
+
+    /// Returns whether this is a B-tree index, which has one entry for each row.
     pub fn is_tree(&self) -> bool {
         self.method == IndexMethod::Tree
     }

@@ -118,7 +118,27 @@ wire_struct!(IndexDef {
     method,
     exclusion
 });
-wire_tags!(IndexMethod { Tree = 0, Gin = 1, GinPaths = 2 });
+
+impl Wire for IndexMethod {
+    fn write(&self, w: &mut Writer) {
+        match self {
+            IndexMethod::Tree => w.u8(0),
+            IndexMethod::Inverted(inverted) => {
+                w.u8(1);
+                inverted.write(w);
+            }
+        }
+    }
+
+    fn read(r: &mut Reader) -> CodecResult<IndexMethod> {
+        match r.u8()? {
+            0 => Ok(IndexMethod::Tree),
+            1 => Wire::read(r).map(IndexMethod::Inverted),
+            tag => r.unknown_tag(tag),
+        }
+    }
+}
+
 wire_struct!(CheckDef { id, name, condition, calls, is_validated });
 wire_struct!(Constraints { checks, foreign_keys, referenced_by, triggers });
 wire_tags!(ReferentialAction { NoAction = 0, Restrict = 1, Cascade = 2, SetNull = 3, SetDefault = 4 });
@@ -234,6 +254,7 @@ wire_struct!(TableDef {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inverted::{InvertedIndex, OperatorClass};
     use bytes::Bytes;
 
     use crate::SqlType;
@@ -283,7 +304,7 @@ mod tests {
                 is_partial: true,
                 nulls_not_distinct: false,
                 include: vec![0],
-                method: IndexMethod::GinPaths,
+                method: IndexMethod::Inverted(InvertedIndex::new(&[OperatorClass::Jsonb], false)),
                 exclusion: None,
             }],
             constraints: Constraints {

@@ -260,6 +260,21 @@ sql_types! {
     RegoperatorArray = 91: row(2209, "_regoperator", "regoperator[]", -1, 'A', false, 0),
     RegnamespaceArray = 92: row(4090, "_regnamespace", "regnamespace[]", -1, 'A', false, 0),
     RegroleArray = 93: row(4097, "_regrole", "regrole[]", -1, 'A', false, 0),
+    /// A document for text search. See [`super::text_search`], also for the following types.
+    TsVector = 110: row(3614, "tsvector", "tsvector", -1, 'U', false, 3643),
+    TsVectorArray = 111: row(3643, "_tsvector", "tsvector[]", -1, 'A', false, 0),
+    TsQuery = 112: row(3615, "tsquery", "tsquery", -1, 'U', false, 3645),
+    TsQueryArray = 113: row(3645, "_tsquery", "tsquery[]", -1, 'A', false, 0),
+    Regconfig = 114: row(3734, "regconfig", "regconfig", 4, 'N', false, 3735),
+    RegconfigArray = 115: row(3735, "_regconfig", "regconfig[]", -1, 'A', false, 0),
+    Regdictionary = 116: row(3769, "regdictionary", "regdictionary", 4, 'N', false, 3770),
+    RegdictionaryArray = 117: row(3770, "_regdictionary", "regdictionary[]", -1, 'A', false, 0),
+    /// Text that is compared in lowercase. It belongs to an [extension](super::extension), as does
+    /// `hstore`.
+    Citext = 118: row(11_000, "citext", "citext", -1, 'S', false, 11_001),
+    CitextArray = 119: row(11_001, "_citext", "citext[]", -1, 'A', false, 0),
+    Hstore = 120: row(11_100, "hstore", "hstore", -1, 'U', false, 11_101),
+    HstoreArray = 121: row(11_101, "_hstore", "hstore[]", -1, 'A', false, 0),
 }
 
 /// A range type with its multirange type and the type of their bounds.
@@ -334,6 +349,12 @@ impl SqlType {
             SqlType::RegoperatorArray => Some(SqlType::Regoperator),
             SqlType::RegnamespaceArray => Some(SqlType::Regnamespace),
             SqlType::RegroleArray => Some(SqlType::Regrole),
+            SqlType::TsVectorArray => Some(SqlType::TsVector),
+            SqlType::TsQueryArray => Some(SqlType::TsQuery),
+            SqlType::RegconfigArray => Some(SqlType::Regconfig),
+            SqlType::RegdictionaryArray => Some(SqlType::Regdictionary),
+            SqlType::CitextArray => Some(SqlType::Citext),
+            SqlType::HstoreArray => Some(SqlType::Hstore),
             SqlType::Int2Vector => Some(SqlType::Int2),
             SqlType::OidVector => Some(SqlType::Oid),
             SqlType::JsonArray => Some(SqlType::Json),

@@ -37,13 +37,18 @@ pub fn qualifier_oid(schema: &str) -> Option<u32> {
     schema.strip_prefix('$')?.parse().ok()
 }
 
-/// Formats a type like [`typmod::format_type`], but as a reference if it is user-defined.
+/// Formats a type like [`typmod::format_type`], but as a reference if it is user-defined or
+/// belongs to an extension.
 pub fn type_name(ty: SqlType, typmod: i32) -> String {
     match ty {
         SqlType::Enum(of) => reference(of.def().oid, &of.def().name),
         SqlType::EnumArray(of) => reference(of.def().oid, &of.def().name) + "[]",
         SqlType::Composite(of) if !of.is_anonymous() => reference(of.def().oid, &of.def().name),
         SqlType::CompositeArray(of) => reference(of.def().oid, &of.def().name) + "[]",
+        ty if ty.extension().is_some() => match ty.element() {
+            Some(element) => type_name(element, -1) + "[]",
+            None => reference(ty.info().oid, ty.info().name),
+        },
         ty => typmod::format_type(ty, typmod),
     }
 }

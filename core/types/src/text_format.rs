@@ -52,7 +52,8 @@ fn parse_plain(
         SqlType::Float4 => Datum::Float4(float::parse_f32(text)?),
         SqlType::Float8 => Datum::Float8(float::parse_f64(text)?),
         SqlType::Numeric => Datum::Numeric(Numeric::parse(text)?),
-        SqlType::Unknown | SqlType::Text | SqlType::Varchar | SqlType::Bpchar => {
+        SqlType::Regconfig | SqlType::Regdictionary => crate::text_search::parse_object(ty, text)?,
+        SqlType::Unknown | SqlType::Text | SqlType::Varchar | SqlType::Bpchar | SqlType::Citext => {
             Datum::Text(checked_text(text)?)
         }
         SqlType::Name => Datum::text(truncate_name(&checked_text(text)?)),

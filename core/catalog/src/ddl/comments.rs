@@ -177,7 +177,11 @@ impl Resolver<'_> {
                 return catalog
                     .check(user, def.map_or(Access::Administer, |f| Access::OwnFunction(f)));
             }
-            PG_EXTENSION => return catalog.check(user, Access::CreateNamespace),
+            PG_EXTENSION => match catalog.extensions.iter().find(|def| def.oid == oid) {
+                Some(def) if catalog.rights(user).includes(def.owner) => return Ok(()),
+                Some(def) => format!("must be owner of extension {}", def.extension.name()),
+                None => return catalog.check(user, Access::CreateNamespace),
+            },
             PG_AUTHID if catalog.is_superuser(UserId(oid)) => "must be superuser".to_owned(),
             PG_AUTHID if catalog.users.has(user, RoleAttribute::CreateRole) => return Ok(()),
             PG_AUTHID => "must have CREATEROLE privilege".to_owned(),

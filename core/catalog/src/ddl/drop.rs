@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
+use basalt_types::extension::{Extension, ExtensionDef};
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
@@ -22,6 +23,7 @@ use basalt_types::user_type::{TypeDef, TypeKind};
 use basalt_types::{SqlType, stored_name};
 
 use super::constraints::disable_unused_expression_columns;
+use super::extensions::Dependence;
 use super::namespaces::{self, Namespace};
 use super::table_builder::TableBuilder;
 use super::type_dependents::stored_expressions;
@@ -49,6 +51,7 @@ struct DropSet<'a> {
     relations: Vec<&'a TableRef>,
     functions: Vec<&'a Arc<FunctionDef>>,
     types: Vec<&'a Arc<TypeDef>>,
+    extensions: Vec<&'a ExtensionDef>,
 }
 
 impl<'a> Resolver<'a> {
@@ -141,13 +144,15 @@ impl<'a> Resolver<'a> {
             gone.extend(self.owned_sequences(table.id).map(|sequence| sequence.id));
         }
         let (mut dependents, mut columns) = (named, Vec::new());
+        self.add_users_of_extensions(&mut dropped, &mut dependents);
         self.add_domains(&mut dropped, &mut dependents);
         self.add_functions_of_row_types(&mut dropped, &mut dependents);
         let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
-        let DropSet { functions, types, .. } = dropped;
+        let DropSet { functions, types, extensions, .. } = dropped;
         // A view's `sources` also contains the OIDs of the functions and types that it uses.
         gone.extend(functions.iter().map(|def| TableId(def.oid)));
         gone.extend(types.iter().map(|def| TableId(def.oid())));
+        gone.extend(extensions.iter().flat_map(|def| def.extension.oids()).map(TableId));
         let mut dependent_views = Vec::new();
         self.add_views(&mut gone, &mut dependent_views);
         let dependent_columns = self.columns_of_types(&gone);
@@ -166,6 +171,8 @@ impl<'a> Resolver<'a> {
             let without =
                 self.without_calls(table, without, &functions, &mut dependents, &mut columns);
             let without = self.without_policies(table, without, &gone, &mut dependents);
+            let without =
+                without_extensions(table, without, &extensions, &mut dependents, &mut columns);
             changed.extend(without.map(|without| SchemaOp::AlterTable(Arc::new(without))));
         }
         dependents
@@ -182,7 +189,49 @@ impl<'a> Resolver<'a> {
         let relations = gone.into_iter().filter(is_relation).map(SchemaOp::DropTable);
         let types = types.iter().map(|def| SchemaOp::DropType(def.oid()));
         let functions = functions.iter().map(|def| SchemaOp::DropFunction(def.oid));
-        Ok(changed.into_iter().chain(relations).chain(types).chain(functions).collect())
+        let extensions = extensions.iter().map(|def| SchemaOp::DropExtension(def.oid));
+        Ok(changed
+            .into_iter()
+            .chain(relations)
+            .chain(types)
+            .chain(functions)
+            .chain(extensions)
+            .collect())
+    }
+
+    pub(super) fn drop_extensions(
+        &mut self,
+        extensions: Vec<&'a ExtensionDef>,
+        cascade: bool,
+    ) -> SqlResult<Vec<SchemaOp>> {
+        let description = match extensions.as_slice() {
+            [one] => describe_extension(one.extension),
+            _ => SEVERAL_OBJECTS.into(),
+        };
+        let dropped = DropSet { extensions, ..DropSet::default() };
+        self.drop_with_dependents(dropped, &description, cascade, Vec::new())
+    }
+
+    /// Adds the domains and functions that need a dropped extension to `dropped` and `dependents`.
+    fn add_users_of_extensions(&self, dropped: &mut DropSet<'a>, dependents: &mut Vec<Dependent>) {
+        for extension in dropped.extensions.iter().map(|def| def.extension) {
+            let (needs, on) = (Dependence(extension), describe_extension(extension));
+            let mut add = |object| dependents.push(Dependent { object, depends_on: on.clone() });
+            for def in self.catalog.types.iter() {
+                if def.domain().is_some_and(|of| needs.on_domain(of))
+                    && !dropped.types.contains(&def)
+                {
+                    add(format!("type {}", def.name()));
+                    dropped.types.push(def);
+                }
+            }
+            for def in self.catalog.functions.iter().filter(|def| needs.on_function(def)) {
+                if !dropped.functions.contains(&def) {
+                    add(format!("function {}", def.signature()));
+                    dropped.functions.push(def);
+                }
+            }
+        }
     }
 
     /// Adds the domains whose base type or collation is dropped to `dropped` and `dependents`.
@@ -378,6 +427,9 @@ impl<'a> Resolver<'a> {
 
     /// Describes the relation, type or function `id` that a view or policy depends on.
     fn describe_source(&self, id: TableId) -> String {
+        if let Some(extension) = Extension::of_oid(id.0) {
+            return describe_extension(extension);
+        }
         let function = || self.catalog.functions.by_oid(id.0).map(|def| def.signature());
         match (self.catalog.tables.get(id), self.catalog.types.by_oid(id.0)) {
             (Some(table), _) => describe_relation(table),
@@ -542,6 +594,12 @@ impl<'a> Resolver<'a> {
             let name = qualified_name(&def.schema, &def.signature());
             is_dropped(def.owner, &def.schema, format!("function {name}"))
         }));
+        let extensions = catalog.extensions.iter();
+        gone.extensions.extend(
+            extensions.filter(|def| {
+                is_dropped(def.owner, &def.schema, describe_extension(def.extension))
+            }),
+        );
         let mut ops = self.drop_with_dependents(gone, SEVERAL_OBJECTS, cascade, named)?;
         self.remove_roles_from_policies(roles, &mut ops);
         ops.extend(self.drop_owned_publications(roles));
@@ -621,8 +679,16 @@ impl<'a> Resolver<'a> {
             object: format!("function {}", def.signature()),
             depends_on: format!("schema {}", def.schema),
         }));
+        let extensions = catalog.extensions.iter();
+        let extensions: Vec<&ExtensionDef> = extensions
+            .filter(|def| dropped.iter().any(|schema| schema.name == def.schema))
+            .collect();
+        let named = named.chain(extensions.iter().map(|def| Dependent {
+            object: describe_extension(def.extension),
+            depends_on: format!("schema {}", def.schema),
+        }));
         let named = named.collect();
-        let gone = DropSet { relations, functions, types };
+        let gone = DropSet { relations, functions, types, extensions };
         let mut ops = self.drop_with_dependents(gone, &description, request.cascade, named)?;
         ops.extend(dropped.iter().map(|namespace| SchemaOp::DropNamespace(namespace.id)));
         Ok(ops)
@@ -659,7 +725,8 @@ impl<'a> Resolver<'a> {
     fn columns_of_types(&self, dropped: &BTreeSet<TableId>) -> Vec<Dependent> {
         let is_dropped = |oid: u32| dropped.contains(&TableId(oid));
         let lost = |ty: SqlType| {
-            ty.definition_oid().is_some_and(is_dropped).then(|| describe_definition(ty))
+            let oid = ty.definition_oid().or(ty.extension().map(Extension::first_oid));
+            oid.is_some_and(is_dropped).then(|| describe_definition(ty))
         };
         let types = &self.catalog.types;
         let drops_collation =
@@ -710,6 +777,32 @@ impl<'a> Resolver<'a> {
         }
         Err(SqlError::new(request.kind.undefined_sqlstate(), message))
     }
+}
+
+fn describe_extension(extension: Extension) -> String {
+    format!("extension {}", extension.name())
+}
+
+/// Returns the definition of `table` without its parts that need one of the dropped `extensions`. The
+/// other arguments are as for [`Resolver::without_calls`].
+fn without_extensions(
+    table: &TableDef,
+    mut changed: Option<TableDef>,
+    extensions: &[&ExtensionDef],
+    dependents: &mut Vec<Dependent>,
+    columns: &mut Vec<String>,
+) -> Option<TableDef> {
+    for def in extensions {
+        let (needs, on) = (Dependence(def.extension), describe_extension(def.extension));
+        let (rest, removed) = needs.remove_from(changed.as_ref().unwrap_or(table));
+        if !removed.is_empty() {
+            changed = Some(rest);
+        }
+        columns.extend(needs.generated_columns(table));
+        let objects = needs.generated_columns(table).chain(removed);
+        dependents.extend(objects.map(|object| Dependent { object, depends_on: on.clone() }));
+    }
+    changed
 }
 
 /// Describes the user-defined type or collation that `ty` refers to.

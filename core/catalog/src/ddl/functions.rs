@@ -24,6 +24,12 @@ impl Functions {
         self.0.get(&oid)
     }
 
+    /// Returns the user-defined function or the [built-in routine](super::built_in_routines) with this
+    /// OID.
+    pub fn callable(&self, oid: u32) -> Option<&Arc<FunctionDef>> {
+        self.by_oid(oid).or_else(|| super::built_in_routines::all().find(|def| def.oid == oid))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &Arc<FunctionDef>> {
         self.0.values()
     }

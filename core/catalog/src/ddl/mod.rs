@@ -7,6 +7,7 @@
 
 mod alter;
 mod attributes;
+pub mod built_in_routines;
 mod collations;
 mod comments;
 mod constraints;
@@ -15,6 +16,7 @@ mod distribution;
 mod domains;
 mod drop;
 mod exclusions;
+mod extensions;
 mod foreign_keys;
 mod functions;
 mod global_indexes;
@@ -50,6 +52,7 @@ use basalt_base::limits::NAME_BYTES_MAX;
 use basalt_base::{
     DatabaseId, NamespaceId, SqlError, SqlResult, SqlState, TableId, Wire, wire_enum, wire_struct,
 };
+use basalt_types::extension::ExtensionDef;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{ColumnIndex, TableRef};
 use basalt_types::user_type::TypeDef;
@@ -71,6 +74,7 @@ pub use constraints::{
 pub use databases::{DatabaseAction, DatabaseProperties, DatabaseRequest, NewDatabase};
 pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
+pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
 pub use functions::Functions;
 pub use namespaces::{Namespace, Namespaces};
@@ -125,6 +129,10 @@ pub enum SchemaOp {
     PutFunction(Arc<FunctionDef>),
     /// Drops the function with this OID.
     DropFunction(u32),
+    /// Installs or updates an extension.
+    PutExtension(ExtensionDef),
+    /// Drops the extension with this OID.
+    DropExtension(u32),
     /// Sets or removes a comment.
     PutComment(Comment),
     /// Stores or removes the definition of a plugin.
@@ -286,6 +294,8 @@ wire_enum!(SchemaOp {
     90 = CreateDatabase(new),
     91 = AlterDatabase(def),
     92 = DropDatabase(id),
+    110 = PutExtension(def),
+    111 = DropExtension(oid),
     190 = ChangeReplication(change),
 });
 wire_struct!(BackfillSpec { table, copy, columns, sequences, converted });

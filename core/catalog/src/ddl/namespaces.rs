@@ -5,6 +5,7 @@
 //! objects can be created in them. `public` exists in every new database and is otherwise an
 //! ordinary namespace.
 
+use basalt_types::extension::ExtensionDef;
 use basalt_types::function_def::FunctionDef;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -172,6 +173,10 @@ impl Resolver<'_> {
                     let table = TableDef::clone(table);
                     let moved = TableDef { schema: to.clone(), version: self.version, ..table };
                     SchemaOp::AlterTable(Arc::new(moved))
+                }));
+                let extensions = catalog.extensions.iter().filter(|def| def.schema == name);
+                types.extend(extensions.map(|def| {
+                    SchemaOp::PutExtension(ExtensionDef { schema: to.clone(), ..def.clone() })
                 }));
                 types.extend(catalog.types.in_schema(name).map(|def| {
                     let moved = TypeDef { schema: to.clone(), ..TypeDef::clone(def) };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_types::SqlType;
+use basalt_types::extension::ExtensionDef;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableDef;
 use basalt_types::user_type::TypeDef;
@@ -125,6 +126,9 @@ impl Resolver<'_> {
         for def in catalog.functions.iter().filter(|def| from.contains(&def.owner)) {
             let def = FunctionDef { owner, version, ..FunctionDef::clone(def) };
             ops.push(SchemaOp::PutFunction(Arc::new(def)));
+        }
+        for def in catalog.extensions.iter().filter(|def| from.contains(&def.owner)) {
+            ops.push(SchemaOp::PutExtension(ExtensionDef { owner, ..def.clone() }));
         }
         for table in catalog.tables.iter().filter(|table| from.contains(&table.owner)) {
             let table = TableDef { owner, version, ..TableDef::clone(table) };

@@ -115,6 +115,7 @@ pub enum DdlRequest {
         fields: Vec<CompositeField>,
     },
     Collation(CollationRequest),
+    Extension(super::ExtensionRequest),
     /// `CREATE FUNCTION`. The definition has no OID yet.
     CreateFunction {
         def: FunctionDef,
@@ -749,6 +750,10 @@ impl Wire for DdlRequest {
                 name.write(w);
                 fields.write(w);
             }
+            DdlRequest::Extension(request) => {
+                w.u8(110);
+                request.write(w);
+            }
             DdlRequest::Collation(request) => {
                 w.u8(150);
                 request.write(w);
@@ -831,6 +836,7 @@ impl Wire for DdlRequest {
             },
             71 => DdlRequest::MoveFunction { oid: Wire::read(r)?, to: Wire::read(r)? },
             20 => DdlRequest::CreateComposite { name: Wire::read(r)?, fields: Wire::read(r)? },
+            110 => DdlRequest::Extension(Wire::read(r)?),
             150 => DdlRequest::Collation(Wire::read(r)?),
             21 => DdlRequest::AlterFunctionsOwner { oids: Wire::read(r)?, owner: Wire::read(r)? },
             40 => DdlRequest::ReassignOwned { from: Wire::read(r)?, to: Wire::read(r)? },

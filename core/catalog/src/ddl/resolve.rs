@@ -65,6 +65,8 @@ impl Resolver<'_> {
         // Replica sets recognize a definition by its version, so every change needs a new one.
         op.change_definitions(&|table| Arc::make_mut(table).version = self.version);
         self.catalog.check_names(&op)?;
+        let mut tables = op.ops().iter().filter_map(SchemaOp::new_definition);
+        tables.try_for_each(|table| super::extensions::check_operator_classes(table))?;
         Ok(Some(self.with_index_tables(op)))
     }
 
@@ -103,6 +105,7 @@ impl Resolver<'_> {
             }
             DdlRequest::CreateDomain(request) => self.create_domain(request),
             DdlRequest::CreateComposite { name, fields } => self.create_composite(name, fields),
+            DdlRequest::Extension(request) => self.change_extension(request),
             DdlRequest::Collation(request) => self.change_collation(request),
             DdlRequest::CreateFunction { def, or_replace } => {
                 self.create_function(def, *or_replace)

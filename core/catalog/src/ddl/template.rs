@@ -123,6 +123,7 @@ impl Copier {
             functions: _,
             comments,
             acls: _,
+            extensions: _,
             replication,
         } = &mut copy;
         for oid in std::mem::take(&mut replication.subscriptions).into_keys() {

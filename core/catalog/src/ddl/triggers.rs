@@ -72,7 +72,7 @@ impl Resolver<'_> {
         or_replace: bool,
     ) -> SqlResult<()> {
         check_name(&def.name)?;
-        if self.catalog.functions.by_oid(def.function).is_none() {
+        if self.catalog.functions.callable(def.function).is_none() {
             let message = format!("function with OID {} does not exist", def.function);
             return Err(SqlError::new(SqlState::UndefinedFunction, message));
         }

@@ -7,6 +7,7 @@ mod catalog;
 pub mod collated_case;
 pub mod domain;
 mod encode;
+pub(crate) mod extensions;
 mod format;
 mod formatting;
 pub mod hash;
@@ -21,12 +22,14 @@ pub mod point;
 mod privileges;
 pub mod range;
 pub mod record;
+pub mod record_sets;
 mod regexp;
 mod replication;
 mod series;
 mod session;
 mod size_functions;
 mod text;
+pub(crate) mod text_search;
 mod time;
 mod trigonometry;
 pub mod unsupported;
@@ -77,6 +80,10 @@ pub(super) static TABLES: &[&[Function]] = &[
     money::ROWS,
     point::ROWS,
     range::ROWS,
+    text_search::documents::ROWS,
+    text_search::inspection::ROWS,
+    text_search::queries::ROWS,
+    text_search::vectors::ROWS,
     hash::ROWS,
     size_functions::ROWS,
 ];

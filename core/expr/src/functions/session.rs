@@ -27,9 +27,6 @@ pub(super) static ROWS: &[Function] = &[
     row(1597, "pg_encoding_to_char", &[INT4], NAME, |a, _| Ok(Datum::text(encoding_name(integer(a, 0)?)))).stable(),
     row(1264, "pg_char_to_encoding", &[NAME], INT4, |a, _| Ok(Datum::Int4(encoding_number(text(a, 0)?)))).stable(),
     row(3432, "gen_random_uuid", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
-    // These come from PostgreSQL's uuid-ossp extension.
-    row(16_033, "uuid_generate_v4", &[], SqlType::Uuid, |_, c| random_uuid(c)).volatile(),
-    row(16_034, "uuid_nil", &[], SqlType::Uuid, |_, _| Ok(Datum::Uuid([0; 16]))),
     row(1081, "format_type", &[SqlType::Oid, INT4], TEXT, format_type).non_strict().stable(),
     row(1349, "oidvectortypes", &[SqlType::OidVector], TEXT, type_names).stable(),
     // The age is always 0, because Basalt has no transaction ID wraparound.
@@ -50,16 +47,26 @@ fn encoding_number(name: &str) -> i32 {
     if is_utf8 { 6 } else { -1 }
 }
 
-/// Returns a version 4 UUID, which is random except for the version and variant bits.
-fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
+pub(super) fn random_bytes(bytes: &mut [u8], context: &EvalContext) -> SqlResult<()> {
     let Ok(mut rng) = context.rng.try_borrow_mut() else {
         return Err(SqlError::internal("random number generator is already borrowed"));
     };
+    rng.fill(bytes);
+    Ok(())
+}
+
+/// Returns a version 4 UUID, which is random except for the version and variant bits.
+pub(super) fn random_uuid(context: &EvalContext) -> SqlResult<Datum> {
     let mut uuid = [0; 16];
-    rng.fill(&mut uuid);
-    uuid[6] = uuid[6] & 0x0f | 0x40;
+    random_bytes(&mut uuid, context)?;
+    Ok(versioned_uuid(4, uuid))
+}
+
+/// Returns `uuid` with the bits for its `version` and for the variant of RFC 4122.
+pub(super) fn versioned_uuid(version: u8, mut uuid: [u8; 16]) -> Datum {
+    uuid[6] = uuid[6] & 0x0f | version << 4;
     uuid[8] = uuid[8] & 0x3f | 0x80;
-    Ok(Datum::Uuid(uuid))
+    Datum::Uuid(uuid)
 }
 
 /// Looks up the name of a user-defined type in the catalog. Returns `None` if there is no such type
@@ -99,6 +106,11 @@ fn format_type(args: &[Datum], context: &EvalContext) -> SqlResult<Datum> {
             None => "???".into(),
         }));
     };
+    if ty.extension().is_some()
+        && let Some(name) = user_type_name(oid, context)?
+    {
+        return Ok(Datum::Text(name));
+    }
     let modifier = given.and_then(|m| i32::try_from(m).ok()).unwrap_or(-1);
     // With a NULL type modifier, PostgreSQL shows `bpchar` as `character`.
     let plain = given.is_none() && ty == SqlType::Bpchar;

@@ -1,11 +1,20 @@
 //! The names of PostgreSQL 15 functions that Basalt does not implement. Calling one reports an
 //! unsupported feature (0A000), whereas any other unknown name is an undefined function (42883).
 
+use basalt_types::extension::{Extension, ExtensionSet};
+
 static NAMES: &str = include_str!("unsupported.txt");
 
 /// Returns whether `name` is a PostgreSQL function that Basalt does not implement.
 pub fn is_unsupported(name: &str) -> bool {
     NAMES.split_ascii_whitespace().any(|listed| listed == name)
+}
+
+/// Returns whether `name` is a function of an `installed` extension that Basalt does not implement.
+pub fn is_unsupported_in(installed: ExtensionSet, name: &str) -> bool {
+    const CIPHERS: [&str; 8] =
+        ["armor", "crypt", "dearmor", "decrypt", "decrypt_iv", "encrypt", "encrypt_iv", "gen_salt"];
+    installed.contains(Extension::Pgcrypto) && (CIPHERS.contains(&name) || name.starts_with("pgp_"))
 }
 
 #[cfg(test)]

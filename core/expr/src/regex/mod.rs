@@ -221,6 +221,8 @@ impl Matches<'_> {
 #[derive(Debug, Default)]
 pub struct RegexCache {
     entries: RefCell<BTreeMap<(Flags, String), Rc<Regex>>>,
+    /// The patterns of text search, which are cached for the same reason.
+    pub(crate) search_queries: crate::query_cache::QueryCache,
 }
 
 impl RegexCache {

@@ -129,6 +129,7 @@ impl ExprBuilder {
     }
 
     fn array_function(&self, name: &str, args: Vec<Expr>) -> SqlResult<Expr> {
+        let args = super::extensions::with_folded_elements(name, args)?;
         let mut named = function::named(name).filter(|function| function.args.len() == args.len());
         match named.next() {
             Some(function) => Ok(Expr::Call { function, args }),

@@ -55,12 +55,6 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<SessionStmt>> {
         let payload =
             if cursor.consume_token(&Token::Comma) { cursor.string()? } else { String::new() };
         SessionStmt::Notify { channel, payload }
-    } else if cursor.consume_keywords(&["CREATE", "EXTENSION"]) {
-        let if_not_exists = cursor.consume_keywords(&["IF", "NOT", "EXISTS"]);
-        let name = cursor.name()?;
-        // The schema and version options are ignored.
-        cursor.skip_statement();
-        SessionStmt::CreateExtension { name, if_not_exists }
     } else if let Some(command) = maintenance(cursor) {
         cursor.skip_statement();
         SessionStmt::Maintenance(command)

@@ -17,7 +17,6 @@ const STATEMENTS: &[&str] = &[
     "AUDIT POLICY",
     "SECURITY LABEL",
     "IMPORT FOREIGN SCHEMA",
-    "ALTER EXTENSION",
     "ALTER LARGE OBJECT",
     "CREATE DEFAULT CONVERSION",
     "CREATE UNLOGGED MATERIALIZED VIEW",
@@ -157,10 +156,6 @@ pub fn statement(cursor: &Cursor<'_>) -> Option<String> {
     let is_next = |text: &str| cursor.peek_keywords(&text.split(' ').collect::<Vec<_>>());
     if let Some(name) = STATEMENTS.iter().find(|name| is_next(name)) {
         return Some(name.to_string());
-    }
-    // `CREATE EXTENSION` is supported for some extensions.
-    if is_next("CREATE EXTENSION") {
-        return None;
     }
     let verb =
         ["CREATE OR REPLACE", "CREATE", "ALTER", "DROP"].into_iter().find(|verb| is_next(verb))?;

@@ -201,6 +201,7 @@ fn fixed_values(scan: &TableScan, component: usize, column: ColumnIndex) -> Vec<
             values.first().copied().filter(is_fixed).map(without_casts).into_iter().collect()
         }
         Access::KeyRange { buckets: Buckets::One(values), .. }
+        | Access::Inverted { buckets: Buckets::One(values), .. }
         | Access::Index { buckets: Buckets::One(values), .. } => {
             values.get(component).map(without_casts).into_iter().collect()
         }

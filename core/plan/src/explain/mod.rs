@@ -622,11 +622,15 @@ fn table_scan(scan: &TableScan) -> Node<'_> {
         Access::Full => "Seq Scan".to_owned(),
         Access::KeyRange { range, .. } if range.is_unbounded() => "Seq Scan".to_owned(),
         Access::Get { .. } | Access::KeyRange { .. } => primary,
-        Access::Index { index, .. } => {
+        Access::Index { index, .. } | Access::Inverted { index, .. } => {
             format!("Index Scan using {}", table.indexes[*index].name)
         }
     };
-    let ensured: Vec<String> = scan.enforced.iter().map(|e| format_expr(e, &names)).collect();
+    let searched = match &scan.access {
+        Access::Inverted { conditions, .. } => conditions,
+        _ => &scan.enforced,
+    };
+    let ensured: Vec<String> = searched.iter().map(|e| format_expr(e, &names)).collect();
     let condition = (!ensured.is_empty()).then(|| ensured.join(" AND "));
     let filter = scan.filter.as_ref().map(|filter| format_expr(filter, &names));
     Node::new(scan_title(&title, &table.name, &scan.alias), columns)
@@ -669,7 +673,9 @@ fn scan_buckets(table: &TableDef, access: &Access) -> String {
             by_distribution(table, &format!("at most {}", keys.len()))
         }
         Access::Get { .. } => by_distribution(table, "one"),
-        Access::KeyRange { buckets, .. } | Access::Index { buckets, .. } => match buckets {
+        Access::KeyRange { buckets, .. }
+        | Access::Index { buckets, .. }
+        | Access::Inverted { buckets, .. } => match buckets {
             Buckets::All => "all".to_owned(),
             Buckets::One(_) => by_distribution(table, "one"),
             Buckets::PerValue | Buckets::Listed(_) => by_distribution(table, "some"),

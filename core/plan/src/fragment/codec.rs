@@ -273,7 +273,9 @@ fn put_unsupported(plan: &Plan, _: &mut Encoder<'_>) {
 
 fn fits_table(scan: &TableScan) -> bool {
     let has_index = match scan.access {
-        Access::Index { index, .. } => index < scan.table.indexes.len(),
+        Access::Index { index, .. } | Access::Inverted { index, .. } => {
+            index < scan.table.indexes.len()
+        }
         _ => true,
     };
     has_index && scan.columns.iter().all(|at| usize::from(*at) < scan.table.columns.len())
@@ -329,6 +331,7 @@ code_enum!(Access {
     2 = KeyRange { range, buckets },
     3 = Index { index, range, buckets },
     4 = Full,
+    110 = Inverted { index, conditions, buckets },
 });
 code_enum!(Buckets { 1 = All, 2 = One(values), 3 = PerValue, 4 = FromGlobalIndex, 5 = Listed(buckets), });
 code_struct!(RangeExprs { equal, in_list, lower, upper, is_not_null });

@@ -9,7 +9,6 @@ use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{CommentOn, CommentStmt, RoleName};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
-use basalt_sysviews::virtual_table::extension_oid;
 use basalt_types::object_kind::ObjectKind;
 
 use super::Binder;
@@ -62,11 +61,7 @@ impl Binder<'_> {
                 CommentTarget::Oid { class: PG_AUTHID, oid: role.0 }
             }
             CommentOn::Extension(name) => {
-                let Some(oid) = extension_oid(name) else {
-                    let message = format!("extension \"{name}\" does not exist");
-                    return Err(SqlError::new(SqlState::UndefinedObject, message));
-                };
-                CommentTarget::Oid { class: PG_EXTENSION, oid }
+                CommentTarget::Oid { class: PG_EXTENSION, oid: self.extension_oid(name)? }
             }
             CommentOn::Database(name) => {
                 let action = DatabaseAction::Comment(stmt.text.clone());

@@ -18,7 +18,8 @@ use basalt_parser::{DdlStmt, DistributedClause, fold, object_name, sentinels};
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
 use basalt_types::SqlType;
-use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, TableRef};
+use basalt_types::inverted::InvertedIndex;
+use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, IndexMethod, TableRef};
 use sqlparser::ast::{
     self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, IndexType, OnCommit,
     Statement,
@@ -26,12 +27,13 @@ use sqlparser::ast::{
 
 use super::alter::table_draft;
 use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
+use super::gin_index::InvertedMethod;
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
 use super::stored_expression::{check_generated, column_type_mismatch};
 use super::user_type::ResolvedType;
-use super::{Binder, ExprBinder, default_deparse, gin_index, storage_parameters, type_names};
+use super::{Binder, ExprBinder, default_deparse, storage_parameters, type_names};
 
 impl Binder<'_> {
     /// Binds a DDL statement parsed by sqlparser and returns the catalog request to execute.
@@ -320,7 +322,7 @@ impl Binder<'_> {
     }
 
     fn create_index(&mut self, create: &CreateIndex) -> SqlResult<Ddl> {
-        let is_gin = check_index_options(create)?;
+        let inverted = check_index_options(create)?;
         let (schema, table) = self.index_table(create)?;
         let name = match &create.name {
             Some(name) => Some(object_name(name)?.name),
@@ -328,7 +330,7 @@ impl Binder<'_> {
         };
         let draft = table_draft(&table);
         let mut columns = Vec::with_capacity(create.columns.len());
-        let mut methods = Vec::new();
+        let mut classes = Vec::new();
         for column in &create.columns {
             let key = &column.column.expr;
             let key = self.without_own_collation(key, &table)?;
@@ -354,13 +356,12 @@ impl Binder<'_> {
                 }
             };
             let class = column.operator_class.as_ref().map(object_name).transpose()?;
-            let class = class.as_ref().map(|class| class.name.as_str());
             let options = &column.column.options;
-            if is_gin {
-                methods.push(gin_index::method(ty, class, options)?);
+            if let Some(method) = inverted {
+                classes.push(self.inverted_class(method, ty, class.as_ref(), options)?);
             } else {
                 require_orderable(ty)?;
-                class.map_or(Ok(()), |class| check_operator_class(class, ty))?;
+                class.map_or(Ok(()), |class| check_operator_class(&class.name, ty))?;
             }
             let descending = is_descending(options)?;
             let nulls_first = options.nulls_first.unwrap_or(descending);
@@ -389,14 +390,12 @@ impl Binder<'_> {
             nulls_not_distinct: create.nulls_distinct == Some(false),
             predicate,
             include: create.include.iter().map(fold).collect(),
-            method: gin_index::common_method(&methods)?,
+            method: inverted.map_or(IndexMethod::Tree, |method| {
+                IndexMethod::Inverted(InvertedIndex::new(&classes, method.is_gist()))
+            }),
             expected_version: uses_column_indexes.then_some(table.version),
         };
-        let mut ddl = Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request));
-        if is_gin {
-            ddl.notices.push(gin_index::UNUSED_NOTICE.to_owned());
-        }
-        Ok(ddl)
+        Ok(Ddl::new("CREATE INDEX", DdlRequest::CreateIndex(request)))
     }
 
     /// Removes a `COLLATE` clause from an index key if it names the collation of the key's column.
@@ -567,14 +566,14 @@ fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
     }
 }
 
-/// Rejects unsupported index options and methods. Returns true for a GIN index and false for a
-/// B-tree.
-fn check_index_options(create: &CreateIndex) -> SqlResult<bool> {
+/// Rejects unsupported index options and methods. Returns `None` for a B-tree.
+fn check_index_options(create: &CreateIndex) -> SqlResult<Option<InvertedMethod>> {
     match &create.using {
         // Hash and BRIN indexes are built as B-trees, which support the same lookups.
-        None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(false),
-        Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(false),
-        Some(IndexType::GIN) => gin_index::reject_unsupported_clauses(create).map(|()| true),
+        None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(None),
+        Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(None),
+        Some(IndexType::GIN) => InvertedMethod::Gin.check_clauses(create).map(Some),
+        Some(IndexType::GiST) => InvertedMethod::Gist.check_clauses(create).map(Some),
         Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
     }
 }

@@ -58,6 +58,7 @@ impl Binder<'_> {
             Definition::Attach(stmt) => self.attach_statement(stmt),
             Definition::Policy(stmt) => self.policy_statement(stmt),
             Definition::Replication(stmt) => self.replication_statement(stmt),
+            Definition::Extension(stmt) => self.extension_statement(stmt),
             Definition::Type(stmt) => self.type_statement(stmt),
             Definition::Function(stmt) => self.function_statement(stmt),
             Definition::AlterView { name, if_exists, is_materialized, change } => self.alter_view(

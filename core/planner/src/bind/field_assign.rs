@@ -152,6 +152,15 @@ impl Binder<'_> {
         new_value: Expr,
         column: &ColumnDef,
     ) -> SqlResult<Expr> {
+        if let (SqlType::Hstore, [DimensionBounds { lower: None, upper, .. }]) =
+            (current.ty(), &chain[..])
+        {
+            let key = self.exprs.hstore_key(upper.clone())?;
+            let value = self.coerce_part(new_value, SqlType::Text, -1, |ty| {
+                format!("subscripted assignment to \"{}\" requires type {ty}", column.name)
+            })?;
+            return self.exprs.call("hstore_set", vec![current, key, value]);
+        }
         let Some(element) = current.ty().element().filter(|_| !current.ty().is_vector()) else {
             let ty = current.ty().info().sql_name;
             let message =

@@ -8,6 +8,7 @@ use basalt_expr::{CastContext, Expr, function};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::object_name;
 use basalt_plan::logical::{AggregateCall, SortKey};
+use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, CeilFloorKind, DateTimeField, FunctionArguments, Spanned, TrimWhereField,
@@ -52,13 +53,13 @@ const VARIADIC_OPERATORS: &[(&str, SqlType, &str)] = &[
     ("jsonb_delete", SqlType::Jsonb, "-"),
 ];
 
-/// Returns whether `name` is a built-in scalar or set-returning function, or one of `COALESCE`,
-/// `GREATEST`, `LEAST` and `NULLIF`.
+/// Returns whether `name` is a scalar or set-returning function of `pg_catalog`, or one of
+/// `COALESCE`, `GREATEST`, `LEAST` and `NULLIF`.
 pub(super) fn is_built_in(name: &str) -> bool {
     const SPECIAL_FORMS: [&str; 4] = ["coalesce", "greatest", "least", "nullif"];
     SPECIAL_FORMS.contains(&name)
         || function::named(name).next().is_some()
-        || set_returning::returns_set(name)
+        || set_returning::returns_set(name) && function::of_extensions().all(|of| of.name != name)
 }
 
 impl Binder<'_> {
@@ -154,7 +155,15 @@ impl Binder<'_> {
         }
         let known = self.sql_functions(name);
         let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
-        if !known.is_empty() && (is_user_schema || !is_built_in(&name.name)) {
+        let provided = self.extension_function(&name.name);
+        let has_built_in = match provided.and_then(Extension::of_oid) {
+            Some(extension) => self.is_in_extension(name, extension),
+            None => !is_user_schema && is_built_in(&name.name),
+        };
+        if let Some(oid) = provided.filter(|_| known.is_empty()) {
+            self.record_reference(name, oid);
+        }
+        if !known.is_empty() && !has_built_in {
             let call = self.sql_call(name, &known, args, arguments.notation())?;
             return self.sql_call_value(call, at);
         }

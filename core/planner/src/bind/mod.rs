@@ -38,6 +38,7 @@ mod dml;
 mod drop;
 mod exclusion;
 mod expr;
+mod extension;
 mod field_assign;
 mod foreign_key;
 mod from;
@@ -345,10 +346,12 @@ impl<'a> Binder<'a> {
         source: &'a Source<'a>,
         params: Vec<SqlType>,
     ) -> Binder<'a> {
+        let mut exprs = ExprBuilder::new(ParamTypes::declared(params), context.style.clone());
+        exprs.installed = context.catalog.extensions().iter().map(|def| def.extension).collect();
         Binder {
             context,
             source,
-            exprs: ExprBuilder::new(ParamTypes::declared(params), context.style.clone()),
+            exprs,
             subqueries: Vec::new(),
             access: TableAccess::default(),
             variables: Default::default(),

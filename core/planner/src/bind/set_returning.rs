@@ -37,6 +37,12 @@ const SET_RETURNING_FUNCTIONS: &[(&str, &[&str])] = &[
     ("regexp_matches", &[]),
     ("regexp_split_to_table", &[]),
     ("string_to_table", &[]),
+    ("ts_debug", &[]),
+    ("ts_parse", &[]),
+    ("ts_token_type", &[]),
+    ("each", &[]),
+    ("skeys", &[]),
+    ("svals", &[]),
     ("json_object_keys", &[]),
     ("jsonb_object_keys", &[]),
     ("json_array_elements", &["value"]),
@@ -227,6 +233,9 @@ impl Binder<'_> {
             "unnest" if args.len() == 1 && args[0].ty().is_multirange() => {
                 self.exprs.call("multirange_unnest", args)?
             }
+            "unnest" if args.len() == 1 && args[0].ty() == SqlType::TsVector => {
+                return self.srf_array("tsvector_unnest", args);
+            }
             "unnest" if args.len() == 1 => args.swap_remove(0),
             // `int2vector` and `oidvector` subscripts start at 0.
             "generate_subscripts" if args.len() == 2 && args[0].ty().is_vector() => {
@@ -242,6 +251,9 @@ impl Binder<'_> {
         // rows.
         let ty = match (name, array.ty().element()) {
             ("regexp_matches", _) => array.ty(),
+            (_, Some(SqlType::Record)) if name != "unnest" => {
+                SqlType::Composite(basalt_expr::row_type(name)?)
+            }
             (_, Some(element)) => element,
             (_, None) => {
                 let types = [array.ty()];

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use basalt_base::limits::EXPR_DEPTH_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::access::Requirement;
+use basalt_catalog::ddl::built_in_routines;
 use basalt_expr::overload::{self, OverloadChoice};
 use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
@@ -62,7 +63,7 @@ pub(super) struct NamedCall<'q> {
 }
 
 impl Binder<'_> {
-    /// Returns the user-defined functions called `name`, in search path order.
+    /// Returns the built-in routines and the user-defined functions called `name`, in search path order.
     pub(super) fn sql_functions(&self, name: &QualifiedName) -> Vec<Arc<FunctionDef>> {
         let catalog = self.context.catalog;
         if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.function_by_oid(oid)) {
@@ -70,12 +71,16 @@ impl Binder<'_> {
             return vec![def];
         }
         self.require_schema_usage(name);
-        match &name.schema {
+        let built_in = built_in_routines::all().filter(|def| {
+            def.name == name.name && name.schema.as_ref().is_none_or(|schema| *schema == def.schema)
+        });
+        let own = match &name.schema {
             Some(schema) => catalog.functions(schema, &name.name),
             None => {
                 self.schemas().flat_map(|schema| catalog.functions(schema, &name.name)).collect()
             }
-        }
+        };
+        built_in.cloned().chain(own).collect()
     }
 
     /// Resolves a call to one of `overloads`, fills in defaults and coerces the arguments. The

@@ -25,12 +25,8 @@ use super::foreign_key::DmlKind;
 use super::insert::target_scope;
 use super::{Binder, ExprBinder};
 
-/// PostgreSQL's trigger functions, none of which is implemented.
-const BUILT_IN_FUNCTIONS: [&str; 3] = [
-    "suppress_redundant_updates_trigger",
-    "tsvector_update_trigger",
-    "tsvector_update_trigger_column",
-];
+/// The trigger function of PostgreSQL that is not implemented.
+const UNSUPPORTED_FUNCTION: &str = "suppress_redundant_updates_trigger";
 
 impl Binder<'_> {
     pub(super) fn trigger_statement(&mut self, stmt: &TriggerStmt) -> SqlResult<Ddl> {
@@ -111,7 +107,7 @@ impl Binder<'_> {
         let Some(function) =
             self.sql_functions(name).into_iter().find(|of| of.inputs().next().is_none())
         else {
-            if BUILT_IN_FUNCTIONS.contains(&name.name.as_str()) {
+            if name.name == UNSUPPORTED_FUNCTION {
                 return Err(SqlError::unsupported(format_args!("function {}()", name.name)));
             }
             let message = format!("function {}() does not exist", name.display());

@@ -55,7 +55,8 @@ impl Binder<'_> {
         let DataType::Custom(name, arguments) = element else { return Err(error) };
         let name = object_name(name)?;
         let Some(def) = self.find_type(&name).filter(|_| arguments.is_empty()) else {
-            return match self.row_type_named(&name)? {
+            let provided = arguments.is_empty().then(|| self.extension_type(&name)).flatten();
+            return match provided.map_or_else(|| self.row_type_named(&name), |ty| Ok(Some(ty)))? {
                 Some(ty) => {
                     let ty = if is_array { ty.array().unwrap_or(ty) } else { ty };
                     Ok(ResolvedType { ty, typmod: type_names::NO_TYPMOD, domain: None })

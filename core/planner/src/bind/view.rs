@@ -196,6 +196,7 @@ impl Binder<'_> {
     pub(super) fn view_dependencies(&self, query: &str) -> Vec<TableId> {
         let read = self.access.direct_reads.iter().copied().chain(referenced_sequences(query));
         let objects = self.access.calls.iter().copied().chain(stored_name::referenced_oids(query));
+        let objects = objects.chain(self.exprs.used.iter().map(|used| used.first_oid()));
         let all = read.filter(|id| *id >= TableId::FIRST_USER).chain(objects.map(TableId));
         let mut seen = BTreeSet::new();
         all.filter(|id| seen.insert(*id)).collect()

@@ -83,6 +83,9 @@ impl Catalog for CatalogOverlay<'_> {
     fn collation(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
         self.catalog.collation(schema, name)
     }
+    fn extensions(&self) -> &[basalt_types::extension::ExtensionDef] {
+        self.catalog.extensions()
+    }
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
         self.catalog.functions(schema, name)
     }

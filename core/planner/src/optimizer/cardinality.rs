@@ -7,6 +7,7 @@
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::logical::{Join, JoinKind, Scan};
+use basalt_plan::physical::Access;
 use basalt_plan::{Logical, access_path};
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef};
 use basalt_types::{Datum, SqlType};
@@ -21,6 +22,9 @@ const DISTINCT_CHARACTERS: f64 = 5.0;
 const FEWEST_DISTINCT: f64 = 1.5;
 /// The assumed number of rows per value of the first column of a composite primary key.
 const ROWS_PER_PREFIX: f64 = 4.0;
+
+/// The assumed fraction of the rows that a text search or an inverted index selects.
+const SEARCH_SELECTIVITY: f64 = 0.01;
 
 /// The assumed size of a row in bytes, including its key and index entries.
 const ROW_BYTES: u64 = 100;
@@ -136,7 +140,9 @@ impl CardinalityEstimator<'_> {
         let enforced = path.enforced.iter().map(|at| self.selectivity(&conditions[*at], &distinct));
         let search_cost =
             path.lookup_cost().unwrap_or(0.0) * (ROWS_PER_LOOKUP + block_read_cost(table));
-        search_cost + self.table_rows(table) * enforced.product::<f64>()
+        let is_search = matches!(path.access, Access::Inverted { .. });
+        let fraction = if is_search { SEARCH_SELECTIVITY } else { enforced.product::<f64>() };
+        search_cost + self.table_rows(table) * fraction
     }
 
     fn join(&self, join: &Join) -> f64 {
@@ -224,6 +230,9 @@ impl CardinalityEstimator<'_> {
                 list.len() as f64 / values(input).max(DEFAULT_DISTINCT)
             }
             Expr::Like { negated: false, .. } => 0.05,
+            Expr::Call { function, .. } if function.name.starts_with("ts_match") => {
+                SEARCH_SELECTIVITY
+            }
             Expr::IsNull { negated, .. } => {
                 if *negated {
                     0.95

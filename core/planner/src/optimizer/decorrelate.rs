@@ -349,7 +349,7 @@ fn equal_keys(
         };
         if value.reads_columns()
             || !is_hashable(key.ty(), value.ty())
-            || key.ty().uncollated() == SqlType::Bpchar
+            || matches!(key.ty().uncollated(), SqlType::Bpchar | SqlType::Citext)
         {
             return None;
         }

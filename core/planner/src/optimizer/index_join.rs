@@ -12,6 +12,7 @@ use std::cell::Cell;
 use basalt_expr::{CompareOp, Expr};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan};
+use basalt_plan::physical::Access;
 use basalt_plan::{Logical, access_path, is_hashable};
 use basalt_types::SqlType;
 
@@ -128,6 +129,37 @@ pub fn join_lookup_cost(join: &Join) -> Option<f64> {
     let width = join.left.width();
     let keys = join.on.iter().filter_map(|on| equal_column(on, width));
     scan_lookup_cost(scan, keys.map(|(column, value)| (column, value.ty())))
+        .or_else(|| join.on.iter().any(|on| is_search(on, width, scan)).then_some(1.0))
+}
+
+/// Converts the join condition `on` to one of the right `scan`. `replace` is given each reference to
+/// one of the `width` left columns, and returns what takes its place.
+fn to_scan_condition(
+    on: &Expr,
+    width: usize,
+    scan: &Scan,
+    replace: &mut dyn FnMut(&Expr) -> Expr,
+) -> Expr {
+    let mut condition = on.clone();
+    condition.rewrite(&mut |part| match part {
+        Expr::Column { index, .. } if *index >= width => *index = scan.columns[*index - width],
+        Expr::Column { .. } => *part = replace(part),
+        _ => {}
+    });
+    condition
+}
+
+/// Returns whether the right `scan` would search an inverted index for the join condition `on`, as in
+/// `FROM to_tsquery('cat') q JOIN doc ON doc.words @@ q`. The left row has `width` columns.
+fn is_search(on: &Expr, width: usize, scan: &Scan) -> bool {
+    let Relation::Table(table) = &scan.relation else { return false };
+    if table.indexes.iter().all(|index| index.is_tree()) || on.is_volatile() {
+        return false;
+    }
+    let added = to_scan_condition(on, width, scan, &mut |of| Expr::Param { index: 0, ty: of.ty() });
+    let all = access_path::substitute_index_exprs(table, [&scan.conditions[..], &[added]].concat());
+    let access = access_path::choose(table, &all).access;
+    matches!(access, Access::Inverted { conditions, .. } if conditions.last() == all.last())
 }
 
 /// Recognizes the join condition `on` as an equality between a right column and an expression over
@@ -180,13 +212,24 @@ pub fn plan_lookup_cost(plan: &Logical, keys: &[Expr]) -> Option<f64> {
     }
 }
 
-/// Converts a join to an index join by moving its equalities into the right scan as correlated
+/// Converts a join to an index join by moving its equalities and searches into the right scan as correlated
 /// parameters. `params` is the next unused parameter number.
 pub fn to_index_join(join: Join, params: &Cell<usize>) -> Join {
     let width = join.left.width();
     let Join { kind, left, mut right, on, mut arguments } = join;
     let mut rest = Vec::new();
     for condition in on {
+        if let Logical::Scan(scan) = &mut *right
+            && is_search(&condition, width, scan)
+        {
+            let moved = to_scan_condition(&condition, width, scan, &mut |value| {
+                let param = Expr::Param { index: params.replace(params.get() + 1), ty: value.ty() };
+                arguments.push(CorrelatedParam { param: param.clone(), value: value.clone() });
+                param
+            });
+            scan.conditions.push(moved);
+            continue;
+        }
         let (Some((column, value)), Logical::Scan(scan)) =
             (equal_column(&condition, width), &mut *right)
         else {

@@ -138,7 +138,7 @@ impl<'a> TopNPushdown<'a> {
         let equal = match &path {
             Access::Full => 0,
             Access::Index { range, .. } | Access::KeyRange { range, .. } => range.equal.len(),
-            Access::Get { .. } => return None,
+            Access::Get { .. } | Access::Inverted { .. } => return None,
         };
         let lookup_cost = rows_read * (ROWS_PER_LOOKUP + block_read_cost(table));
         if equal == 0 && (path != Access::Full || lookup_cost >= rows) {

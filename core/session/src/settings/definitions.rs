@@ -3,6 +3,8 @@
 
 use std::sync::LazyLock;
 
+use basalt_types::text_search::THRESHOLD_SETTINGS;
+
 use super::ignored::INERT_SETTINGS;
 
 /// The type of a setting, which determines the values that it accepts.
@@ -22,6 +24,10 @@ pub enum SettingKind {
         unit: Unit,
     },
     Float,
+    /// A number from 0 to 1.
+    Fraction,
+    /// The name of a text search configuration.
+    SearchConfiguration,
     Enum(&'static [&'static str]),
     /// A single supported value with several spellings. PostgreSQL's other values are rejected as
     /// unsupported.
@@ -158,9 +164,9 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("default_tablespace", "", SettingKind::Text, "Not used: there are no tablespaces."),
     row(
         "default_text_search_config",
-        "pg_catalog.simple",
-        SettingKind::Text,
-        "Not used: there is no text search.",
+        "pg_catalog.english",
+        SettingKind::SearchConfiguration,
+        "Text search configuration of the functions that are given none.",
     ),
     row(
         "default_transaction_deferrable",
@@ -288,6 +294,9 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Only { accepted: &["scram-sha-256"], canonical: "scram-sha-256" },
         "How new passwords are stored.",
     ),
+    row(THRESHOLD_SETTINGS[0], "0.3", SettingKind::Fraction, "Threshold of the operator %."),
+    row(THRESHOLD_SETTINGS[2], "0.5", SettingKind::Fraction, "Threshold of the operator <<%."),
+    row(THRESHOLD_SETTINGS[1], "0.6", SettingKind::Fraction, "Threshold of the operator <%."),
     row(
         "pico_query_metadata",
         "off",

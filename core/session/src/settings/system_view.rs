@@ -17,7 +17,7 @@ pub(super) fn row(setting: &Setting, shown: &str) -> SettingRow {
     };
     row.ty = match kind {
         SettingKind::Bool => "bool",
-        SettingKind::Float => "real",
+        SettingKind::Float | SettingKind::Fraction => "real",
         SettingKind::Enum(choices) => {
             row.choices = choices;
             "enum"

@@ -6,6 +6,9 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_pgwire::Encoding;
 use basalt_types::datetime::zone::TimeZone;
 use basalt_types::format_settings::{DateOrder, DateStyle, IntervalStyle};
+use basalt_types::text_search::{
+    self, Configuration, SearchSettings, THRESHOLD_SETTINGS, Threshold,
+};
 use basalt_types::{FormatSettings, datetime};
 
 use super::definitions::{Setting, SettingKind, Unit};
@@ -28,6 +31,20 @@ pub fn check(setting: &Setting, values: &[String], current: &str) -> SqlResult<S
         SettingKind::Float => match text.trim().parse::<f64>() {
             Ok(value) if value.is_finite() => Ok(text.trim().to_owned()),
             _ => Err(invalid(setting, &text)),
+        },
+        SettingKind::Fraction => match text.trim().parse::<f64>() {
+            Ok(value) if (0.0..=1.0).contains(&value) => Ok(value.to_string()),
+            Ok(value) => {
+                let name = setting.name;
+                let message =
+                    format!("{value} is outside the valid range for parameter \"{name}\" (0 .. 1)");
+                Err(SqlError::new(SqlState::InvalidParameterValue, message))
+            }
+            Err(_) => Err(invalid(setting, &text)),
+        },
+        SettingKind::SearchConfiguration => match text_search::configuration(&text) {
+            Ok(configuration) => Ok(format!("pg_catalog.{}", configuration.name())),
+            Err(_) => Err(invalid(setting, &text)),
         },
         SettingKind::Enum(choices) => {
             // A setting with the choices `on` and `off` accepts the other spellings of a Boolean too.
@@ -130,6 +147,12 @@ pub fn text_style<'v>(value: impl Fn(&str) -> Cow<'v, str>) -> FormatSettings {
         ),
         float_digits: value("extra_float_digits").parse().unwrap_or(1),
         bytea_escape: value("bytea_output") == "escape",
+        search: SearchSettings {
+            configuration: text_search::configuration(&value("default_text_search_config"))
+                .unwrap_or(Configuration::ENGLISH),
+            thresholds: THRESHOLD_SETTINGS
+                .map(|name| Threshold::new(value(name).parse().unwrap_or(0.0))),
+        },
     }
 }
 

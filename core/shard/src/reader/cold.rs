@@ -42,7 +42,7 @@ impl StoreReader<'_> {
         self.take_wait().map_or_else(|| result.map(Ok), |wait| Ok(Err(wait)))
     }
 
-    fn fail(&self, error: ColdError) -> SqlError {
+    pub(super) fn fail(&self, error: ColdError) -> SqlError {
         match error {
             ColdError::Wait(wait) => {
                 self.wait.replace(Some(Box::new(wait)));
@@ -56,7 +56,11 @@ impl StoreReader<'_> {
         }
     }
 
-    fn cold_reader<'s>(&self, store: &'s Store, table: TableId) -> SqlResult<ColdReader<'s>> {
+    pub(super) fn cold_reader<'s>(
+        &self,
+        store: &'s Store,
+        table: TableId,
+    ) -> SqlResult<ColdReader<'s>> {
         let reader = store.cold_reader(table, self.snapshot_ts, Access::Lookup);
         let reader = reader.expect("the table is cold").map_err(|error| self.fail(error))?;
         self.observe(reader.log_index);
@@ -104,9 +108,9 @@ impl StoreReader<'_> {
             _ => None,
         };
         let is_wanted = |key: &[u8], row: &[u8]| {
-            let listed = |index| shard.store.index_key(table, index, row, key);
+            let listed = |index| shard.store.index_keys(table, index, row, key);
             replaced.is_none_or(|index| {
-                listed(index).is_some_and(|key| RangeBounds::<[u8]>::contains(&range, &key[..]))
+                listed(index).any(|key| RangeBounds::<[u8]>::contains(&range, &key[..]))
             })
         };
         let whole_table = replaced.map(|_| {

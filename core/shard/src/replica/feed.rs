@@ -232,7 +232,7 @@ impl ShardReplica {
     fn changes_unique_key(&self, table: &TableDef, write: &RowWrite, old: &[u8]) -> bool {
         let Some(new) = &write.row else { return false };
         table.indexes.iter().filter(|index| index.unique).any(|index| {
-            let key_of = |row| self.store.index_key(table.id, index.id, row, &write.key);
+            let key_of = |row| self.store.index_keys(table.id, index.id, row, &write.key).next();
             key_of(old) != key_of(new)
         })
     }

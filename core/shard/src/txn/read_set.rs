@@ -194,8 +194,8 @@ impl ReadSet {
         }) || self.table_ranges(write.table).any(|(source, ranges)| {
             let (row, new) = ((write.bucket, &write.key[..]), write.row.as_deref());
             let enters_range = || {
-                let key = store.index_key(write.table, source.index?, new?, &write.key)?;
-                Some(ranges.contains(&key))
+                let mut keys = store.index_keys(write.table, source.index?, new?, &write.key);
+                Some(keys.any(|key| ranges.contains(&key)))
             };
             (source.covers(ranges, store, row, at) || enters_range() == Some(true))
                 && source.is_changed_by(store, row, at, std::iter::once(new))

@@ -77,7 +77,7 @@ impl IndexFiles {
             def: Rc::new(def.clone()),
             identity,
             tree: Tree::new(TreeKind::Index),
-            unbuilt_from: (has_rows && def.is_tree()).then(Vec::new),
+            unbuilt_from: has_rows.then(Vec::new),
         }
     }
 

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use basalt_base::{BucketId, LogIndex, TableId, Timestamp};
 use basalt_lsm::{Access, FileSpace, LsmError, RunWriter, SortedFile};
 use basalt_runtime::WorkKind;
+use itertools::{EitherOrBoth, Itertools};
 
 use super::files::{ColdTable, IndexFiles, IndexValue, TableHandle, index_value, row_key};
 use super::read::{ColdReader, ColdWait};
@@ -292,17 +293,18 @@ impl Flush {
             else {
                 continue;
             };
-            let key_of = |row: Option<&[u8]>| index.key_of(table.layout(), row?, key);
-            let (removed, added) = (key_of(old), key_of(new));
-            if removed == added {
-                continue;
-            }
-            if let Some(removed) = removed.filter(|_| !basalt_runtime::canary!(SkipIndexTombstone))
-            {
-                changes.entries.add(Key::new(&removed), None);
-            }
-            if let Some(added) = added {
-                changes.entries.add(Key::new(&added), Some(index_value(bucket, key)));
+            let keys_of = |row: Option<&[u8]>| {
+                row.map(|row| index.keys_of(table.layout(), row, key)).into_iter().flatten()
+            };
+            for entry in keys_of(old).merge_join_by(keys_of(new), Vec::cmp) {
+                match entry {
+                    EitherOrBoth::Both(..) => {}
+                    EitherOrBoth::Left(_) if basalt_runtime::canary!(SkipIndexTombstone) => {}
+                    EitherOrBoth::Left(removed) => changes.entries.add(Key::new(&removed), None),
+                    EitherOrBoth::Right(added) => {
+                        changes.entries.add(Key::new(&added), Some(index_value(bucket, key)));
+                    }
+                }
             }
         }
     }

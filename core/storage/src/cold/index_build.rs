@@ -68,14 +68,16 @@ impl IndexBuildStep {
         let Some(index) = table.all_indexes().find(|index| index.implements(def)) else {
             return Ok(true);
         };
-        for _ in 0..budget {
+        let mut spent = 0;
+        while spent < budget {
             let Some(entry) = self.rows.peek()? else {
                 self.rest = None;
                 return Ok(true);
             };
             let (bucket, key) = split_row_key(entry.key);
-            if let Some(added) = entry.value.and_then(|row| index.key_of(table.layout(), row, key))
-            {
+            let keys = entry.value.map(|row| index.keys_of(table.layout(), row, key));
+            spent += 1 + keys.as_ref().map_or(0, ExactSizeIterator::len) / 4;
+            for added in keys.into_iter().flatten() {
                 self.bytes += ENTRY_BYTES + added.len() as u64;
                 self.changes.entries.add(Key::new(&added), Some(index_value(bucket, key)));
             }

@@ -15,6 +15,7 @@ use crate::ordered_map::{ALL_KEYS, KeyRange};
 use crate::secondary::SecondaryIndex;
 use crate::store::Store;
 use crate::table::Table;
+use crate::term_search::PostingSource;
 use crate::version::AsOf;
 
 /// The number of further index entries whose rows are requested together with a missing one.
@@ -354,6 +355,26 @@ impl<'a> ColdReader<'a> {
             >= UNSELECTIVE_ENTRIES_MIN.max(self.files.rows.entries() / SCANNED_ROWS_PER_FETCH))
     }
 
+    /// Returns the buffered part of the index `id` and its files, which must cover all rows.
+    fn complete_index(self, id: IndexId) -> Result<(&'a SecondaryIndex, &'a Tree), ColdError> {
+        let current = self.table.cold.as_deref().and_then(|cold| cold.files.index(id));
+        let files =
+            self.files.index(id).filter(|f| current.is_some_and(|c| c.identity == f.identity));
+        let (index, files) = self.table.index(id).zip(files).ok_or(ColdError::SnapshotTooOld)?;
+        match files.unbuilt_from {
+            Some(_) if self.has_buffer => Err(ColdWait::for_index().into()),
+            Some(_) => Err(ColdError::SnapshotTooOld),
+            None => Ok((index, &files.tree)),
+        }
+    }
+
+    /// Returns the places that have the entries of the inverted index `id`.
+    pub fn posting_sources(self, id: IndexId) -> Result<Vec<PostingSource<'a>>, ColdError> {
+        let (index, tree) = self.complete_index(id)?;
+        let buffered = index.postings().filter(|_| self.has_buffer).map(PostingSource::Memory);
+        Ok(buffered.into_iter().chain([PostingSource::Files(tree)]).collect())
+    }
+
     /// Scans a range of a secondary index. Entries that do not match a visible row are included, and
     /// so are those that `is_wanted` rejects by their bucket and primary key, without their rows.
     pub fn index_scan<F: Fn(BucketId, &[u8]) -> bool + 'a>(
@@ -363,15 +384,7 @@ impl<'a> ColdReader<'a> {
         plan: ScanPlan,
         is_wanted: F,
     ) -> Result<impl Iterator<Item = Result<ColdEntry, ColdWait>> + use<'a, F>, ColdError> {
-        let current = self.table.cold.as_deref().and_then(|cold| cold.files.index(id));
-        let files =
-            self.files.index(id).filter(|f| current.is_some_and(|c| c.identity == f.identity));
-        let (index, files) = self.table.index(id).zip(files).ok_or(ColdError::SnapshotTooOld)?;
-        match files.unbuilt_from {
-            Some(_) if self.has_buffer => return Err(ColdWait::for_index().into()),
-            Some(_) => return Err(ColdError::SnapshotTooOld),
-            None => {}
-        }
+        let (index, tree) = self.complete_index(id)?;
         let entries =
             if self.has_buffer { index.entries().range(range) } else { Default::default() };
         let entries = entries.map(|(key, entry)| IndexPointer {
@@ -386,7 +399,7 @@ impl<'a> ColdReader<'a> {
             reader: self,
             index,
             buffered: buffered.peekable(),
-            cursor: Cursor::new(&files.tree, plan.options(&[], range, self.access)),
+            cursor: Cursor::new(tree, plan.options(&[], range, self.access)),
             is_backward: plan.is_backward,
             is_wanted,
         })

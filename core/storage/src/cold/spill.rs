@@ -58,7 +58,7 @@ impl SpilledWrites {
 
     /// Returns a copy with trees for exactly the indexes of `table`.
     fn with_indexes_of(&self, table: &Table) -> SpilledWrites {
-        let indexes = table.indexes().iter().filter(|index| index.def().is_tree()).map(|index| {
+        let indexes = table.indexes().iter().map(|index| {
             let known = self.indexes.iter().find(|files| index.implements(&files.def));
             let new = || IndexFiles::new(index.def(), Identity::default(), self.versions > 0);
             known.cloned().unwrap_or_else(new)
@@ -141,7 +141,7 @@ impl Spill {
         let mut add_entries = |bucket: BucketId, key: &[u8], row: &[u8]| {
             for changes in indexes.iter_mut() {
                 let index = table.index(changes.index.def.id);
-                if let Some(entry) = index.and_then(|index| index.key_of(table.layout(), row, key))
+                for entry in index.iter().flat_map(|index| index.keys_of(table.layout(), row, key))
                 {
                     *entry_bytes += ENTRY_BYTES + entry.len() as u64;
                     changes.entries.add(Key::new(&entry), Some(index_value(bucket, key)));

@@ -216,6 +216,18 @@ impl Store {
         Either::Right(overlay(own, stored, plan.is_backward))
     }
 
+    /// Returns the entries of the index `id` for the spilled writes to `table`, if there are any.
+    ///
+    /// # Errors
+    /// The index does not cover the spilled writes yet.
+    pub fn spilled_index(&self, table: TableId, id: IndexId) -> Result<Option<&Tree>, ColdWait> {
+        let Some(spilled) = self.spilled_writes(table) else { return Ok(None) };
+        let index = self.tables[&table].index(id).ok_or_else(ColdWait::for_index)?;
+        let files = spilled.indexes.iter().find(|files| index.implements(&files.def));
+        let files = files.filter(|files| files.unbuilt_from.is_none());
+        Ok(Some(&files.ok_or_else(ColdWait::for_index)?.tree))
+    }
+
     /// Overlays the spilled writes to `table`, if any, on `stored`, which is a scan of `range` of the
     /// index `id`. Spilled rows that `is_wanted` rejects by their bucket and primary key are omitted.
     ///
@@ -241,9 +253,7 @@ impl Store {
             return Ok(Either::Left(stored));
         };
         let index = table.index(id).ok_or_else(ColdWait::for_index)?;
-        let files = spilled.indexes.iter().find(|files| index.implements(&files.def));
-        let files = files.filter(|files| files.unbuilt_from.is_none());
-        let tree = &files.ok_or_else(ColdWait::for_index)?.tree;
+        let tree = self.spilled_index(table.def().id, id)?.ok_or_else(ColdWait::for_index)?;
         let mut cursor = Cursor::new(tree, plan.options(&[], range, Access::Lookup));
         let mut next = move || -> Result<Option<Layer>, ColdWait> {
             let Some(found) = cursor.peek()? else { return Ok(None) };

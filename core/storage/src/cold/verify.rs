@@ -70,9 +70,10 @@ impl Table {
             let name = &index.def().name;
             let stored = files.index(index.def().id).ok_or(format!("index {name} has no tree"))?;
             let covered = rows.iter().filter(|(key, _)| stored.covers(key));
-            let expected = covered.filter_map(|(key, row)| {
+            let expected = covered.flat_map(|(key, row)| {
                 let (bucket, key) = split_row_key(key);
-                Some((index.key_of(self.layout(), row, key)?, index_value(bucket, key).to_vec()))
+                let value = index_value(bucket, key);
+                index.keys_of(self.layout(), row, key).map(move |key| (key, value.to_vec()))
             });
             if contents(&stored.tree) != expected.collect() {
                 return Err(format!("the files of index {name} do not match those of the rows"));

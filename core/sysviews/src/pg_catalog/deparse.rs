@@ -7,11 +7,11 @@ use basalt_cluster::ring::RingState;
 use basalt_expr::deparse::{DeparseStyle, Deparser};
 use basalt_expr::function::Body;
 use basalt_expr::{Expr, user_function};
+use basalt_types::quote_identifier;
 use basalt_types::schema::{
     CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, IndexMethod, ReferentialAction,
     TableDef, ViewDef,
 };
-use basalt_types::{SqlType, quote_identifier};
 
 use super::{IndexInfo, visible_indexes};
 
@@ -76,14 +76,17 @@ fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> 
 /// DESC)`, including any `INCLUDE` and `WHERE` clauses.
 pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: DeparseStyle) -> String {
     let unique = if index.unique { "UNIQUE " } else { "" };
-    let class = |key: &IndexColumn| match table.columns[usize::from(key.column)].ty {
-        SqlType::Jsonb if index.method == IndexMethod::GinPaths => " jsonb_path_ops",
-        _ => "",
-    };
-    let keys = index.columns.iter().map(|key| index_key(table, key, style) + class(key));
+    let keys = index.columns.iter().enumerate().map(|(at, key)| {
+        let ty = table.columns[usize::from(key.column)].ty;
+        let class = super::operator_classes::explicit_class(ty, index.method, at);
+        index_key(table, key, style) + &class.map_or(String::new(), |name| format!(" {name}"))
+    });
     let keys: Vec<String> = keys.collect();
-    let method = if index.method == IndexMethod::Tree { "btree" } else { "gin" };
-    let method = if index.is_gist() { "gist" } else { method };
+    let method = match index.method {
+        _ if index.is_gist() => "gist",
+        IndexMethod::Tree => "btree",
+        IndexMethod::Inverted(_) => "gin",
+    };
     let only = if table.is_partitioned() { "ONLY " } else { "" };
     let mut text = format!(
         "CREATE {unique}INDEX {} ON {only}{}.{} USING {method} ({})",

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use basalt_base::TableId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::sequences::referenced_sequences;
-use basalt_catalog::ddl::{PG_CLASS, PG_NAMESPACE};
+use basalt_catalog::ddl::{PG_CLASS, PG_EXTENSION, PG_NAMESPACE};
 use basalt_types::function_def::{FunctionBody, FunctionDef};
 use basalt_types::schema::{CheckDef, TableDef, ViewDef};
 use basalt_types::user_type::{DomainDef, TypeKind};
@@ -63,6 +63,11 @@ pub(super) fn dependencies(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     }
     for function in catalog.functions.iter() {
         all.add_function(function);
+    }
+    for (class, oid) in super::extensions::members() {
+        if let Some(def) = catalog.extension_of(oid) {
+            all.add(Address::new(class, oid), Address::new(PG_EXTENSION, def.oid), 'e');
+        }
     }
     all.rows
 }

@@ -32,6 +32,7 @@ mod constraints;
 mod cumulative_stats;
 pub mod deparse;
 mod dependencies;
+mod extensions;
 pub mod functions;
 mod information_schema;
 mod operator_classes;
@@ -162,7 +163,8 @@ fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
 fn access_method(method: IndexMethod) -> u32 {
     match method {
         IndexMethod::Tree => BTREE,
-        IndexMethod::Gin | IndexMethod::GinPaths => GIN,
+        IndexMethod::Inverted(inverted) if inverted.is_gist => GIST,
+        IndexMethod::Inverted(_) => GIN,
     }
 }
 

@@ -1,12 +1,14 @@
-//! `pg_opclass`: the B-tree and GIN operator classes. `pg_index` references one for each key
+//! `pg_opclass`: the B-tree, GIN and GiST operator classes. `pg_index` references one for each key
 //! column.
 
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
+use basalt_types::extension::Extension;
+use basalt_types::inverted::OperatorClass;
 use basalt_types::schema::IndexMethod;
-use basalt_types::{Datum, SqlType};
+use basalt_types::{Datum, SqlType, stored_name};
 
-use super::{BTREE, GIN, PG_CATALOG_OID, table};
+use super::{BTREE, GIN, GIST, extensions, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, text};
 
 pub(super) static TABLE: VirtualTable = table(
@@ -53,27 +55,101 @@ static BTREE_CLASSES: &[(u32, &str, u32, u32)] = &[
     (10_000, "array_ops", 397, ANY_ARRAY),
     (10_065, "uuid_ops", 2_968, 2_950),
     (10_088, "jsonb_ops", 4_033, 3_802),
+    (10_071, "tsvector_ops", 3_626, 3_614),
+    (10_074, "tsquery_ops", 3_683, 3_615),
+    (11_090, "citext_ops", 11_090, 11_000),
 ];
 
-const ARRAY_GIN: u32 = 10_064;
-const JSONB_GIN: u32 = 10_090;
-const JSONB_GIN_PATHS: u32 = 10_091;
+/// The types that have a class of their own in `btree_gin` and `btree_gist`.
+fn scalar_types() -> impl Iterator<Item = SqlType> {
+    SqlType::ALL
+        .into_iter()
+        .filter(|ty| OperatorClass::Scalar.accepts(*ty) && ty.extension().is_none())
+}
 
-/// The GIN operator classes, as (OID, name, family OID, input type OID, key type OID).
-static GIN_CLASSES: &[(u32, &str, u32, u32, u32)] = &[
-    (ARRAY_GIN, "array_ops", 2_745, ANY_ARRAY, 2_283),
-    (JSONB_GIN, "jsonb_ops", 4_036, 3_802, 25),
-    (JSONB_GIN_PATHS, "jsonb_path_ops", 4_037, 3_802, 23),
-];
+/// An operator class of inverted indexes, as the catalog presents it.
+#[derive(Clone, Copy)]
+struct InvertedClass {
+    class: OperatorClass,
+    is_gist: bool,
+    /// The input type, which distinguishes only the scalar classes.
+    ty: SqlType,
+}
 
-/// Returns the OID of the operator class for a key column of type `ty` in an index of this method,
-/// or 0 if there is none.
-pub(super) fn operator_class(ty: SqlType, method: IndexMethod) -> u32 {
-    match (method, ty) {
-        (IndexMethod::Tree, _) => {}
-        (IndexMethod::GinPaths, SqlType::Jsonb) => return JSONB_GIN_PATHS,
-        (IndexMethod::Gin, SqlType::Jsonb) => return JSONB_GIN,
-        (IndexMethod::Gin | IndexMethod::GinPaths, _) => return ARRAY_GIN,
+impl InvertedClass {
+    fn all() -> impl Iterator<Item = InvertedClass> {
+        use OperatorClass::{Elements, Hstore, Jsonb, JsonbPaths, Lexemes, Scalar, Trigrams};
+        let typed = [
+            (Elements, SqlType::AnyArray),
+            (Lexemes, SqlType::TsVector),
+            (Jsonb, SqlType::Jsonb),
+            (JsonbPaths, SqlType::Jsonb),
+            (Trigrams, SqlType::Text),
+            (Hstore, SqlType::Hstore),
+        ];
+        let typed = typed
+            .into_iter()
+            .chain(scalar_types().chain([SqlType::AnyEnum]).map(|ty| (Scalar, ty)));
+        let all = typed.flat_map(|(class, ty)| {
+            [false, true].map(|is_gist| InvertedClass { class, is_gist, ty })
+        });
+        all.filter(|of| !of.is_gist || of.class.has_gist_form())
+    }
+
+    fn oid(self) -> u32 {
+        let first = self.class.extension(self.is_gist).map_or(0, Extension::first_oid);
+        match self.class {
+            OperatorClass::Elements => 10_064,
+            OperatorClass::Lexemes => 10_073 - u32::from(self.is_gist),
+            OperatorClass::Jsonb => 10_090,
+            OperatorClass::JsonbPaths => 10_091,
+            OperatorClass::Trigrams | OperatorClass::Hstore => first + 90 + u32::from(self.is_gist),
+            OperatorClass::Scalar => {
+                let ty =
+                    if self.ty == SqlType::Citext { SqlType::Text } else { self.ty.uncollated() };
+                first + 1 + scalar_types().take_while(|known| *known != ty).count() as u32
+            }
+        }
+    }
+
+    fn name(self) -> String {
+        self.class.name(self.ty, self.is_gist).replace("anyenum", "enum")
+    }
+}
+
+/// Returns the OIDs of the operator classes that belong to extensions.
+pub(super) fn of_extensions() -> impl Iterator<Item = u32> {
+    BTREE_CLASSES
+        .iter()
+        .map(|class| class.0)
+        .chain(InvertedClass::all().map(InvertedClass::oid))
+        .filter(|oid| Extension::of_oid(*oid).is_some())
+}
+
+/// Returns the name of the operator class of inverted indexes with this OID, if there is one.
+pub(super) fn inverted_name(oid: u32) -> Option<String> {
+    InvertedClass::all().find(|class| class.oid() == oid).map(InvertedClass::name)
+}
+
+fn inverted_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<InvertedClass> {
+    let IndexMethod::Inverted(inverted) = method else { return None };
+    Some(InvertedClass { class: inverted.classes().nth(at)?, is_gist: inverted.is_gist, ty })
+}
+
+/// Returns the stored name of the operator class that [`operator_class`] finds, unless it is a default.
+pub(super) fn explicit_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<String> {
+    let found = inverted_class(ty, method, at).filter(|of| !of.class.is_default())?;
+    Some(match Extension::of_oid(found.oid()) {
+        Some(_) => stored_name::reference(found.oid(), &found.name()),
+        None => found.name(),
+    })
+}
+
+/// Returns the OID of the operator class for the key column at position `at`, which has type `ty`, in an
+/// index of this method. Returns 0 if there is none.
+pub(super) fn operator_class(ty: SqlType, method: IndexMethod, at: usize) -> u32 {
+    if let Some(class) = inverted_class(ty, method, at) {
+        return class.oid();
     }
     let ty = match ty.uncollated() {
         SqlType::Varchar => SqlType::Text.info().oid,
@@ -83,22 +159,19 @@ pub(super) fn operator_class(ty: SqlType, method: IndexMethod) -> u32 {
     BTREE_CLASSES.iter().find(|(_, _, _, input_type)| *input_type == ty).map_or(0, |(oid, ..)| *oid)
 }
 
-fn rows(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row =
-        |method: u32, (oid, name, family, ty, key_type): (u32, &'static str, u32, u32, u32)| {
-            vec![
-                Datum::Oid(oid),
-                Datum::Oid(method),
-                text(name),
-                Datum::Oid(PG_CATALOG_OID),
-                Datum::Oid(ADMIN.0),
-                Datum::Oid(family),
-                Datum::Oid(ty),
-                Datum::Bool(oid != JSONB_GIN_PATHS),
-                Datum::Oid(key_type),
-            ]
-        };
-    let trees = BTREE_CLASSES.iter().map(|(oid, name, family, ty)| (*oid, *name, *family, *ty, 0));
-    let trees = trees.map(|class| row(BTREE, class));
-    trees.chain(GIN_CLASSES.iter().map(|class| row(GIN, *class))).collect()
+fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let row = |[oid, method, family, ty]: [u32; 4], name: &str, is_default: bool| {
+        let schema = extensions::schema_of(&view.ring.catalog, oid)?;
+        let mut row = vec![Datum::Oid(oid), Datum::Oid(method), text(name)];
+        row.extend([schema, ADMIN.0, family, ty].map(Datum::Oid));
+        row.extend([Datum::Bool(is_default), Datum::Oid(0)]);
+        Some(row)
+    };
+    let trees = BTREE_CLASSES.iter().map(|of| row([of.0, BTREE, of.2, of.3], of.1, true));
+    // Each class of inverted indexes is a family of its own.
+    let inverted = InvertedClass::all().map(|of| {
+        let method = if of.is_gist { GIST } else { GIN };
+        row([of.oid(), method, of.oid(), of.ty.info().oid], &of.name(), of.class.is_default())
+    });
+    trees.chain(inverted).flatten().collect()
 }

@@ -6,6 +6,7 @@ use basalt_catalog::roles::ADMIN;
 use basalt_expr::CompareOp;
 use basalt_expr::aggregate::AGGREGATES;
 use basalt_expr::operator::{self, Operator, OperatorAction};
+use basalt_types::extension::Extension;
 use basalt_types::{Datum, SqlType};
 
 use super::PG_CATALOG_OID;
@@ -14,7 +15,8 @@ use crate::virtual_table::{VirtualTableContext, letter, small, text};
 /// The OID of the first operator. The others follow consecutively.
 const FIRST_OID: u32 = 10_000;
 
-static OPERATORS: LazyLock<Vec<Operator>> = LazyLock::new(|| operator::all().collect());
+static OPERATORS: LazyLock<Vec<Operator>> =
+    LazyLock::new(|| operator::all(Extension::ALL.into_iter().collect()).collect());
 
 fn all() -> impl Iterator<Item = (u32, &'static Operator)> {
     (FIRST_OID..).zip(OPERATORS.iter())
@@ -49,7 +51,7 @@ fn function(oid: u32, name: &str) -> Datum {
 }
 
 /// Returns the rows of `pg_operator`. A comparison has no implementing function.
-pub(super) fn operators(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+pub(super) fn operators(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |(oid, of): (u32, &Operator)| {
         let is_equality = Datum::Bool(of.action == OperatorAction::Compare(CompareOp::Eq));
         vec![
@@ -73,12 +75,18 @@ pub(super) fn operators(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             function(0, "-"),
         ]
     };
-    all().map(row).collect()
+    let installed = view.ring.catalog.installed_extensions();
+    let exists = |(_, of): &(u32, &Operator)| {
+        let function = if let OperatorAction::Call(called) = of.action { called.oid } else { 0 };
+        [function, operand_oid(of.left)].into_iter().all(|oid| installed.provides(oid))
+    };
+    all().filter(exists).map(row).collect()
 }
 
 /// Returns the rows of `pg_aggregate`. Aggregates have no support functions or state types.
-pub(super) fn aggregates(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let rows = AGGREGATES.iter().map(|of| {
+pub(super) fn aggregates(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let installed = view.ring.catalog.installed_extensions();
+    let rows = AGGREGATES.iter().filter(|of| installed.provides(of.oid)).map(|of| {
         let direct = if of.is_ordered_set() { of.args.len().saturating_sub(1) } else { 0 };
         let mut row = vec![
             function(of.oid, of.name),

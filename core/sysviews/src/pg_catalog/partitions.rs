@@ -76,7 +76,7 @@ fn partitioned_table(table: &TableDef) -> Option<Vec<Datum>> {
         small(key.columns.len()),
         Datum::Oid(place.default_position().map_or(0, |at| place.partitions[at].table.0)),
         array(key.columns.iter().map(number)),
-        array(types.iter().map(|ty| Datum::Oid(operator_class(*ty, IndexMethod::Tree)))),
+        array(types.iter().map(|ty| Datum::Oid(operator_class(*ty, IndexMethod::Tree, 0)))),
         array(types.iter().map(|ty| Datum::Oid(ty.collation_oid()))),
         if exprs.is_empty() { Datum::Null } else { text(exprs.join(", ")) },
     ])

@@ -713,12 +713,9 @@ fn indexes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 Datum::Bool(table.replica_identity == ReplicaIdentity::Index(IndexId(index.oid))),
                 array(columns.map(number)),
                 array(collations),
-                array(
-                    index
-                        .columns
-                        .iter()
-                        .map(|key| Datum::Oid(operator_class(key_type(key.column), index.method))),
-                ),
+                array(index.columns.iter().enumerate().map(|(at, key)| {
+                    Datum::Oid(operator_class(key_type(key.column), index.method, at))
+                })),
                 array(options),
                 text_or_null(expressions),
                 text_or_null(predicate),

@@ -18,10 +18,8 @@ use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
 use super::types_and_functions::PLPGSQL;
-use super::{BTREE, GIN, HEAP, PG_CATALOG_OID, SchemaInfo, schemas, table};
-use crate::virtual_table::{
-    EXTENSIONS, VirtualTable, VirtualTableContext, array, extension_oid, letter, text, text_or_null,
-};
+use super::{BTREE, GIN, HEAP, SchemaInfo, schemas, table};
+use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text, text_or_null};
 
 /// PostgreSQL's encoding ID for UTF8.
 const UTF8: i32 = 6;
@@ -42,7 +40,7 @@ pub(super) static TABLES: [VirtualTable; 15] = [
             ("extconfig", Int4Array),
             ("extcondition", TextArray),
         ],
-        extensions,
+        super::extensions::installed,
     ),
     table(
         2615,
@@ -255,22 +253,6 @@ fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         vec![Datum::Oid(oid), text(name), Datum::Oid(ADMIN.0), Datum::Null, Datum::Null]
     };
     vec![row(1663, "pg_default"), row(1664, "pg_global")]
-}
-
-fn extensions(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
-    let row = |(name, version): &(&str, &str)| {
-        vec![
-            Datum::Oid(extension_oid(name).unwrap_or(0)),
-            text(*name),
-            Datum::Oid(ADMIN.0),
-            Datum::Oid(PG_CATALOG_OID),
-            Datum::Bool(false),
-            text(*version),
-            Datum::Null,
-            Datum::Null,
-        ]
-    };
-    EXTENSIONS.iter().map(row).collect()
 }
 
 fn access_methods(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {

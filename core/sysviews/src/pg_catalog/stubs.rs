@@ -26,10 +26,10 @@ use super::information_schema::{
 };
 use super::privilege_views::{self, PrivilegeView};
 use super::relations::all_indexes;
-use super::server_objects;
+use super::{extensions, server_objects};
 use crate::virtual_table::{
-    EXTENSIONS, VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text,
-    text_or_null, user_relations, user_sequences, user_tables, user_views,
+    VirtualColumn, VirtualTable, VirtualTableContext, int, letter, no_rows, text, text_or_null,
+    user_relations, user_sequences, user_tables, user_views,
 };
 
 /// A sparse row: pairs of column name and value.
@@ -95,8 +95,6 @@ macro_rules! rows {
 type RowsFn = fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>;
 
 static ROWS: &[(&str, RowsFn)] = rows! {
-    "pg_catalog.pg_available_extensions": available_extensions,
-    "pg_catalog.pg_available_extension_versions": available_versions,
     "pg_catalog.pg_default_acl": default_acls,
     "pg_catalog.pg_range": ranges,
     "pg_catalog.pg_shdescription": shared_descriptions,
@@ -129,6 +127,13 @@ static ROWS: &[(&str, RowsFn)] = rows! {
 /// The relations whose generators return all columns, in order.
 static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_aggregate", super::operators::aggregates),
+    ("pg_catalog.pg_available_extensions", extensions::available),
+    ("pg_catalog.pg_available_extension_versions", extensions::available_versions),
+    ("pg_catalog.pg_ts_config", extensions::configurations),
+    ("pg_catalog.pg_ts_config_map", extensions::mappings),
+    ("pg_catalog.pg_ts_dict", extensions::dictionaries),
+    ("pg_catalog.pg_ts_parser", extensions::parsers),
+    ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
     ("pg_catalog.pg_shadow", server_objects::shadow),
     ("information_schema.administrable_role_authorizations", privilege_views::administrable_roles),
@@ -163,29 +168,6 @@ fn visible_functions<'a>(view: &VirtualTableContext<'a>) -> Vec<&'a Arc<Function
 
 fn name(name: &str) -> Datum {
     text(name)
-}
-
-fn available_extensions(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let row = |(extension, version): &(&str, &str)| {
-        let installed = ("installed_version", name(version));
-        vec![("name", name(extension)), ("default_version", name(version)), installed]
-    };
-    EXTENSIONS.iter().map(row).collect()
-}
-
-fn available_versions(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {
-    let row = |(extension, version): &(&str, &str)| {
-        let (yes, no) = (Datum::Bool(true), Datum::Bool(false));
-        vec![
-            ("name", name(extension)),
-            ("version", name(version)),
-            ("installed", yes),
-            ("superuser", no.clone()),
-            ("trusted", no.clone()),
-            ("relocatable", no),
-        ]
-    };
-    EXTENSIONS.iter().map(row).collect()
 }
 
 fn ranges(_: &VirtualTableContext<'_>) -> Vec<SparseRow> {

@@ -47,7 +47,7 @@ pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&TableDef, &Trigge
 
 /// Returns the stored reference to the function of `trigger`.
 pub(super) fn function_reference(catalog: &Catalog, trigger: &TriggerDef) -> String {
-    let name = catalog.functions.by_oid(trigger.function).map_or("", |def| &def.name);
+    let name = catalog.functions.callable(trigger.function).map_or("", |def| &def.name);
     stored_name::reference(trigger.function, name)
 }
 

@@ -6,6 +6,7 @@
 
 use basalt_catalog::access::AclObject;
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::built_in_routines;
 use basalt_catalog::roles::ADMIN;
 use basalt_expr::aggregate::{AGGREGATES, Aggregate};
 use basalt_expr::function::{self, Function, Volatility};
@@ -20,6 +21,7 @@ use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType};
 
 use super::acl::stored_acl;
+use super::extensions::schema_of;
 use super::functions::stored_text::default_display;
 use super::{PG_CATALOG_OID, alignment, is_by_value, schema_oid, storage, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, small, text};
@@ -205,6 +207,12 @@ fn io(ty: SqlType) -> IoFunctionOids {
         SqlType::Macaddr => (436, 437, 2494, 2495, "macaddr_"),
         SqlType::Macaddr8 => (4110, 4111, 3446, 3447, "macaddr8_"),
         SqlType::Money => (886, 887, 2492, 2493, "cash_"),
+        SqlType::TsVector => (3610, 3611, 3639, 3638, "tsvector"),
+        SqlType::TsQuery => (3612, 3613, 3641, 3640, "tsquery"),
+        SqlType::Regconfig => (3736, 3737, 3738, 3739, "regconfig"),
+        SqlType::Regdictionary => (3771, 3772, 3773, 3774, "regdictionary"),
+        SqlType::Citext => (11_002, 11_003, 11_004, 11_005, "citext"),
+        SqlType::Hstore => (11_102, 11_103, 11_104, 11_105, "hstore_"),
         SqlType::Point => (117, 118, 2428, 2429, "point_"),
         ty if ty.is_multirange() => (4231, 4232, 4233, 4234, "multirange_"),
         ty if ty.subtype().is_some() => (3834, 3835, 3836, 3837, "range_"),
@@ -240,7 +248,9 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let schema = schema_oid(catalog, &def.schema);
         (def.ty(), schema, def.owner.0)
     });
-    let built_in = SqlType::ALL.into_iter().map(|ty| (ty, PG_CATALOG_OID, ADMIN.0));
+    let built_in = SqlType::ALL
+        .into_iter()
+        .filter_map(|ty| Some((ty, schema_of(catalog, ty.info().oid)?, ADMIN.0)));
     let relations = catalog
         .tables
         .iter()
@@ -485,7 +495,10 @@ fn io_functions(io: &IoFunctionOids, type_name: &str, ty: u32) -> [IoFunction; 4
 fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let io_functions_list: Vec<IoFunction> = io_functions_of_types().collect();
     let is_known = |f: &&Function| io_functions_list.iter().any(|known| known.oid == f.oid);
-    let others = function::all().filter(|f| !is_known(f)).map(builtin_function_row);
+    let others = function::all()
+        .chain(function::of_extensions())
+        .filter(|f| !is_known(f))
+        .map(builtin_function_row);
     let rows = io_functions_list.iter().map(|f| {
         function_row(&FunctionRow {
             oid: f.oid,
@@ -498,8 +511,15 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         })
     });
     let catalog = &view.ring.catalog;
+    let built_in = rows.chain(others).chain(AGGREGATES.iter().map(aggregate_row));
+    let built_in = built_in.filter_map(|mut row| {
+        let Datum::Oid(oid) = row[0] else { return None };
+        row[2] = Datum::Oid(schema_of(catalog, oid)?);
+        Some(row)
+    });
+    let routines = built_in_routines::all().map(|def| user_function_row(catalog, def));
     let own = catalog.functions.iter().map(|def| user_function_row(catalog, def));
-    rows.chain(others).chain(AGGREGATES.iter().map(aggregate_row)).chain(own).collect()
+    built_in.chain(routines).chain(own).collect()
 }
 
 fn aggregate_row(aggregate: &Aggregate) -> Vec<Datum> {

@@ -115,6 +115,10 @@ fn write(ty: SqlType, value: &Datum, style: &FormatSettings, out: &mut String) {
             return out.push('}');
         }
         Datum::Bool(value) => return out.push_str(if *value { "true" } else { "false" }),
+        Datum::Bytea(pairs) if ty == SqlType::Hstore => {
+            let object = crate::functions::extensions::hstore::to_json(pairs);
+            return out.push_str(object.as_deref().unwrap_or("null"));
+        }
         value => text_format::to_string_in(ty, value, style),
     };
     match ty {

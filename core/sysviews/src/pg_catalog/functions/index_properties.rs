@@ -5,7 +5,7 @@ use basalt_types::Datum;
 use basalt_types::schema::IndexMethod;
 
 use super::RingFunctions;
-use crate::pg_catalog::{BTREE, GIN, IndexInfo, visible_indexes};
+use crate::pg_catalog::{BTREE, GIN, GIST, IndexInfo, visible_indexes};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that describes an index. Returns `None` for any other function.
@@ -40,7 +40,7 @@ impl RingFunctions<'_> {
 
 fn of_method(method: u32, property: &str) -> Option<bool> {
     match property {
-        _ if method != BTREE && method != GIN => None,
+        _ if ![BTREE, GIN, GIST].contains(&method) => None,
         "can_order" | "can_unique" | "can_exclude" | "can_include" => Some(method == BTREE),
         "can_multi_col" => Some(true),
         _ => None,

@@ -72,7 +72,9 @@ impl RingFunctions<'_> {
     pub(super) fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
         match kind {
             "class" => self.find_relation(text),
-            "type" => find_type(text).or_else(|error| self.find_user_type(text).ok_or(error)),
+            "type" => find_type(text).or_else(|error| {
+                self.find_user_type(text).or_else(|| self.find_extension_type(text)).ok_or(error)
+            }),
             "proc" => {
                 find_function(text).or_else(|error| self.find_user_function(text).ok_or(error))
             }
@@ -92,7 +94,7 @@ impl RingFunctions<'_> {
         let name = match kind {
             "class" => self.relation_display_name(oid),
             "type" => match SqlType::from_oid(oid) {
-                Some(ty) => Some(ty.info().sql_name.to_owned()),
+                Some(ty) => self.member_display_name(oid).or(Some(ty.info().sql_name.to_owned())),
                 None => PSEUDO_TYPES
                     .iter()
                     .find(|(known, _)| *known == oid)
@@ -235,6 +237,17 @@ impl RingFunctions<'_> {
         Datum::Bool(found.is_some_and(|found| found.oid() == def.oid()))
     }
 
+    /// Resolves the name of a type of an installed extension, or of its array type.
+    fn find_extension_type(&self, text: &str) -> Option<u32> {
+        let element = text.trim().strip_suffix("[]");
+        let parts = split_qualified_name(element.unwrap_or(text)).ok()?;
+        let (name, schema) = parts.split_last()?;
+        let ty = SqlType::ALL.into_iter().find(|ty| ty.info().name == name)?;
+        let def = self.ring.catalog.extension(ty.extension()?)?;
+        let oid = if element.is_some() { ty.info().array_oid } else { ty.info().oid };
+        schema.last().is_none_or(|schema| *schema == def.schema).then_some(oid)
+    }
+
     fn find_role(&self, text: &str) -> SqlResult<u32> {
         match split_qualified_name(text)?.as_slice() {
             [name] => Ok(self.ring.catalog.users.require(name)?.id.0),
@@ -360,7 +373,9 @@ fn find_type(text: &str) -> SqlResult<u32> {
     {
         return Ok(*oid);
     }
-    let spelled = SqlType::ALL.into_iter().find(|ty| ty.info().sql_name == folded);
+    let spelled = SqlType::ALL
+        .into_iter()
+        .find(|ty| ty.info().sql_name == folded && ty.extension().is_none());
     let found = spelled.or_else(|| {
         let parts = split_qualified_name(&base).ok()?;
         let name = in_pg_catalog(&parts)?;
@@ -374,7 +389,9 @@ fn find_type(text: &str) -> SqlResult<u32> {
             ("char", SqlType::Bpchar),
         ];
         let alias = long.into_iter().find(|(alias, _)| *alias == name).map(|(_, ty)| ty);
-        alias.or_else(|| SqlType::ALL.into_iter().find(|ty| ty.info().name == name))
+        alias.or_else(|| {
+            SqlType::ALL.into_iter().find(|ty| ty.info().name == name && ty.extension().is_none())
+        })
     });
     let oid = match (found, is_array) {
         (Some(ty), false) => ty.info().oid,

@@ -40,6 +40,15 @@ impl RingFunctions<'_> {
         )
     }
 
+    /// Returns the name of the object `oid` of an installed extension, qualified unless the extension's
+    /// schema is on the search path.
+    pub(super) fn member_display_name(&self, oid: u32) -> Option<String> {
+        let schema = &self.ring.catalog.extension_of(oid)?.schema;
+        let name = crate::pg_catalog::extensions::member_name(oid)?;
+        let is_visible = self.effective_search_path().any(|listed| listed == schema);
+        Some(if is_visible { name } else { format!("{}.{name}", quote_identifier(schema)) })
+    }
+
     fn object_display_name(&self, oid: u32) -> Option<String> {
         let catalog = &self.ring.catalog;
         let (schema, name, is_visible) = if let Some(def) = catalog.types.by_oid(oid) {
@@ -52,7 +61,7 @@ impl RingFunctions<'_> {
             let is_shadowed = function::named(&def.name).next().is_some();
             (&def.schema, def.name.as_str(), !is_shadowed && self.function_is_visible(def))
         } else {
-            return self.relation_display_name(oid);
+            return self.member_display_name(oid).or_else(|| self.relation_display_name(oid));
         };
         let name = quote_identifier(name);
         Some(if is_visible { name } else { format!("{}.{name}", quote_identifier(schema)) })

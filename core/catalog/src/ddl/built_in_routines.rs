@@ -1,0 +1,88 @@
+//! The functions of `pg_catalog` that run like user-defined ones, because they execute queries or are
+//! called by triggers.
+
+use std::sync::{Arc, LazyLock};
+
+use basalt_base::CatalogVersion;
+use basalt_types::SqlType;
+use basalt_types::function_def::{
+    FunctionBody, FunctionDef, FunctionReturn, FunctionVolatility, Parameter, ParameterMode,
+};
+
+use crate::roles::ADMIN;
+
+/// The OID of `tsvector_update_trigger`, which has no body because it is implemented natively.
+pub const VECTOR_TRIGGER: u32 = 3752;
+/// The OID of `tsvector_update_trigger_column`, which is implemented in the same way.
+pub const VECTOR_TRIGGER_COLUMN: u32 = 3753;
+
+const STATISTICS: &str = "BEGIN RETURN QUERY SELECT * FROM pg_catalog.ts_stat($1, ''); END";
+
+const STATISTICS_BY_WEIGHT: &str = r#"BEGIN
+    RETURN QUERY EXECUTE
+        'SELECT u.lexeme, count(*)::int, sum(coalesce(cardinality(u.positions), 1))::int FROM ('
+        || rtrim($1, E'; \n') || E'\n) AS q(v), '
+        || 'unnest(CASE WHEN cardinality($1) = 0 THEN q.v ELSE ts_filter(q.v, $1) END) AS u '
+        || 'GROUP BY 1 ORDER BY 1 DESC'
+    USING string_to_array(regexp_replace($2, '[^a-dA-D]', '', 'g'), NULL)::"char"[];
+END"#;
+
+const REWRITE: &str = "DECLARE
+    result tsquery := $1;
+    target tsquery;
+    substitute tsquery;
+BEGIN
+    FOR target, substitute IN EXECUTE $2 LOOP
+        result := coalesce(ts_rewrite(result, target, substitute), result);
+    END LOOP;
+    RETURN result;
+END";
+
+static ROUTINES: LazyLock<[Arc<FunctionDef>; 5]> = LazyLock::new(|| {
+    use SqlType::{Int4, Text, Trigger, TsQuery};
+    let value =
+        |ty| FunctionReturn { is_set: false, ty: Some(ty), columns: Vec::new(), relation: None };
+    let columns = [("word", Text), ("ndoc", Int4), ("nentry", Int4)];
+    let columns = columns.map(|(name, ty)| (name.to_owned(), ty)).into();
+    let rows = FunctionReturn { is_set: true, ty: None, columns, relation: None };
+    [
+        routine(3685, "ts_rewrite", &[TsQuery, Text], value(TsQuery), REWRITE),
+        routine(3689, "ts_stat", &[Text], rows.clone(), STATISTICS),
+        routine(3690, "ts_stat", &[Text, Text], rows, STATISTICS_BY_WEIGHT),
+        routine(VECTOR_TRIGGER, "tsvector_update_trigger", &[], value(Trigger), ""),
+        routine(VECTOR_TRIGGER_COLUMN, "tsvector_update_trigger_column", &[], value(Trigger), ""),
+    ]
+});
+
+fn routine(
+    oid: u32,
+    name: &str,
+    inputs: &[SqlType],
+    returns: FunctionReturn,
+    body: &str,
+) -> Arc<FunctionDef> {
+    let mode = ParameterMode::In;
+    let parameter = |ty: &SqlType| Parameter { name: String::new(), ty: *ty, default: None, mode };
+    Arc::new(FunctionDef {
+        oid,
+        schema: "pg_catalog".to_owned(),
+        name: name.to_owned(),
+        owner: ADMIN,
+        version: CatalogVersion(0),
+        parameters: inputs.iter().map(parameter).collect(),
+        returns,
+        volatility: FunctionVolatility::Volatile,
+        is_strict: !inputs.is_empty(),
+        body: FunctionBody::Plpgsql,
+        query: body.to_owned(),
+        is_procedure: false,
+        route_by: None,
+        is_security_definer: false,
+        settings: Vec::new(),
+        hints: Default::default(),
+    })
+}
+
+pub fn all() -> impl Iterator<Item = &'static Arc<FunctionDef>> {
+    ROUTINES.iter()
+}

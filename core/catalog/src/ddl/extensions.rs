@@ -1,0 +1,287 @@
+//! `CREATE`, `ALTER` and `DROP EXTENSION`, and the objects that depend on an extension.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlError, SqlResult, SqlState, wire_enum};
+use basalt_expr::Expr;
+use basalt_types::extension::{Extension, ExtensionDef, ExtensionSet};
+use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::schema::{CheckDef, ColumnDef, IndexDef, IndexMethod, TableDef};
+use basalt_types::user_type::DomainDef;
+use basalt_types::{SqlType, stored_name};
+use bytes::Bytes;
+
+use super::constraints::disable_unused_expression_columns;
+use super::drop::describe_trigger;
+use super::{Comment, PG_EXTENSION, Resolver, SchemaOp, describe_relation, namespaces};
+use crate::catalog::Access;
+use crate::databases::DatabaseObjects;
+
+/// The name, version and OID of the extension that every database has and that cannot be dropped.
+pub const PLPGSQL: (&str, &str, u32) = ("plpgsql", "1.0", 13_500);
+
+/// A statement on extensions. A `version` of `None` is the default version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExtensionRequest {
+    Create { name: String, schema: String, version: Option<String>, if_not_exists: bool },
+    Update { name: String, version: Option<String> },
+    SetSchema { name: String, schema: String },
+    Drop { names: Vec<String>, if_exists: bool, cascade: bool },
+}
+
+wire_enum!(ExtensionRequest {
+    0 = Create { name, schema, version, if_not_exists },
+    1 = Update { name, version },
+    2 = SetSchema { name, schema },
+    3 = Drop { names, if_exists, cascade },
+});
+
+impl DatabaseObjects {
+    pub fn extension(&self, extension: Extension) -> Option<&ExtensionDef> {
+        self.extensions.iter().find(|def| def.extension == extension)
+    }
+
+    pub fn installed_extensions(&self) -> ExtensionSet {
+        self.extensions.iter().map(|def| def.extension).collect()
+    }
+
+    /// Returns the installed extension that provides the built-in object with this OID, if any.
+    pub fn extension_of(&self, oid: u32) -> Option<&ExtensionDef> {
+        self.extension(Extension::of_oid(oid)?)
+    }
+
+    /// Installs an extension or replaces its definition.
+    pub(crate) fn put_extension(&mut self, def: &ExtensionDef) {
+        self.extensions.retain(|other| other.extension != def.extension);
+        self.extensions.push(def.clone());
+        self.extensions.sort_by_key(|def| def.oid);
+    }
+}
+
+/// Returns the error for an extension that is not installed.
+pub fn undefined_extension(name: &str) -> SqlError {
+    SqlError::new(SqlState::UndefinedObject, format!("extension \"{name}\" does not exist"))
+}
+
+impl<'a> Resolver<'a> {
+    pub(super) fn change_extension(
+        &mut self,
+        request: &ExtensionRequest,
+    ) -> SqlResult<Option<SchemaOp>> {
+        match request {
+            ExtensionRequest::Create { name, if_not_exists, .. } if self.is_installed(name) => {
+                let message = format!("extension \"{name}\" already exists");
+                if !if_not_exists {
+                    return Err(SqlError::new(SqlState::DuplicateObject, message));
+                }
+                self.skip(SqlState::DuplicateObject, message);
+                Ok(None)
+            }
+            ExtensionRequest::Create { name, schema, version, .. } => {
+                self.create_extension(name, schema, version.as_deref())
+            }
+            ExtensionRequest::Update { name, version } => {
+                self.update_extension(name, version.as_deref()).map(|()| None)
+            }
+            ExtensionRequest::SetSchema { name, schema } => {
+                let def =
+                    ExtensionDef { schema: schema.clone(), ..self.own_extension(name)?.clone() };
+                if !namespaces::is_built_in(schema) {
+                    self.check_create_in(schema)?;
+                }
+                self.check_extension_schema(&def)?;
+                Ok(Some(SchemaOp::PutExtension(def)))
+            }
+            ExtensionRequest::Drop { names, if_exists, cascade } => {
+                let mut dropped = Vec::new();
+                for name in names {
+                    if *if_exists && !self.is_installed(name) {
+                        let message = undefined_extension(name).message.clone();
+                        self.skip(SqlState::SuccessfulCompletion, message);
+                    } else if !dropped.contains(&self.own_extension(name)?) {
+                        dropped.push(self.own_extension(name)?);
+                    }
+                }
+                self.drop_extensions(dropped, *cascade).map(SchemaOp::batch)
+            }
+        }
+    }
+
+    fn installed(&self, name: &str) -> Option<&'a ExtensionDef> {
+        self.catalog.extension(Extension::from_name(name)?)
+    }
+
+    fn is_installed(&self, name: &str) -> bool {
+        name == PLPGSQL.0 || self.installed(name).is_some()
+    }
+
+    /// Returns the installed extension `name`, which the requester must own.
+    fn own_extension(&self, name: &str) -> SqlResult<&'a ExtensionDef> {
+        if name == PLPGSQL.0 {
+            return Err(SqlError::unsupported("moving or dropping extension \"plpgsql\""));
+        }
+        let def = self.installed(name).ok_or_else(|| undefined_extension(name))?;
+        if self.catalog.rights(self.requester).includes(def.owner) {
+            return Ok(def);
+        }
+        let message = format!("must be owner of extension {name}");
+        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+    }
+
+    fn create_extension(
+        &mut self,
+        name: &str,
+        schema: &str,
+        version: Option<&str>,
+    ) -> SqlResult<Option<SchemaOp>> {
+        let Some(extension) = Extension::from_name(name) else {
+            let message = format!("extension \"{name}\" is not available");
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message)
+                .with_hint("The view pg_available_extensions lists the extensions."));
+        };
+        if let Some(version) = version.filter(|version| *version != extension.version()) {
+            let message = format!(
+                "extension \"{name}\" has no installation script nor update path for version \"{version}\""
+            );
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        // All extensions are trusted, as these are in PostgreSQL.
+        if !self.catalog.rights(self.requester).allows(Access::CreateNamespace) {
+            let message = format!("permission denied to create extension \"{name}\"");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message).with_hint(
+                "Must have CREATE privilege on current database to create this extension.",
+            ));
+        }
+        let (oid, schema) = (self.allocate_oid(), schema.to_owned());
+        let def = ExtensionDef { oid, extension, schema, owner: self.requester };
+        self.check_extension_schema(&def)?;
+        let text = Some(extension.description().to_owned());
+        let comment = Comment { class: PG_EXTENSION, oid, text };
+        Ok(SchemaOp::batch(vec![SchemaOp::PutExtension(def), SchemaOp::PutComment(comment)]))
+    }
+
+    /// Checks that the schema of `def` exists and has no type with the name of the extension's.
+    fn check_extension_schema(&self, def: &ExtensionDef) -> SqlResult<()> {
+        if !namespaces::is_built_in(&def.schema) {
+            self.catalog.namespaces.require(&def.schema)?;
+        }
+        let name = def.extension.name();
+        let has_type = SqlType::from_oid(def.extension.first_oid()).is_some();
+        if has_type && self.catalog.types.get(&def.schema, name).is_some() {
+            let message = format!("type \"{name}\" already exists");
+            return Err(SqlError::new(SqlState::DuplicateObject, message));
+        }
+        Ok(())
+    }
+
+    /// Implements `ALTER EXTENSION … UPDATE`. Each extension has only one version.
+    fn update_extension(&mut self, name: &str, version: Option<&str>) -> SqlResult<()> {
+        let current = match name == PLPGSQL.0 {
+            true => PLPGSQL.1,
+            false => self.own_extension(name)?.extension.version(),
+        };
+        if let Some(version) = version.filter(|version| *version != current) {
+            let message = format!(
+                "extension \"{name}\" has no update path from version \"{current}\" to version \"{version}\""
+            );
+            return Err(SqlError::new(SqlState::InvalidParameterValue, message));
+        }
+        let message = format!("version \"{current}\" of extension \"{name}\" is already installed");
+        self.notices.push(SqlError::new(SqlState::SuccessfulCompletion, message));
+        Ok(())
+    }
+}
+
+/// The tests for whether an object depends on one extension.
+#[derive(Clone, Copy)]
+pub(super) struct Dependence(pub Extension);
+
+impl Dependence {
+    fn on_oid(self, oid: u32) -> bool {
+        Extension::of_oid(oid) == Some(self.0)
+    }
+
+    fn on_type(self, ty: SqlType) -> bool {
+        self.on_oid(ty.info().oid)
+    }
+
+    fn on_text(self, stored: &str) -> bool {
+        stored_name::referenced_oids(stored).any(|oid| self.on_oid(oid))
+    }
+
+    fn on_expression(self, encoded: &Bytes) -> bool {
+        let mut is_found = false;
+        Expr::from_bytes(encoded.clone()).iter().for_each(|expr| {
+            expr.walk(&mut |node| {
+                is_found |= self.on_type(node.ty())
+                    || matches!(node, Expr::Call { function, .. } if self.on_oid(function.oid));
+            });
+        });
+        is_found
+    }
+
+    fn on_generated(self, column: &ColumnDef) -> bool {
+        column.generated.as_ref().is_some_and(|value| self.on_expression(value))
+    }
+
+    fn on_index(self, table: &TableDef, index: &IndexDef) -> bool {
+        let has_class = matches!(index.method, IndexMethod::Inverted(inverted)
+            if inverted.classes().any(|class| class.extension(inverted.is_gist) == Some(self.0)));
+        let mut columns = index.columns.iter().map(|key| &table.columns[usize::from(key.column)]);
+        has_class || columns.any(|column| column.hidden && self.on_generated(column))
+    }
+
+    pub fn on_domain(self, domain: &DomainDef) -> bool {
+        self.on_type(domain.ty)
+            || domain.default.as_deref().is_some_and(|default| self.on_text(default))
+            || domain.checks.iter().any(|check| self.on_expression(&check.condition))
+    }
+
+    pub fn on_function(self, def: &Arc<FunctionDef>) -> bool {
+        let is_bound = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic);
+        def.signature_types().any(|ty| self.on_type(ty)) || is_bound && self.on_text(&def.query)
+    }
+
+    /// Describes the generated columns of `table` that depend on the extension but not on its type.
+    pub fn generated_columns(self, table: &TableDef) -> impl Iterator<Item = String> {
+        let columns = table.columns.iter().filter(move |column| {
+            !column.hidden && !self.on_type(column.ty) && self.on_generated(column)
+        });
+        columns.map(|column| format!("column {} of {}", column.name, describe_relation(table)))
+    }
+
+    /// Returns `table` without the defaults, constraints, triggers and indexes that depend on the
+    /// extension, together with their descriptions.
+    pub fn remove_from(self, table: &TableDef) -> (TableDef, Vec<String>) {
+        let (mut rest, mut removed, of) = (table.clone(), Vec::new(), describe_relation(table));
+        for column in &mut rest.columns {
+            if column.default.take_if(|default| self.on_text(default)).is_some() {
+                removed.push(format!("default value for column {} of {of}", column.name));
+            }
+        }
+        let is_lost = |check: &mut CheckDef| self.on_expression(&check.condition);
+        let checks = rest.constraints.checks.extract_if(.., is_lost);
+        removed.extend(checks.map(|check| format!("constraint {} on {of}", check.name)));
+        let triggers = rest.constraints.triggers.extract_if(.., |trigger| {
+            trigger.condition.iter().any(|when| self.on_text(&when.text()))
+        });
+        removed.extend(triggers.map(|trigger| describe_trigger(table, &trigger)));
+        let indexes = rest.indexes.extract_if(.., |index| self.on_index(table, index));
+        removed.extend(indexes.map(|index| format!("index {}", index.name)));
+        disable_unused_expression_columns(&mut rest);
+        (rest, removed)
+    }
+}
+
+/// Checks that the operator classes of the inverted indexes of `table` accept their columns, whose types
+/// may have been altered.
+pub(super) fn check_operator_classes(table: &TableDef) -> SqlResult<()> {
+    for index in &table.indexes {
+        let IndexMethod::Inverted(inverted) = index.method else { continue };
+        let mut columns = index.inverted_columns(table).into_iter().map(|(_, column)| column);
+        if let Some(column) = columns.find(|column| !column.class.accepts(column.ty)) {
+            return Err(column.class.mismatch(column.ty, inverted.is_gist));
+        }
+    }
+    Ok(())
+}

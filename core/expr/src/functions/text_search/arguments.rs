@@ -1,0 +1,69 @@
+//! Conversions between SQL values and those of the search library.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_search::query::Query;
+use basalt_search::vector::Vector;
+use basalt_types::text_search::{Configuration, sql_error};
+use basalt_types::{Datum, SqlType};
+
+use crate::context::EvalContext;
+use crate::functions::{bytes, elements};
+use crate::step_budget::StepBudget;
+
+pub const VECTOR: SqlType = SqlType::TsVector;
+pub const QUERY: SqlType = SqlType::TsQuery;
+pub const CONFIG: SqlType = SqlType::Regconfig;
+pub const TEXT: SqlType = SqlType::Text;
+pub const TEXTS: SqlType = SqlType::TextArray;
+pub const BOOL: SqlType = SqlType::Bool;
+pub const INT4: SqlType = SqlType::Int4;
+
+impl basalt_search::Budget for StepBudget {
+    fn charge(&self, steps: usize) -> basalt_search::Result<()> {
+        let charged = StepBudget::charge(self, steps as u64);
+        charged.map_err(|error| basalt_search::Error::new("54000", error.message.clone()))
+    }
+}
+
+pub fn vector(args: &[Datum], at: usize) -> SqlResult<Vector<'_>> {
+    bytes(args, at).map(Vector::new)
+}
+
+pub fn query(args: &[Datum], at: usize) -> SqlResult<Query<'_>> {
+    Query::decode(bytes(args, at)?).map_err(sql_error)
+}
+
+/// Returns the value with the stored form that the library has built.
+pub fn stored(built: basalt_search::Result<Vec<u8>>) -> SqlResult<Datum> {
+    built.map(|bytes| Datum::Bytea(bytes.into())).map_err(sql_error)
+}
+
+/// Returns the elements of the `text[]` argument at index `at`, with `None` for NULL.
+pub fn strings(args: &[Datum], at: usize) -> SqlResult<Vec<Option<&str>>> {
+    Ok(elements(args, at)?.iter().map(optional_text).collect())
+}
+
+pub fn optional_text(value: &Datum) -> Option<&str> {
+    if let Datum::Text(text) = value { Some(text) } else { None }
+}
+
+/// Returns the error for an OID that is not that of a text search object of this `kind`.
+pub fn no_such_object(kind: &str, oid: u32) -> SqlError {
+    let message = format!("text search {kind} with OID {oid} does not exist");
+    SqlError::new(SqlState::UndefinedObject, message)
+}
+
+/// Returns the configuration that a call selects with its optional first argument, and the other
+/// arguments.
+pub fn configured<'a>(
+    args: &'a [Datum],
+    context: &EvalContext,
+) -> SqlResult<(Configuration, &'a [Datum])> {
+    match args {
+        [Datum::Object { oid, .. }, rest @ ..] => match Configuration::by_oid(*oid) {
+            Some(configuration) => Ok((configuration, rest)),
+            None => Err(no_such_object("configuration", *oid)),
+        },
+        _ => Ok((context.session.current_style().search.configuration, args)),
+    }
+}

@@ -1,0 +1,90 @@
+//! Type checking that depends on the installed extensions.
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_types::extension::Extension;
+use basalt_types::{Datum, Record, SqlType};
+
+use super::{CastContext, ExprBuilder};
+use crate::cast;
+use crate::function::{self, Function};
+use crate::functions::extensions::{FOLD, FOLD_ARRAY, hstore};
+use crate::operator::{Operator, OperatorAction};
+use crate::overload;
+use crate::tree::Expr;
+
+fn call(oid: u32, args: Vec<Expr>) -> SqlResult<Expr> {
+    match function::by_oid(oid) {
+        Some(function) => Ok(Expr::Call { function, args }),
+        None => Err(SqlError::internal(format!("function {oid} is missing"))),
+    }
+}
+
+/// Prepares the arguments of the array function `name`. One that compares elements does not know
+/// their type, so `citext` arguments are converted to lowercase.
+///
+/// # Errors
+/// `0A000` if the function returns the elements that it compares.
+pub(super) fn with_folded_elements(name: &str, args: Vec<Expr>) -> SqlResult<Vec<Expr>> {
+    let fold = |arg: Expr| match arg.ty() {
+        SqlType::Citext => call(FOLD, vec![arg]),
+        SqlType::CitextArray => call(FOLD_ARRAY, vec![arg]),
+        _ => Ok(arg),
+    };
+    match name {
+        _ if args.iter().all(|arg| arg.ty() != SqlType::CitextArray) => Ok(args),
+        "array_remove" | "array_replace" => {
+            Err(SqlError::unsupported(format_args!("{name}() for citext")))
+        }
+        "array_position" | "array_positions" | "arraycontained" | "arraycontains"
+        | "arrayoverlap" | "width_bucket" => args.into_iter().map(fold).collect(),
+        _ => Ok(args),
+    }
+}
+
+impl ExprBuilder {
+    /// Records that the statement depends on the extension of `function`, if it has one.
+    pub(super) fn note_use(&mut self, function: &'static Function) -> &'static Function {
+        Extension::of_oid(function.oid).into_iter().for_each(|of| self.used.insert(of));
+        function
+    }
+
+    /// Resolves the operator `name`, as [`overload::resolve_operator`] does.
+    pub(super) fn operator(
+        &mut self,
+        name: &str,
+        left: Option<SqlType>,
+        right: SqlType,
+    ) -> SqlResult<Operator> {
+        let operator = overload::resolve_operator(name, left, right, self.installed)?;
+        if let OperatorAction::Call(function) = operator.action {
+            self.note_use(function);
+        }
+        Ok(operator)
+    }
+
+    /// Coerces a subscript of an `hstore` to text.
+    pub fn hstore_key(&mut self, subscript: Expr) -> SqlResult<Expr> {
+        if !cast::can_coerce(subscript.ty(), SqlType::Text, CastContext::Assignment) {
+            let message = "hstore subscript must have type text";
+            return Err(SqlError::new(SqlState::DatatypeMismatch, message));
+        }
+        self.coerce(subscript, SqlType::Text, -1, CastContext::Assignment)
+    }
+
+    /// Returns whether `base` can be the first argument of the `populate_record` of `hstore`.
+    pub(super) fn is_populated_by_hstore(&self, base: &Expr) -> bool {
+        self.installed.contains(Extension::Hstore) && matches!(base.ty(), SqlType::Composite(_))
+    }
+
+    /// Builds `base #= pairs`, which replaces the fields of a row that `pairs` names.
+    pub(super) fn populate_from_hstore(&mut self, base: Expr, pairs: Expr) -> SqlResult<Expr> {
+        let row @ SqlType::Composite(ty) = base.ty() else {
+            return Err(overload::no_operator("#=", Some(base.ty()), pairs.ty()));
+        };
+        self.used.insert(Extension::Hstore);
+        let pairs = self.coerce(pairs, SqlType::Hstore, -1, CastContext::Implicit)?;
+        let nulls = Expr::constant(Datum::Record(Record::new(ty, Vec::new())), row);
+        let populated = call(hstore::POPULATE_RECORD, vec![base, pairs, nulls])?;
+        self.coerce(populated, row, -1, CastContext::Implicit)
+    }
+}

@@ -1,0 +1,167 @@
+//! The conditions that an [inverted index](basalt_types::inverted) can search for.
+//!
+//! A plan keeps such conditions as they are, because their terms depend on parameter values. The
+//! executor recognizes them again and converts them to a [`TermQuery`].
+
+use basalt_base::SqlResult;
+use basalt_expr::function::Body;
+use basalt_expr::{CompareOp, Expr};
+use basalt_types::inverted::{InvertedColumn, OperatorClass, Strategy, TermQuery};
+use basalt_types::schema::{ColumnIndex, IndexDef, TableDef};
+use basalt_types::{Datum, FormatSettings, SqlType};
+
+/// A function that evaluates an operand for a search in the given column.
+pub type Evaluate<'a> = dyn Fn(&Expr, InvertedColumn) -> SqlResult<Datum> + 'a;
+
+/// A condition in the form in which an index can search for it.
+pub enum Search<'e> {
+    /// A comparison of an indexed column with a row-independent `value`.
+    Column {
+        column: InvertedColumn,
+        strategy: Strategy,
+        value: &'e Expr,
+    },
+    All(Vec<Search<'e>>),
+    Any(Vec<Search<'e>>),
+}
+
+impl Search<'_> {
+    /// Returns the query for the rows that may satisfy the condition, or `None` if all rows may.
+    pub fn query(&self, evaluate: &Evaluate<'_>) -> SqlResult<Option<TermQuery>> {
+        let queries = |searches: &[Search<'_>]| {
+            searches.iter().map(|search| search.query(evaluate)).collect::<SqlResult<Vec<_>>>()
+        };
+        Ok(match self {
+            Search::Column { column, strategy, value } => {
+                column.query(*strategy, &evaluate(value, *column)?)
+            }
+            Search::All(searches) => TermQuery::all(queries(searches)?),
+            Search::Any(searches) => TermQuery::any(queries(searches)?),
+        })
+    }
+
+    /// Returns whether the operands are constants for which the index selects all rows, such as the
+    /// pattern `'%a%'`.
+    pub fn is_futile(&self) -> bool {
+        match self {
+            Search::Column { column, strategy, value } => {
+                value.as_constant().is_some_and(|value| column.query(*strategy, value).is_none())
+            }
+            Search::All(searches) => searches.iter().all(Search::is_futile),
+            Search::Any(searches) => searches.iter().any(Search::is_futile),
+        }
+    }
+}
+
+/// The recognizer of the conditions that one index can search for.
+pub struct Searchable<'a> {
+    columns: Vec<(ColumnIndex, InvertedColumn)>,
+    /// The source of the similarity thresholds.
+    settings: &'a FormatSettings,
+}
+
+impl<'a> Searchable<'a> {
+    pub fn new(table: &TableDef, index: &IndexDef, settings: &'a FormatSettings) -> Searchable<'a> {
+        Searchable { columns: index.inverted_columns(table), settings }
+    }
+
+    /// Returns a search that finds at least the rows that satisfy `condition`, which is over the
+    /// columns of the table. Returns `None` if there is none.
+    pub fn search<'e>(&self, condition: &'e Expr) -> Option<Search<'e>> {
+        match condition {
+            Expr::And(all) => self.search_all(all),
+            Expr::Or(any) => {
+                any.iter().map(|of| self.search(of)).collect::<Option<_>>().map(Search::Any)
+            }
+            Expr::Compare { op: CompareOp::Eq, left, right } => {
+                self.either_way([left, right], [Some(Strategy::Equals); 2])
+            }
+            Expr::Like { input, pattern, escape: None, negated: false, .. } => {
+                self.column_search(input, Strategy::Like, pattern)
+            }
+            Expr::Call { function, args } if matches!(function.body, Body::Native(_)) => {
+                let [left, right] = &args[..] else { return None };
+                self.either_way([left, right], self.strategies(function.name))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns a search for the rows that satisfy all `conditions`, as [`Searchable::search`] does.
+    pub fn search_all<'e>(&self, conditions: &'e [Expr]) -> Option<Search<'e>> {
+        let searches: Vec<_> = conditions.iter().filter_map(|of| self.search(of)).collect();
+        (!searches.is_empty()).then_some(Search::All(searches))
+    }
+
+    /// Returns the strategy for the operator that `function` implements if the indexed column is its
+    /// left operand, and the strategy if it is the right one.
+    fn strategies(&self, function: &str) -> [Option<Strategy>; 2] {
+        let limits =
+            self.settings.search.thresholds.map(|limit| Some(Strategy::Similar(limit.get())));
+        let [similar, word, strict_word] = limits;
+        let (contains, contained) = (Some(Strategy::Contains), Some(Strategy::ContainedBy));
+        match function {
+            "ts_match_vq" | "ts_match_qv" => [Some(Strategy::Matches); 2],
+            "arraycontains" | "jsonb_contains" | "hs_contains" => [contains, contained],
+            "arraycontained" | "jsonb_contained" | "hs_contained" => [contained, contains],
+            "arrayoverlap" => [Some(Strategy::Overlaps); 2],
+            "jsonb_exists" | "jsonb_exists_any" | "exist" | "exists_any" => {
+                [Some(Strategy::HasAnyKey), None]
+            }
+            "jsonb_exists_all" | "exists_all" => [Some(Strategy::HasAllKeys), None],
+            "textregexeq" | "texticregexeq" => [Some(Strategy::Regex), None],
+            "similarity_op" => [similar; 2],
+            "word_similarity_op" => [None, word],
+            "word_similarity_commutator_op" => [word, None],
+            "strict_word_similarity_op" => [None, strict_word],
+            "strict_word_similarity_commutator_op" => [strict_word, None],
+            _ => [None; 2],
+        }
+    }
+
+    fn either_way<'e>(
+        &self,
+        operands: [&'e Expr; 2],
+        strategies: [Option<Strategy>; 2],
+    ) -> Option<Search<'e>> {
+        (0..2).find_map(|at| self.column_search(operands[at], strategies[at]?, operands[1 - at]))
+    }
+
+    fn column_search<'e>(
+        &self,
+        operand: &Expr,
+        strategy: Strategy,
+        value: &'e Expr,
+    ) -> Option<Search<'e>> {
+        let (indexed, is_cast) = match operand {
+            Expr::Cast { input, ty: SqlType::Text, .. } => (&**input, true),
+            operand => (operand, false),
+        };
+        let Expr::Column { index, .. } = indexed else { return None };
+        let fits = |(at, column): &&(ColumnIndex, InvertedColumn)| {
+            usize::from(*at) == *index
+                && column.class.supports(strategy)
+                && (!is_cast || column.class == OperatorClass::Trigrams)
+                && has_matching_terms(*column, strategy, value.ty())
+        };
+        let (_, column) = *self.columns.iter().find(fits)?;
+        let is_fixed = value.is_row_independent() && !value.is_volatile();
+        is_fixed.then_some(Search::Column { column, strategy, value })
+    }
+}
+
+/// Returns whether an operand of type `value` has the same terms as the equal values of `column`.
+fn has_matching_terms(column: InvertedColumn, strategy: Strategy, value: SqlType) -> bool {
+    let is_text = |ty| matches!(ty, SqlType::Text | SqlType::Varchar | SqlType::Name);
+    match (column.class, column.ty.element().zip(value.element())) {
+        (OperatorClass::Scalar, _) => crate::access_path::is_key_compatible(column.ty, value),
+        (OperatorClass::Elements, Some((own, other))) => {
+            own == other || is_text(own) && is_text(other)
+        }
+        // A collation can make different strings equal.
+        (OperatorClass::Trigrams, _) if strategy == Strategy::Equals => {
+            is_text(column.ty) && is_text(value)
+        }
+        _ => true,
+    }
+}

@@ -1,0 +1,175 @@
+//! The rows that describe extensions and text search objects, and the names of the objects of
+//! extensions.
+
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::PLPGSQL;
+use basalt_catalog::roles::ADMIN;
+use basalt_expr::aggregate::AGGREGATES;
+use basalt_expr::function;
+use basalt_types::extension::Extension;
+use basalt_types::text_search::{Configuration, Dictionary, PARSER_OID, TokenKind};
+use basalt_types::{Datum, SqlType};
+
+use super::{PG_CATALOG_OID, operator_classes, schema_oid};
+use crate::virtual_table::{VirtualTableContext, text};
+
+type Rows = Vec<Vec<Datum>>;
+
+const PG_TYPE: u32 = 1247;
+const PG_PROC: u32 = 1255;
+const PG_OPCLASS: u32 = 2616;
+const PG_TS_DICT: u32 = 3600;
+const SIMPLE_TEMPLATE: u32 = 3727;
+const SNOWBALL_TEMPLATE: u32 = 13_150;
+
+/// Returns the OID of the schema of the built-in object `oid`, or `None` if it belongs to an extension
+/// that is not installed.
+pub(super) fn schema_of(catalog: &Catalog, oid: u32) -> Option<u32> {
+    match Extension::of_oid(oid) {
+        None => Some(PG_CATALOG_OID),
+        Some(extension) => Some(schema_oid(catalog, &catalog.extension(extension)?.schema)),
+    }
+}
+
+/// Returns the system catalog and the OID of each object that belongs to some extension.
+pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
+    let types = SqlType::ALL.into_iter().map(|ty| (PG_TYPE, ty.info().oid));
+    let functions =
+        function::of_extensions().map(|of| of.oid).chain(AGGREGATES.iter().map(|of| of.oid));
+    let functions =
+        functions.chain(super::types_and_functions::io_functions_of_types().map(|of| of.oid));
+    let classes = operator_classes::of_extensions().map(|oid| (PG_OPCLASS, oid));
+    let all = types.chain(functions.map(|oid| (PG_PROC, oid))).chain(classes);
+    all.chain([(PG_TS_DICT, Dictionary::Unaccent.oid())])
+        .filter(|(_, oid)| Extension::of_oid(*oid).is_some())
+}
+
+/// Returns the unqualified name of the type, function or operator class `oid` of an extension.
+pub(super) fn member_name(oid: u32) -> Option<String> {
+    let name = SqlType::from_oid(oid).map(|ty| ty.info().sql_name);
+    let name = name.or_else(|| function::by_oid(oid).map(|found| found.name));
+    name.map(str::to_owned).or_else(|| operator_classes::inverted_name(oid))
+}
+
+/// Returns the rows of `pg_extension`.
+pub(super) fn installed(view: &VirtualTableContext<'_>) -> Rows {
+    let catalog = &view.ring.catalog;
+    let row = |oid, name: &str, owner: u32, schema, version: &str| {
+        let (is_relocatable, version) = (Datum::Bool(name != PLPGSQL.0), text(version));
+        let (oid, owner, schema) = (Datum::Oid(oid), Datum::Oid(owner), Datum::Oid(schema));
+        vec![oid, text(name), owner, schema, is_relocatable, version, Datum::Null, Datum::Null]
+    };
+    let others = catalog.extensions.iter().map(|def| {
+        let schema = schema_oid(catalog, &def.schema);
+        row(def.oid, def.extension.name(), def.owner.0, schema, def.extension.version())
+    });
+    [row(PLPGSQL.2, PLPGSQL.0, ADMIN.0, PG_CATALOG_OID, PLPGSQL.1)]
+        .into_iter()
+        .chain(others)
+        .collect()
+}
+
+/// An extension that can be installed.
+struct Available {
+    name: &'static str,
+    version: &'static str,
+    description: &'static str,
+    is_installed: bool,
+}
+
+fn all_available(catalog: &Catalog) -> impl Iterator<Item = Available> {
+    let (name, version, _) = PLPGSQL;
+    let language =
+        Available { name, version, description: "the PL/pgSQL language", is_installed: true };
+    [language].into_iter().chain(Extension::ALL.map(|extension| Available {
+        name: extension.name(),
+        version: extension.version(),
+        description: extension.description(),
+        is_installed: catalog.extension(extension).is_some(),
+    }))
+}
+
+/// Returns the rows of `pg_available_extensions`.
+pub(super) fn available(view: &VirtualTableContext<'_>) -> Rows {
+    let row = |of: Available| {
+        let installed = if of.is_installed { text(of.version) } else { Datum::Null };
+        vec![text(of.name), text(of.version), installed, text(of.description)]
+    };
+    all_available(&view.ring.catalog).map(row).collect()
+}
+
+/// Returns the rows of `pg_available_extension_versions`.
+pub(super) fn available_versions(view: &VirtualTableContext<'_>) -> Rows {
+    let row = |of: Available| {
+        let is_relocatable = of.name != PLPGSQL.0;
+        let mut row = vec![text(of.name), text(of.version)];
+        row.extend([of.is_installed, true, true, is_relocatable].map(Datum::Bool));
+        let schema = if is_relocatable { Datum::Null } else { text("pg_catalog") };
+        row.extend([schema, Datum::Null, text(of.description)]);
+        row
+    };
+    all_available(&view.ring.catalog).map(row).collect()
+}
+
+/// Returns the rows of `pg_ts_config`.
+pub(super) fn configurations(_: &VirtualTableContext<'_>) -> Rows {
+    let row = |of: Configuration| {
+        let rest = [PG_CATALOG_OID, ADMIN.0, PARSER_OID].map(Datum::Oid);
+        [Datum::Oid(of.oid()), text(of.name())].into_iter().chain(rest).collect()
+    };
+    Configuration::all().map(row).collect()
+}
+
+/// Returns the rows of `pg_ts_config_map`.
+pub(super) fn mappings(_: &VirtualTableContext<'_>) -> Rows {
+    let rows = Configuration::all().flat_map(|of| {
+        TokenKind::ALL.into_iter().filter_map(move |(kind, ..)| {
+            let dictionary = Datum::Oid(of.dictionary(kind)?.oid());
+            Some(vec![Datum::Oid(of.oid()), Datum::Int4(kind.id()), Datum::Int4(1), dictionary])
+        })
+    });
+    rows.collect()
+}
+
+/// Returns the rows of `pg_ts_dict`.
+pub(super) fn dictionaries(view: &VirtualTableContext<'_>) -> Rows {
+    let row = |of: Dictionary| {
+        let (template, options) = match of {
+            Dictionary::Snowball(language) => {
+                let name = language.name();
+                let stop_words =
+                    language.has_stop_words().then(|| format!(", stopwords = '{name}'"));
+                let options = format!("language = '{name}'{}", stop_words.unwrap_or_default());
+                (SNOWBALL_TEMPLATE, text(options))
+            }
+            Dictionary::Simple | Dictionary::Unaccent => (SIMPLE_TEMPLATE, Datum::Null),
+        };
+        let oids = [schema_of(&view.ring.catalog, of.oid())?, ADMIN.0, template].map(Datum::Oid);
+        Some(
+            [Datum::Oid(of.oid()), text(of.name())]
+                .into_iter()
+                .chain(oids)
+                .chain([options])
+                .collect(),
+        )
+    };
+    Dictionary::all().filter_map(row).collect()
+}
+
+/// Returns a row of `pg_ts_parser` or `pg_ts_template` with this many support `functions`, all absent.
+fn implementation(oid: u32, name: &str, functions: usize) -> Vec<Datum> {
+    let mut row = vec![Datum::Oid(oid), text(name), Datum::Oid(PG_CATALOG_OID)];
+    row.resize(3 + functions, Datum::Object { oid: 0, name: "-".into() });
+    row
+}
+
+pub(super) fn parsers(_: &VirtualTableContext<'_>) -> Rows {
+    vec![implementation(PARSER_OID, "default", 5)]
+}
+
+pub(super) fn templates(_: &VirtualTableContext<'_>) -> Rows {
+    vec![
+        implementation(SIMPLE_TEMPLATE, "simple", 2),
+        implementation(SNOWBALL_TEMPLATE, "snowball", 2),
+    ]
+}

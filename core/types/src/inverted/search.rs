@@ -1,0 +1,152 @@
+//! The conversion of search conditions to queries on terms.
+
+use basalt_search::query::{Node, Operator, Query};
+use basalt_search::trigram::{self, Trigram};
+
+use super::class::OperatorClass;
+use super::query::{DEPTH_MAX, TermQuery};
+use super::term::{prefix, term};
+use super::tokens::{InvertedColumn, key_token, trigram_token};
+use crate::Datum;
+
+/// The operator of a search condition, with the indexed column as its left operand.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Strategy {
+    /// `=`
+    Equals,
+    /// `@@`
+    Matches,
+    /// `@>`
+    Contains,
+    /// `<@`
+    ContainedBy,
+    /// `&&`
+    Overlaps,
+    /// `?` with one key, or `?|` with an array of them.
+    HasAnyKey,
+    /// `?&`
+    HasAllKeys,
+    /// `LIKE` or `ILIKE`, with the default escape character.
+    Like,
+    /// `~` or `~*`
+    Regex,
+    /// `%`, `%>` or `%>>`, with their threshold.
+    Similar(f64),
+}
+
+impl OperatorClass {
+    /// Returns whether an index with this class can search for a condition with `strategy`.
+    pub fn supports(self, strategy: Strategy) -> bool {
+        use Strategy::{
+            ContainedBy, Contains, Equals, HasAllKeys, HasAnyKey, Like, Matches, Overlaps, Regex,
+            Similar,
+        };
+        match self {
+            OperatorClass::Lexemes => strategy == Matches,
+            OperatorClass::Jsonb | OperatorClass::Hstore => {
+                matches!(strategy, Contains | HasAnyKey | HasAllKeys)
+            }
+            OperatorClass::JsonbPaths => strategy == Contains,
+            OperatorClass::Elements => {
+                matches!(strategy, Equals | Contains | ContainedBy | Overlaps)
+            }
+            OperatorClass::Trigrams => matches!(strategy, Equals | Like | Regex | Similar(_)),
+            OperatorClass::Scalar => strategy == Equals,
+        }
+    }
+}
+
+impl InvertedColumn {
+    /// Returns a query that selects at least the rows for which the condition with `strategy` and the
+    /// right operand `value` is true. Returns `None` if that can be any row. The class must
+    /// [support](OperatorClass::supports) the strategy.
+    pub fn query(self, strategy: Strategy, value: &Datum) -> Option<TermQuery> {
+        let found = match (strategy, value) {
+            (_, Datum::Null) => return Some(TermQuery::NOTHING),
+            (Strategy::Matches, Datum::Bytea(stored)) => match Query::decode(stored).ok()?.0 {
+                Some(root) => self.lexeme_query(&root, 0),
+                None => Some(TermQuery::NOTHING),
+            },
+            (Strategy::Equals, _) => TermQuery::all(self.terms_of(value, true)),
+            (Strategy::Contains, _) => TermQuery::all(self.terms_of(value, false)),
+            (Strategy::Overlaps, _) => TermQuery::any(self.terms_of(value, false)),
+            (Strategy::ContainedBy, _) => {
+                TermQuery::any(self.terms_of(value, false).into_iter().chain([self.term(&[])]))
+            }
+            (Strategy::HasAnyKey, Datum::Array(keys)) => TermQuery::any(self.key_terms(keys)),
+            (Strategy::HasAnyKey, Datum::Text(key)) => self.term(&key_token(key)),
+            (Strategy::HasAllKeys, Datum::Array(keys)) => TermQuery::all(self.key_terms(keys)),
+            (Strategy::Like, Datum::Text(pattern)) => {
+                TermQuery::all(self.trigram_terms(trigram::required_by_like(pattern, Some('\\'))))
+            }
+            (Strategy::Regex, Datum::Text(pattern)) => {
+                let alternatives = trigram::required_by_regex(pattern)?.into_iter();
+                TermQuery::any(alternatives.map(|all| TermQuery::all(self.trigram_terms(all))))
+            }
+            (Strategy::Similar(threshold), Datum::Text(text)) => self.similar(text, threshold),
+            _ => None,
+        };
+        match self.class {
+            OperatorClass::Jsonb | OperatorClass::JsonbPaths => {
+                TermQuery::any([found, self.term(&[])])
+            }
+            _ => found,
+        }
+    }
+
+    fn term(self, token: &[u8]) -> Option<TermQuery> {
+        Some(TermQuery::Term(term(self.position, token)))
+    }
+
+    /// Returns the terms of `value`, with or without that of the empty token.
+    fn terms_of(self, value: &Datum, includes_empty: bool) -> Vec<Option<TermQuery>> {
+        let mut terms = Vec::new();
+        self.tokens(value, &mut |token| {
+            if includes_empty || !token.is_empty() {
+                terms.push(self.term(token));
+            }
+        });
+        terms
+    }
+
+    fn key_terms(self, keys: &[Datum]) -> impl Iterator<Item = Option<TermQuery>> {
+        keys.iter().filter_map(move |key| match key {
+            Datum::Text(key) => Some(self.term(&key_token(key))),
+            _ => None,
+        })
+    }
+
+    fn trigram_terms(self, trigrams: Vec<Trigram>) -> impl Iterator<Item = Option<TermQuery>> {
+        trigrams.into_iter().map(move |trigram| self.term(&trigram_token(trigram)))
+    }
+
+    /// No measure of similarity exceeds the share of the trigrams of `text` that a row has.
+    fn similar(self, text: &str, threshold: f64) -> Option<TermQuery> {
+        let terms: Vec<TermQuery> = self.trigram_terms(trigram::trigrams(text)).flatten().collect();
+        // Allow for the rounding of the similarity to single precision.
+        let needed = (threshold * terms.len().max(1) as f64 * (1.0 - 1e-6)).ceil();
+        TermQuery::at_least(needed as usize, terms)
+    }
+
+    /// `depth` counts the changes of the operator on the path from the root.
+    fn lexeme_query(self, node: &Node<'_>, depth: usize) -> Option<TermQuery> {
+        let is_or = match node {
+            Node::Term(found) if found.is_prefix => {
+                return Some(TermQuery::Prefix(prefix(self.position, found.lexeme.as_bytes())));
+            }
+            Node::Term(found) => return self.term(found.lexeme.as_bytes()),
+            Node::Binary(binary) if depth < DEPTH_MAX => binary.operator == Operator::Or,
+            Node::Binary(_) | Node::Not(_) => return None,
+        };
+        let (mut pending, mut operands) = (vec![node], Vec::new());
+        while let Some(node) = pending.pop() {
+            match node {
+                Node::Binary(binary) if (binary.operator == Operator::Or) == is_or => {
+                    pending.extend([&binary.left, &binary.right]);
+                }
+                operand => operands.push(self.lexeme_query(operand, depth + 1)),
+            }
+        }
+        if is_or { TermQuery::any(operands) } else { TermQuery::all(operands) }
+    }
+}

@@ -1,0 +1,130 @@
+//! The terms of a value.
+//!
+//! Terms are stored in the files of cold tables, so they must not change. The empty token marks a
+//! special case of each class: every `tsvector` has it, and so has an array without values and a
+//! `jsonb` value that is too large to parse.
+
+use basalt_search::hstore;
+use basalt_search::trigram::{self, Trigram};
+use basalt_search::vector::Vector;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::class::OperatorClass;
+use super::term::term;
+use crate::json::{self, Json};
+use crate::{Datum, KeyOrder, SqlType, memcomparable};
+
+/// A declared column of an inverted index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InvertedColumn {
+    /// The position among the declared columns of the index.
+    pub position: u8,
+    pub ty: SqlType,
+    pub class: OperatorClass,
+}
+
+impl InvertedColumn {
+    /// Appends the terms of `value`, in any order and with duplicates. NULL has none.
+    pub fn add_terms(self, value: &Datum, terms: &mut Vec<Vec<u8>>) {
+        self.tokens(value, &mut |token| terms.push(term(self.position, token)));
+    }
+
+    pub(super) fn tokens(self, value: &Datum, add: &mut dyn FnMut(&[u8])) {
+        match (self.class, value) {
+            (_, Datum::Null) => {}
+            (OperatorClass::Lexemes, Datum::Bytea(vector)) => {
+                add(&[]);
+                Vector::new(vector).entries().for_each(|entry| add(entry.bytes));
+            }
+            (OperatorClass::Jsonb | OperatorClass::JsonbPaths, Datum::Text(text)) => {
+                match json::parse(text) {
+                    Ok(json) if self.class == OperatorClass::Jsonb => json_tokens(&json, add),
+                    Ok(json) => path_tokens(&json, 0, add),
+                    Err(_) => add(&[]),
+                }
+            }
+            (OperatorClass::Elements, Datum::Array(array)) => {
+                let ty = self.ty.element().unwrap_or(self.ty);
+                let mut values = array.iter().filter(|value| !value.is_null()).peekable();
+                if values.peek().is_none() {
+                    add(&[]);
+                }
+                values.for_each(|value| add(&scalar_token(ty, value)));
+            }
+            (OperatorClass::Trigrams, Datum::Text(text)) => {
+                trigram::trigrams(text).into_iter().for_each(|of| add(&trigram_token(of)));
+            }
+            (OperatorClass::Hstore, Datum::Bytea(stored)) => {
+                for (key, value) in hstore::pairs(stored).unwrap_or_default() {
+                    add(&key_token(key));
+                    value.into_iter().for_each(|value| add(&tagged(b'S', value)));
+                }
+            }
+            (_, value) => add(&scalar_token(self.ty, value)),
+        }
+    }
+}
+
+fn tagged(tag: u8, text: &str) -> Vec<u8> {
+    [&[tag], text.as_bytes()].concat()
+}
+
+/// Returns the token of a key, or of a string in a JSON array, which the operator `?` also finds.
+pub(super) fn key_token(key: &str) -> Vec<u8> {
+    tagged(b'K', key)
+}
+
+fn scalar_token(ty: SqlType, value: &Datum) -> Vec<u8> {
+    let mut token = Vec::new();
+    // A value without a key gets a part of one, which is the same for equal values.
+    let _ = memcomparable::encode(ty, value, KeyOrder::ASCENDING, &mut token);
+    token
+}
+
+/// Returns the token of a trigram. Letters with the same uppercase form are merged, such as the two
+/// lowercase sigmas, because a pattern that ignores case does not distinguish them.
+pub(super) fn trigram_token(trigram: Trigram) -> Vec<u8> {
+    let fold = |c: char| c.to_uppercase().flat_map(char::to_lowercase).next().unwrap_or(c);
+    String::from_iter(trigram.map(fold)).into_bytes()
+}
+
+/// Returns the token of a JSON scalar. Equal numbers have the same token whatever their scale.
+fn json_scalar_token(scalar: &Json) -> Vec<u8> {
+    match scalar {
+        Json::String(text) => tagged(b'S', text),
+        Json::Number(digits) if digits.contains('.') => {
+            tagged(b'V', digits.trim_end_matches('0').trim_end_matches('.'))
+        }
+        other => tagged(b'V', &other.to_compact()),
+    }
+}
+
+fn json_tokens(json: &Json, add: &mut dyn FnMut(&[u8])) {
+    match json {
+        Json::Array(elements) => elements.iter().for_each(|element| json_tokens(element, add)),
+        Json::Object(fields) => {
+            for (key, value) in fields {
+                add(&key_token(key));
+                match value.is_scalar() {
+                    true => add(&json_scalar_token(value)),
+                    false => json_tokens(value, add),
+                }
+            }
+        }
+        Json::String(text) => add(&key_token(text)),
+        scalar => add(&json_scalar_token(scalar)),
+    }
+}
+
+/// Adds a token for each scalar in `json`. `path` is the hash of the keys that lead to `json`.
+fn path_tokens(json: &Json, path: u64, add: &mut dyn FnMut(&[u8])) {
+    match json {
+        Json::Array(elements) => elements.iter().for_each(|of| path_tokens(of, path, add)),
+        Json::Object(fields) => {
+            for (key, value) in fields {
+                path_tokens(value, xxh3_64_with_seed(key.as_bytes(), path), add);
+            }
+        }
+        scalar => add(&xxh3_64_with_seed(&json_scalar_token(scalar), path).to_be_bytes()),
+    }
+}
