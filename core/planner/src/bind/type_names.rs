@@ -302,8 +302,6 @@ fn is_unsupported_type(name: &str) -> bool {
         "xid",
         "cid",
         "tid",
-        "citext",
-        "hstore",
         "anyelement",
         "anycompatiblerange",
         "anymultirange",
