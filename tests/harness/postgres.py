@@ -13,8 +13,8 @@ from tests.harness.process import run
 class Postgres:
     """A context manager for a server on loopback with the same user and database as `Cluster`."""
 
-    def __init__(self, locale="C"):
-        self.locale = locale
+    def __init__(self, locale="C", settings=()):
+        self.locale, self.settings = locale, settings
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="postgres-test-"))
         (self.port,) = free_ports(1)
 
@@ -33,7 +33,7 @@ class Postgres:
             f"-p {self.port} -c listen_addresses=127.0.0.1 "
             f"-c unix_socket_directories={self.directory} "
             "-c fsync=off -c max_prepared_transactions=10 -c timezone=UTC"
-        )
+        ) + "".join(f" -c {setting}" for setting in self.settings)
         # Without -l the server would inherit the output pipe, and `run` would never return.
         self._run("pg_ctl", "-D", data, "-l", self.directory / "log", "-w", "-o", flags, "start")
         self._run("psql", "-X", "-q", "-h", "127.0.0.1", "-p", str(self.port), "-U", "postgres",

@@ -1,0 +1,301 @@
+"""Logical replication between PostgreSQL and three replica sets, in both directions."""
+
+import contextlib
+import itertools
+import subprocess
+import threading
+import time
+
+import psycopg
+import pytest
+
+from tests.cluster.test_tls import Authority
+from tests.cluster.test_transfers import (
+    ACCOUNTS,
+    INITIAL_BALANCE,
+    Bank,
+    check_total,
+    leaders,
+    workload,
+)
+from tests.docs.test_commands import examples
+from tests.harness.cluster import PASSWORD, USER, Cluster
+from tests.harness.postgres import Postgres
+from tests.harness.process import run
+from tests.harness.replication import (
+    POSTGRES_SETTINGS,
+    connect,
+    connection_string,
+    make_superuser,
+    rows,
+    value,
+    wait_copied,
+    wait_equal,
+    wait_for,
+)
+
+pytestmark = pytest.mark.needs("initdb", "pg_ctl", "psql")
+
+TYPES = """
+    CREATE TYPE mood AS ENUM ('sad', 'fine');
+    CREATE DOMAIN code AS varchar(5);
+    CREATE TABLE item (
+        id int PRIMARY KEY, name text UNIQUE, price numeric(8, 2), weight float8, at timestamptz,
+        span interval, tags text[], body jsonb, raw bytea, mood mood, code code, during int4range,
+        doubled int GENERATED ALWAYS AS (id * 2) STORED);
+    CREATE TABLE keyless (n int, note text);
+    ALTER TABLE keyless REPLICA IDENTITY FULL;
+    CREATE TABLE emptied (id int PRIMARY KEY)"""
+ITEMS = r"""
+    INSERT INTO item SELECT g, E'a\t"b\\ é' || g, g / 7.0, 1.0 / g, '2024-02-29 12:00+03',
+        '-1 day 2 hours', ARRAY['x y', NULL], '{{"k": [1]}}', '\x00ff', 'fine', 'c', '[1,5)'
+    FROM generate_series({}, {}) g;
+    INSERT INTO keyless VALUES (1, NULL), (1, NULL), (2, 'x');
+    INSERT INTO emptied SELECT max(id) FROM item"""
+CHANGES = [
+    "UPDATE item SET price = NULL, mood = 'sad' WHERE id % 3 = 0",
+    "UPDATE item SET id = id + 1000 WHERE id % 5 = 0",
+    # PostgreSQL stores this value out of line, and omits it from the next update.
+    "UPDATE item SET raw = (SELECT string_agg(sha256(g::text::bytea), '') "
+    "FROM generate_series(1, 500) g) WHERE id = 1",
+    "UPDATE item SET name = 'first' WHERE id = 1",
+    "DELETE FROM item WHERE id % 7 = 0",
+    "UPDATE keyless SET note = 'y' WHERE n = 1",
+    "DELETE FROM keyless WHERE n = 2",
+    "TRUNCATE emptied; INSERT INTO emptied VALUES (-1)",
+]
+BANK = """
+    CREATE TABLE account (id INT PRIMARY KEY, balance BIGINT NOT NULL);
+    CREATE TABLE receipt (id INT PRIMARY KEY, payer INT, payee INT)"""
+DEPOSITS = f"INSERT INTO account SELECT g, {INITIAL_BALANCE} FROM generate_series(1, {ACCOUNTS}) g"
+
+
+@pytest.fixture(scope="module")
+def three_sets():
+    with Cluster(3, factor=1) as cluster:
+        cluster.wait_balanced()
+        make_superuser(cluster)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with Postgres(settings=POSTGRES_SETTINGS) as server:
+        yield server
+
+
+@pytest.fixture
+def urls(three_sets, postgres, numbers=itertools.count()):
+    """Returns the URLs of a new database in Basalt and in PostgreSQL, by the name of the server."""
+    name, found = f"test{next(numbers)}", {}
+    for kind, server in {"basalt": three_sets.nodes[1], "postgres": postgres}.items():
+        with connect(server) as db:
+            db.execute(f"CREATE DATABASE {name}")
+        found[kind] = server.url().removesuffix("basalt") + name
+    return found
+
+
+@contextlib.contextmanager
+def subscription(urls, source, schema, publication="FOR ALL TABLES", options="", before=""):
+    """Subscribes the other server to `source`, and yields connections to both."""
+    (target,) = set(urls) - {source}
+    with (
+        psycopg.connect(urls[source], autocommit=True) as publisher,
+        psycopg.connect(urls[target], autocommit=True) as subscriber,
+    ):
+        for db in (publisher, subscriber):
+            db.execute(f"SET timezone = UTC; {schema}")
+        publisher.execute(f"{before}; CREATE PUBLICATION p {publication}")
+        subscriber.execute(
+            f"CREATE SUBSCRIPTION s CONNECTION '{urls[source]}' PUBLICATION p {options}"
+        )
+        try:
+            wait_copied(subscriber)
+            yield publisher, subscriber
+        finally:
+            subscriber.execute("DROP SUBSCRIPTION s")
+        wait_for(lambda: value(publisher, "SELECT count(*) FROM pg_replication_slots"), 0)
+
+
+@pytest.mark.parametrize("options", ["", "WITH (binary = true)"])
+@pytest.mark.parametrize("source", ["basalt", "postgres"])
+def test_rows_are_copied_and_then_changed(urls, source, options):
+    before = ITEMS.format(1, 20)
+    with subscription(urls, source, TYPES, options=options, before=before) as (publisher, target):
+        for statement in [ITEMS.format(21, 40), *CHANGES]:
+            publisher.execute(statement)
+        wait_equal(publisher, target, "emptied", "item", "keyless")
+
+
+@pytest.mark.parametrize("source", ["basalt", "postgres"])
+def test_row_filter_and_column_list(urls, source):
+    schema = """
+        CREATE TABLE t (id int PRIMARY KEY, region int NOT NULL, note text, secret text);
+        CREATE UNIQUE INDEX by_region ON t (region, id);
+        ALTER TABLE t REPLICA IDENTITY USING INDEX by_region"""
+    publication = "FOR TABLE t (id, region, note) WHERE (region = 1)"
+    before = "INSERT INTO t VALUES (1, 1, 'a', 'x'), (2, 2, 'b', 'x'), (3, 1, 'c', 'x')"
+    with subscription(urls, source, schema, publication, before=before) as (publisher, target):
+        publisher.execute("UPDATE t SET region = 2 WHERE id = 1")
+        publisher.execute("UPDATE t SET region = 1 WHERE id = 2")
+        publisher.execute("UPDATE t SET note = 'd'; INSERT INTO t VALUES (4, 1), (5, 2)")
+        wait_for(lambda: rows(target, "t"), ["(2,1,d,)", "(3,1,d,)", "(4,1,,)"])
+
+
+def test_conflict_stops_a_subscription_until_it_is_skipped(urls):
+    schema = "CREATE TABLE t (id int PRIMARY KEY, origin text)"
+    with subscription(urls, "postgres", schema) as (publisher, target):
+        target.execute("INSERT INTO t VALUES (2, 'local')")
+        for ids in ("1", "2, 3", "4"):
+            publisher.execute(f"INSERT INTO t SELECT unnest(ARRAY[{ids}]), 'remote'")
+        query = "SELECT coalesce(last_error, '') FROM pg_stat_subscription_stats"
+        wait_for(lambda: "duplicate key" in value(target, query))
+        assert rows(target, "t") == ["(1,remote)", "(2,local)"]
+        position = value(target, query).rpartition("finished at ")[2].split()[0]
+        target.execute(f"ALTER SUBSCRIPTION s SKIP (lsn = '{position}')")
+        wait_for(lambda: rows(target, "t"), ["(1,remote)", "(2,local)", "(4,remote)"])
+        assert PASSWORD not in value(target, "SELECT subconninfo FROM pg_subscription")
+
+
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize("method", ["scram-sha-256", "md5"])
+def test_subscriber_logs_in_over_tls(urls, method, tmp_path):
+    trusted, unrelated = Authority(tmp_path, "trusted"), Authority(tmp_path, "unrelated")
+    with Postgres(settings=POSTGRES_SETTINGS) as server, connect(server) as publisher:
+        data = server.directory / "data"
+        trusted.sign(tmp_path / "server.crt", tmp_path / "server.key")
+        for name in ("server.crt", "server.key"):
+            owner = str(data.stat().st_uid)
+            run("install", "-m", "600", "-o", owner, tmp_path / name, data / name)
+        (data / "pg_hba.conf").write_text(f"hostssl all all 127.0.0.1/32 {method}\n")
+        publisher.execute(
+            f"SET password_encryption = '{method}'; ALTER ROLE {USER} PASSWORD '{PASSWORD}'; "
+            "CREATE PUBLICATION p"
+        )
+        publisher.execute("ALTER SYSTEM SET ssl = on")
+        publisher.execute("SELECT pg_reload_conf()")
+        wait_for(lambda: value(publisher, "SHOW ssl"), "on")
+        with psycopg.connect(urls["basalt"], autocommit=True) as db:
+
+            def subscribe(url):
+                db.execute(f"CREATE SUBSCRIPTION s CONNECTION '{url}' PUBLICATION p")
+
+            verified = f"{server.url()}?sslmode=verify-full&sslrootcert="
+            for url, reason in [
+                (f"{server.url()}?sslmode=disable", "no encryption"),
+                (f"{verified}{unrelated.certificate}", "certificate"),
+                (server.url().replace(PASSWORD, "wrong"), "password authentication failed"),
+            ]:
+                with pytest.raises(psycopg.errors.ConnectionFailure, match=reason):
+                    subscribe(url)
+            subscribe(f"{verified}{trusted.certificate}")
+            wait_for(lambda: value(publisher, "SELECT count(*) FROM pg_stat_replication"), 1)
+            db.execute("DROP SUBSCRIPTION s")
+
+
+@pytest.mark.needs("pgbench", "pg_dump")
+def test_documented_migration_of_a_running_application(urls):
+    source, target = urls["postgres"], urls["basalt"]
+    steps = [script for script, _ in examples("docs/logical-replication.md", "sh")]
+    functions = steps[2].rpartition("}\n")[0] + "}\n"
+
+    def run_steps(*scripts):
+        run("bash", "-ec", "".join(scripts), env={"SOURCE": source, "TARGET": target}, timeout=120)
+
+    run("pgbench", "--initialize", "--foreign-keys", source)
+    run("psql", source, "-c", "ALTER TABLE pgbench_history ADD id serial")
+    command = ["pgbench", "--no-vacuum", "--client=2", "--rate=200", "--time=300", source]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as application:
+        try:
+            run_steps(*steps[:3])
+            assert application.poll() is None
+        finally:
+            application.terminate()
+    with psycopg.connect(source, autocommit=True) as old:
+        others = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'"
+        wait_for(lambda: value(old, others), 0)
+        paused = time.monotonic()
+        run_steps(functions, steps[3])
+        print(f"writes paused for {time.monotonic() - paused:.2f} s")
+        with psycopg.connect(target, autocommit=True) as new:
+            assert value(old, "SELECT count(*) FROM pgbench_history") > 0
+            for table in ("accounts", "branches", "tellers", "history"):
+                assert rows(new, f"pgbench_{table}") == rows(old, f"pgbench_{table}")
+            following = "SELECT nextval('pgbench_history_id_seq')"
+            assert value(new, following) == value(old, following)
+    run("pgbench", "--no-vacuum", "--transactions=20", target)
+
+
+@contextlib.contextmanager
+def watching_total(url):
+    """Checks in a thread that every state of the accounts at `url` has the same total."""
+    stop, errors = threading.Event(), []
+
+    def watch():
+        while not stop.wait(0.02):
+            try:
+                with psycopg.connect(url(), autocommit=True, connect_timeout=2) as db:
+                    while not stop.wait(0.02):
+                        check_total(db)
+            except psycopg.Error:
+                pass
+            except AssertionError as error:
+                errors.append(error)
+
+    thread = threading.Thread(target=watch, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+    thread.join(10)
+    assert errors == []
+
+
+def grow_and_kill_leaders(cluster, new_nodes):
+    """Adds a replica set, and then kills and restarts each leader."""
+    for node in new_nodes:
+        cluster.nodes.append(node)
+        node.start()
+    cluster.wait_online(len(cluster.nodes))
+    cluster.wait_balanced(120, replica_sets=3)
+    for node in leaders(cluster):
+        node.kill()
+        time.sleep(2)
+        node.start()
+        node.wait_ready()
+
+
+@pytest.mark.optional  # It runs nine instances.
+def test_round_trip_survives_rebalancing_and_crashes():
+    """Transfers go from Basalt to PostgreSQL, and from there into a second database of Basalt."""
+    cluster = Cluster(9, 3, data_centers=3)
+    everywhere = connection_string(cluster)
+    cluster.nodes, new_nodes = cluster.nodes[:6], cluster.nodes[6:]
+    with cluster, Postgres(settings=POSTGRES_SETTINGS) as server, connect(server) as middle:
+
+        def last_url():
+            return cluster.live().url().removesuffix("basalt") + "last"
+
+        cluster.wait_balanced()
+        make_superuser(cluster)
+        with connect(cluster.live()) as first:
+            first.execute(f"{BANK}; {DEPOSITS}; CREATE PUBLICATION p FOR ALL TABLES")
+            first.execute("CREATE DATABASE last")
+        middle.execute(f"{BANK}; CREATE PUBLICATION p FOR ALL TABLES")
+        bank = Bank()
+        with workload(cluster, bank):
+            middle.execute(f"CREATE SUBSCRIPTION s CONNECTION '{everywhere}' PUBLICATION p")
+            wait_copied(middle)
+            with psycopg.connect(last_url(), autocommit=True) as last:
+                last.execute(BANK)
+                last.execute(f"CREATE SUBSCRIPTION s CONNECTION '{server.url()}' PUBLICATION p")
+                wait_copied(last)
+            with watching_total(server.url), watching_total(last_url):
+                grow_and_kill_leaders(cluster, new_nodes)
+        assert bank.errors == []
+        with connect(cluster.live()) as first, psycopg.connect(last_url(), autocommit=True) as last:
+            wait_equal(first, last, "receipt", "account")
+            bank.audit(middle)
+            bank.audit(last)
+        print(f"{len(bank.confirmed)} transfers")
