@@ -126,10 +126,11 @@ fn parse_options(options: &Datum) -> SqlResult<Vec<CommandOption>> {
     let options: Vec<&Datum> = options.iter().collect();
     let pair = |pair: &[&Datum]| match pair {
         [Datum::Text(name), Datum::Text(value)] => Ok((name.to_string(), Some(value.to_string()))),
-        [_] => Err(invalid_option("array must have even number of elements")),
-        _ => Err(SqlError::new(SqlState::FeatureNotSupported, "array must not contain nulls")),
+        [_] => Err("array must have even number of elements"),
+        _ => Err("array must not contain nulls"),
     };
-    options.chunks(2).map(pair).collect()
+    let pairs = options.chunks(2).map(pair).collect::<Result<_, _>>();
+    pairs.map_err(|message| SqlError::new(SqlState::FeatureNotSupported, message))
 }
 
 fn null_argument(name: &str) -> SqlError {

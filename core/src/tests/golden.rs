@@ -230,6 +230,17 @@ fn check_on_one_and_three_sets(name: &str, script: &str) {
 }
 
 #[test]
+fn publications_script() {
+    check_on_one_and_three_sets("publications.txt", include_str!("scripts/publications.txt"));
+}
+
+#[test]
+fn replication_slots_script() {
+    let script = include_str!("scripts/replication_slots.txt");
+    check_on_one_and_three_sets("replication_slots.txt", script);
+}
+
+#[test]
 fn cross_type_keys_script() {
     check_on_one_and_three_sets("cross_type_keys.txt", include_str!("scripts/cross_type_keys.txt"));
 }
