@@ -142,6 +142,25 @@ def test_row_filter_and_column_list(urls, source):
         wait_for(lambda: rows(target, "t"), ["(2,1,d,)", "(3,1,d,)", "(4,1,,)"])
 
 
+@pytest.mark.parametrize("via_root", [False, True])
+@pytest.mark.parametrize("source", ["basalt", "postgres"])
+def test_partitioned_table(urls, source, via_root):
+    schema = """
+        CREATE TABLE t (day int, note text) PARTITION BY RANGE (day);
+        CREATE TABLE old (note text, day int);
+        ALTER TABLE t ATTACH PARTITION old FOR VALUES FROM (0) TO (10);
+        CREATE TABLE new PARTITION OF t DEFAULT;"""
+    schema += "".join(f"ALTER TABLE {name} REPLICA IDENTITY FULL;" for name in ("t", "old", "new"))
+    publication = f"FOR TABLE t WITH (publish_via_partition_root = {via_root})"
+    before = "INSERT INTO t VALUES (1, 'a'), (1, 'a'), (2, 'b'), (11, 'c')"
+    with subscription(urls, source, schema, publication, before=before) as (publisher, target):
+        publisher.execute("UPDATE t SET day = day + 10 WHERE day = 1")
+        publisher.execute("UPDATE t SET note = 'd' WHERE day = 11; DELETE FROM t WHERE day = 2")
+        wait_for(lambda: rows(target, "new"), ["(11,d)"] * 3)
+        publisher.execute("TRUNCATE t; INSERT INTO t VALUES (3, 'e')")
+        wait_for(lambda: rows(target, "t"), ["(3,e)"])
+
+
 def test_conflict_stops_a_subscription_until_it_is_skipped(urls):
     schema = "CREATE TABLE t (id int PRIMARY KEY, origin text)"
     with subscription(urls, "postgres", schema) as (publisher, target):
@@ -149,7 +168,7 @@ def test_conflict_stops_a_subscription_until_it_is_skipped(urls):
         for ids in ("1", "2, 3", "4"):
             publisher.execute(f"INSERT INTO t SELECT unnest(ARRAY[{ids}]), 'remote'")
         query = "SELECT coalesce(last_error, '') FROM pg_stat_subscription_stats"
-        wait_for(lambda: "duplicate key" in value(target, query))
+        wait_for(lambda: "conflict=insert_exists" in value(target, query))
         assert rows(target, "t") == ["(1,remote)", "(2,local)"]
         position = value(target, query).rpartition("finished at ")[2].split()[0]
         target.execute(f"ALTER SUBSCRIPTION s SKIP (lsn = '{position}')")

@@ -6,7 +6,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_catalog::catalog::Catalog;
 use basalt_pgwire::replication_command::CommandOption;
 use basalt_shard::feed::Previous;
-use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
+use basalt_types::schema::TableRef;
 use basalt_types::{Datum, SqlType, text_format};
 
 use crate::feed::position::Position;
@@ -82,11 +82,6 @@ impl RowImages<'_> {
             }
         })
     }
-}
-
-/// Returns the positions of the columns of `table` that clients can see.
-pub fn visible_columns(table: &TableDef) -> impl Iterator<Item = ColumnIndex> {
-    (0..).zip(&table.columns).filter(|(_, column)| !column.hidden).map(|(position, _)| position)
 }
 
 /// Returns the value of a Boolean option, which is true if it is omitted. Fails with `22023`.

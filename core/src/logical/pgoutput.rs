@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
@@ -21,8 +22,7 @@ use basalt_types::{Datum, FormatSettings, RowLayout, RowRef, SqlType, binary_for
 use bytes::Bytes;
 
 use super::output_plugin::{
-    Messages, OutputPlugin, RowImages, boolean_option, invalid_option, no_origins, visible_columns,
-    xid,
+    Messages, OutputPlugin, RowImages, boolean_option, invalid_option, no_origins, xid,
 };
 use crate::feed::position::Position;
 use crate::feed::reader::Change;
@@ -42,8 +42,8 @@ pub struct PgOutput {
     /// The catalog version that `tables` is derived from.
     version: CatalogVersion,
     tables: BTreeMap<TableId, TableOutput>,
-    /// The messages that last described each table to the client.
-    described: BTreeMap<TableId, Vec<Message>>,
+    /// The messages that last described each relation to the client.
+    described: BTreeMap<u32, Rc<[Message]>>,
 }
 
 struct ValueFormat {
@@ -64,8 +64,9 @@ struct TableOutput {
     updates: RowFilter,
     deletes: RowFilter,
     sends_truncations: bool,
-    /// Whether the client has the description of the table in this catalog version.
-    is_described: bool,
+    /// The OID under which the changes are sent, and the `Type` and `Relation` messages for it.
+    relation: u32,
+    description: Rc<[Message]>,
 }
 
 impl PgOutput {
@@ -110,7 +111,7 @@ impl PgOutput {
     fn load(&mut self, catalog: &Catalog, table: &TableDef) -> SqlResult<()> {
         if std::mem::replace(&mut self.version, catalog.version) != catalog.version {
             self.tables.clear();
-            self.described.retain(|id, _| catalog.by_id(*id).is_some());
+            self.described.retain(|id, _| catalog.by_id(TableId(*id)).is_some());
         }
         if let Entry::Vacant(entry) = self.tables.entry(table.id) {
             let find = |name: &String| {
@@ -126,21 +127,12 @@ impl PgOutput {
     }
 
     /// Appends the description of `table`, which has been loaded, unless the client has it.
-    fn describe(
-        &mut self,
-        catalog: &Catalog,
-        table: &TableDef,
-        out: &mut Messages,
-    ) -> SqlResult<()> {
-        let output = self.tables.get_mut(&table.id).expect("the table is loaded");
-        if std::mem::replace(&mut output.is_described, true) {
-            return Ok(());
-        }
-        let messages = output.description(catalog, table);
-        if self.described.get(&table.id) != Some(&messages) {
-            messages.iter().try_for_each(|message| self.format.check_names(message))?;
-            out.descriptions.extend(messages.iter().map(encode));
-            self.described.insert(table.id, messages);
+    fn describe(&mut self, table: &TableDef, out: &mut Messages) -> SqlResult<()> {
+        let TableOutput { relation, description, .. } = &self.tables[&table.id];
+        let known = self.described.insert(*relation, description.clone());
+        if known.is_none_or(|known| !Rc::ptr_eq(&known, description) && known != *description) {
+            description.iter().try_for_each(|message| self.format.check_names(message))?;
+            out.descriptions.extend(description.iter().map(encode));
         }
         Ok(())
     }
@@ -156,7 +148,7 @@ impl PgOutput {
         let output = &self.tables[&table.id];
         let Some(rows) = output.filter(rows)? else { return Ok(()) };
         output.message(table, rows, &self.format)?.encode(&mut out.change);
-        self.describe(catalog, table, out)
+        self.describe(table, out)
     }
 }
 
@@ -199,7 +191,7 @@ impl OutputPlugin for PgOutput {
         for table in tables {
             self.load(catalog, table)?;
             if self.tables[&table.id].sends_truncations {
-                self.describe(catalog, table, out)?;
+                self.describe(table, out)?;
                 relations.push(table.id.0);
             }
         }
@@ -219,17 +211,24 @@ impl TableOutput {
         publications: &[&PublicationDef],
         table: &TableDef,
     ) -> SqlResult<TableOutput> {
-        let entries = publications.iter();
-        let entries = entries.filter_map(|def| Some((def.actions, catalog.published(def, table)?)));
-        let entries: Vec<_> = entries.collect();
+        let all = publications
+            .iter()
+            .filter_map(|def| Some((def.actions, catalog.coverage(def, table)?)));
+        let all: Vec<_> = all.collect();
+        // Of the names under which a partition is published, the one closest to the root counts.
+        let targets = all.iter().map(|(_, of)| of.published_as);
+        let target = targets.min_by_key(|of| of.partitioning.ancestors.len()).unwrap_or(table);
+        let entries = || all.iter().filter(|(_, of)| of.published_as.id == target.id);
         let filter = |has_action: fn(&PublishedActions) -> bool| -> RowFilter {
-            let entries = entries.iter().filter(|(actions, _)| has_action(actions));
-            entries.map(|(_, of)| of.condition(table).unwrap_or_else(|| Expr::bool(true))).collect()
+            let entries = entries().filter(|(actions, _)| has_action(actions));
+            let mut filter: RowFilter =
+                entries.map(|(_, of)| of.condition().unwrap_or_else(|| Expr::bool(true))).collect();
+            if filter.is_empty() && all.iter().any(|(actions, _)| has_action(actions)) {
+                filter.push(Expr::bool(true));
+            }
+            filter
         };
-        let is_stored = |at: &ColumnIndex| table.columns[usize::from(*at)].generated.is_none();
-        let all: Vec<ColumnIndex> = visible_columns(table).filter(is_stored).collect();
-        let mut lists =
-            entries.iter().map(|(_, of)| of.positions(table).unwrap_or_else(|| all.clone()));
+        let mut lists = entries().map(|(_, of)| of.columns());
         let columns = lists.next().unwrap_or_default();
         if lists.any(|other| other != columns) {
             let message = format!(
@@ -240,39 +239,17 @@ impl TableOutput {
         }
         let identity = table.identity_columns();
         let is_key = |at: &ColumnIndex| identity.as_ref().is_some_and(|key| key.contains(at));
+        let columns: Vec<_> = columns.into_iter().map(|at| (at, is_key(&at))).collect();
         Ok(TableOutput {
             layout: layout_of(table),
-            columns: columns.into_iter().map(|at| (at, is_key(&at))).collect(),
+            relation: target.id.0,
+            description: description(catalog, table, target, &columns).into(),
+            columns,
             inserts: filter(|actions| actions.insert),
             updates: filter(|actions| actions.update),
             deletes: if identity.is_some() { filter(|actions| actions.delete) } else { Vec::new() },
-            sends_truncations: entries.iter().any(|(actions, _)| actions.truncate),
-            is_described: false,
+            sends_truncations: target.id == table.id && all.iter().any(|(of, _)| of.truncate),
         })
-    }
-
-    /// Returns the `Type` and `Relation` messages for `table`.
-    fn description(&self, catalog: &Catalog, table: &TableDef) -> Vec<Message> {
-        let (mut messages, mut columns) = (Vec::new(), Vec::new());
-        for (at, is_key) in &self.columns {
-            let column = &table.columns[usize::from(*at)];
-            let (type_oid, typmod) = match &column.domain {
-                Some(domain) => (domain.oid, -1),
-                None => (column.ty.info().oid, column.typmod),
-            };
-            if type_oid >= FIRST_NAMED_TYPE {
-                messages.push(type_message(catalog, type_oid, column));
-            }
-            columns.push(Column { name: column.name.clone(), is_key: *is_key, type_oid, typmod });
-        }
-        messages.push(Message::Relation(Relation {
-            oid: table.id.0,
-            schema: table.schema.clone(),
-            name: table.name.clone(),
-            replica_identity: table.replica_identity.code() as u8,
-            columns,
-        }));
-        messages
     }
 
     /// Returns what remains of a change after the row filters. An update of a row that enters or
@@ -313,7 +290,7 @@ impl TableOutput {
         rows: RowImages<'_>,
         format: &ValueFormat,
     ) -> SqlResult<Message> {
-        let (relation, is_full) = (table.id.0, table.replica_identity == ReplicaIdentity::Full);
+        let (relation, is_full) = (self.relation, table.replica_identity == ReplicaIdentity::Full);
         let old_row = |old| self.values(old, true, format).map(|values| OldRow { is_full, values });
         Ok(match rows {
             RowImages::Insert(new) => {
@@ -397,6 +374,36 @@ impl ValueFormat {
         let encoding = self.encoding.name();
         Err(SqlError::unsupported(format_args!("replicating a non-ASCII name in {encoding}")))
     }
+}
+
+/// Returns the `Type` and `Relation` messages for the `sent` columns of `table`, which is published as
+/// `target`.
+fn description(
+    catalog: &Catalog,
+    table: &TableDef,
+    target: &TableDef,
+    sent: &[(ColumnIndex, bool)],
+) -> Vec<Message> {
+    let (mut messages, mut columns) = (Vec::new(), Vec::new());
+    for (at, is_key) in sent {
+        let column = &table.columns[usize::from(*at)];
+        let (type_oid, typmod) = match &column.domain {
+            Some(domain) => (domain.oid, -1),
+            None => (column.ty.info().oid, column.typmod),
+        };
+        if type_oid >= FIRST_NAMED_TYPE {
+            messages.push(type_message(catalog, type_oid, column));
+        }
+        columns.push(Column { name: column.name.clone(), is_key: *is_key, type_oid, typmod });
+    }
+    messages.push(Message::Relation(Relation {
+        oid: target.id.0,
+        schema: target.schema.clone(),
+        name: target.name.clone(),
+        replica_identity: table.replica_identity.code() as u8,
+        columns,
+    }));
+    messages
 }
 
 /// Returns the message that names the type `oid` of `column`. As in PostgreSQL, a domain gets the name

@@ -11,6 +11,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::{Host, NullSink};
 use basalt_pgwire::pgoutput::{OldRow, Value};
 use basalt_pgwire::protocol_violation;
+use basalt_types::partition::LEAF_KEY_COLUMN;
 use basalt_types::schema::{ColumnDef, TableRef};
 use basalt_types::trigger::TriggerFiring;
 use basalt_types::{
@@ -311,6 +312,12 @@ impl Target {
         let stored_key =
             self.table.primary_key.iter().map(|at| &self.table.columns[usize::from(*at)]);
         Ok(match stored_key.last().filter(|last| last.hidden && self.key.is_empty()) {
+            // The column is null in a partition that has a primary key of its own.
+            Some(_) if self.table.is_partitioned() => format!(
+                "{condition} AND t.{LEAF_KEY_COLUMN} IS NOT DISTINCT FROM \
+                 (SELECT t.{LEAF_KEY_COLUMN} FROM {} AS t WHERE {condition} LIMIT 1)",
+                self.name
+            ),
             Some(ColumnDef { name, .. }) => {
                 format!(
                     "t.{name} = (SELECT t.{name} FROM {} AS t WHERE {condition} LIMIT 1)",

@@ -19,8 +19,7 @@ use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use basalt_types::{Datum, FormatSettings, RowRef, SqlType, text_format};
 
 use super::output_plugin::{
-    Messages, OutputPlugin, RowImages, boolean_option, invalid_option, no_origins, visible_columns,
-    xid,
+    Messages, OutputPlugin, RowImages, boolean_option, invalid_option, no_origins, xid,
 };
 use crate::feed::position::Position;
 use crate::feed::reader::Change;
@@ -74,8 +73,8 @@ impl TextDecoding {
     ) -> SqlResult<String> {
         let layout = layout_of(table);
         let (row, mut text) = (RowRef::new(&layout, row)?, String::new());
-        for at in visible_columns(table) {
-            let (column, value) = (&table.columns[usize::from(at)], row.datum(usize::from(at))?);
+        for (at, column) in (0_u16..).zip(&table.columns).filter(|(_, column)| !column.hidden) {
+            let value = row.datum(usize::from(at))?;
             if key.is_none_or(|key| key.contains(&at) && !value.is_null()) {
                 let ty = column.domain.as_ref().map_or(column.ty.info().sql_name, |of| &of.name);
                 let (name, value) =

@@ -4,7 +4,8 @@ use super::*;
 
 const OPERATOR: ConnId = ConnId(7);
 const WRITER: ConnId = ConnId(8);
-const SETUP: &str = "create table t (id int primary key); insert into t select generate_series(1, 20)";
+const SETUP: &str =
+    "create table t (id int primary key); insert into t select generate_series(1, 20)";
 
 fn three_sets() -> World {
     let mut world = distributed::replica_sets(3);

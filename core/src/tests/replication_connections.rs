@@ -37,7 +37,8 @@ fn start_stream(world: &mut World) {
 #[test]
 fn commands_are_checked_against_the_connection_and_its_transaction() {
     let mut world = cluster();
-    let create = |action| format!("CREATE_REPLICATION_SLOT s LOGICAL pgoutput (SNAPSHOT '{action}')");
+    let create =
+        |action| format!("CREATE_REPLICATION_SLOT s LOGICAL pgoutput (SNAPSHOT '{action}')");
     world.expect(0, SQL, &[("IDENTIFY_SYSTEM", "C42601")]);
     world.expect(
         1,
@@ -55,7 +56,10 @@ fn commands_are_checked_against_the_connection_and_its_transaction() {
             ("rollback", "ROLLBACK"),
             (&create("nothing"), "consistent_point"),
             (&format!("{START} (proto_version '9', publication_names 'p')"), "C0A000"),
-            (&format!("{START} (proto_version '1', publication_names 'p', origin 'none')"), "C0A000"),
+            (
+                &format!("{START} (proto_version '1', publication_names 'p', origin 'none')"),
+                "C0A000",
+            ),
             ("DROP_REPLICATION_SLOT s", "DROP_REPLICATION_SLOT"),
         ],
     );
@@ -70,7 +74,11 @@ fn exported_snapshot_and_temporary_slot_end_with_their_command_and_session() {
     let identifier = &reply[reply.find('-').unwrap() - 8..reply.find("pgoutput").unwrap()];
     let import = format!("begin; set transaction snapshot '{identifier}'; select * from t; commit");
     world.expect(0, SQL, &[("insert into t select generate_series(1, 20)", "INSERT 0 20")]);
-    world.expect(0, SQL, &[(&import, "SELECT 0"), ("select pg_drop_replication_slot('s')", "C55006")]);
+    world.expect(
+        0,
+        SQL,
+        &[(&import, "SELECT 0"), ("select pg_drop_replication_slot('s')", "C55006")],
+    );
     world.expect(1, STREAM, &[("select 1", "SELECT 1")]);
     world.expect(0, SQL, &[(&import, "C22023"), ("rollback", "ROLLBACK")]);
     world.push(1, 0, NodeInput::Event(Box::new(Event::Closed { conn: STREAM })));
@@ -98,9 +106,9 @@ fn stream_waits_for_a_client_that_does_not_read() {
     let mut world = cluster();
     start_stream(&mut world);
     world.nodes[1].unread.insert(STREAM, 0);
-    let limit = world.state(1, |state| state.config.limits.session.output_bytes);
-    let rows = 4 * limit / 1_000;
-    let insert = format!("insert into t select generate_series(1, {rows}), repeat('x', 1000)");
+    let limit = basalt_session::SessionLimits::default().output_bytes;
+    let rows = 5 * limit / 2 / 4_000;
+    let insert = format!("insert into t select generate_series(1, {rows}), repeat('x', 4000)");
     world.expect(0, SQL, &[(&insert, "INSERT 0")]);
     world.run(Duration::from_secs(2));
     let sent = world.nodes[1].unread[&STREAM];

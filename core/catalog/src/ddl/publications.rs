@@ -20,6 +20,8 @@ use crate::replication::{
     PublicationDef, PublishedActions, PublishedTable, ReplicationChange, is_publishable,
 };
 
+const VIA_ROOT: &str = "publish_via_partition_root";
+
 impl Resolver<'_> {
     pub(super) fn change_replication(
         &mut self,
@@ -63,7 +65,8 @@ impl Resolver<'_> {
                 self.add_objects(&mut def, objects)?;
             }
             PublicationChange::SetOptions(options) => {
-                self.set_publication_options(&mut def, options)?
+                self.set_publication_options(&mut def, options)?;
+                self.check_partitioned_entries(&def)?;
             }
             PublicationChange::Add(objects) | PublicationChange::Set(objects) => {
                 if !objects.schemas.is_empty() {
@@ -156,6 +159,25 @@ impl Resolver<'_> {
         Ok(())
     }
 
+    /// Fails with `22023` if `def`, whose options have changed, restricts a partitioned table that it
+    /// does not publish via its root.
+    fn check_partitioned_entries(&self, def: &PublicationDef) -> SqlResult<()> {
+        let mut entries =
+            def.tables.iter().filter_map(|(id, of)| Some((self.catalog.by_id(*id)?, of)));
+        let invalid = entries.find(|(table, of)| check_partitioned_entry(def, table, of).is_err());
+        let Some((table, entry)) = invalid else { return Ok(()) };
+        let clause = if entry.filter.is_some() { "WHERE clause" } else { "column list" };
+        let message = format!(
+            "cannot set parameter \"{VIA_ROOT}\" to false for publication \"{}\"",
+            def.name
+        );
+        Err(SqlError::new(SqlState::InvalidParameterValue, message).with_detail(format!(
+            "The publication contains a {clause} for partitioned table \"{}\", which is not allowed \
+             when \"{VIA_ROOT}\" is false.",
+            table.name
+        )))
+    }
+
     fn set_publication_owner(&self, def: &mut PublicationDef, owner: UserId) -> SqlResult<()> {
         self.check_can_assign_owner(owner)?;
         if owner != def.owner && !self.catalog.is_superuser(self.requester) {
@@ -193,6 +215,9 @@ impl Resolver<'_> {
                 return Err(SqlError::new(SqlState::InvalidParameterValue, message).with_detail(
                     "Column lists cannot be specified in publications containing FOR TABLES IN SCHEMA elements.",
                 ));
+            }
+            if let Some(table) = self.catalog.by_id(id) {
+                check_partitioned_entry(def, table, entry)?;
             }
             let entry = PublishedTable { oid: self.allocate_oid(), ..entry.clone() };
             if def.tables.insert(id, entry).is_some() {
@@ -417,6 +442,33 @@ fn check_repetition(table: &str, entries: [&PublishedTable; 2]) -> SqlResult<()>
     };
     let message = format!("conflicting or redundant {clauses} for table \"{table}\"");
     Err(SqlError::new(SqlState::DuplicateObject, message))
+}
+
+/// Fails with `22023` if `entry` restricts a partitioned `table` whose partitions `def` publishes under
+/// their own names.
+fn check_partitioned_entry(
+    def: &PublicationDef,
+    table: &TableDef,
+    entry: &PublishedTable,
+) -> SqlResult<()> {
+    let TableDef { schema, name, .. } = table;
+    let (message, detail) = match entry {
+        _ if def.is_via_root || !table.is_partitioned() => return Ok(()),
+        PublishedTable { filter: Some(_), .. } => (
+            format!("cannot use publication WHERE clause for relation \"{name}\""),
+            "WHERE clause cannot be used for a partitioned table",
+        ),
+        PublishedTable { columns: Some(_), .. } => (
+            format!(
+                "cannot use column list for relation \"{schema}.{name}\" in publication \"{}\"",
+                def.name
+            ),
+            "Column lists cannot be specified for partitioned tables",
+        ),
+        _ => return Ok(()),
+    };
+    Err(SqlError::new(SqlState::InvalidParameterValue, message)
+        .with_detail(format!("{detail} when {VIA_ROOT} is false.")))
 }
 
 fn check_publishable(table: &TableDef) -> SqlResult<()> {

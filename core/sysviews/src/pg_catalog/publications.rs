@@ -125,7 +125,8 @@ fn covered_tables<'a>(
     catalog: &'a Catalog,
     def: &'a PublicationDef,
 ) -> impl Iterator<Item = (&'a TableDef, &'a PublishedTable)> {
-    catalog.tables.iter().filter_map(move |table| Some((&**table, catalog.published(def, table)?)))
+    let covered = catalog.tables.iter().filter_map(move |table| catalog.coverage(def, table));
+    covered.filter(|of| of.published_as.id == of.table.id).map(|of| (of.table, of.entry))
 }
 
 fn filter_text(table: &TableDef, entry: &PublishedTable) -> Datum {

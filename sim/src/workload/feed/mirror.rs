@@ -13,7 +13,7 @@ const SUBSCRIBE: &str = "CREATE SUBSCRIPTION mirror CONNECTION 'host=cluster use
 const COPIED_TABLES: &str =
     "SELECT srrelid::regclass FROM pg_subscription_rel WHERE srsubstate = 'r'";
 /// Parts of the messages with which a subscription reports a conflict and a lost slot.
-const CONFLICT: &str = "duplicate key";
+const CONFLICT: &str = "conflict detected";
 const SLOT_LOST: &str = "cannot read from logical replication slot";
 
 type Outcome<T = ()> = Result<T, Problem>;
