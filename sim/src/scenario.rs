@@ -21,6 +21,7 @@
 //! | `routines` | as `hot-*` | PL/pgSQL routines, and tables that triggers keep consistent |
 //! | `feed` | as `hot-*`, and clock jumps | subscribers of logical replication |
 //! | `partitions` | as `hot-*` | partitioned tables, exclusion constraints, deferred keys and policies |
+//! | `search` | as `hot-*` | inverted indexes |
 //!
 //! In the other scenarios, the seed also varies these properties:
 //!
@@ -43,6 +44,7 @@ mod hot;
 mod partitions;
 mod plugin;
 mod routines;
+mod search;
 mod server_limits;
 
 use std::collections::BTreeMap;
@@ -99,6 +101,7 @@ enum Shape {
     Routines,
     Feed,
     Partitions,
+    Search,
 }
 
 const ALL_AREAS: &[FaultArea] = &[
@@ -335,6 +338,13 @@ pub const SCENARIOS: &[Scenario] = &[
         extra_kinds: &[],
         shape: Shape::Partitions,
     },
+    Scenario {
+        name: "search",
+        description: "searches of inverted indexes, with the hot scenarios' faults",
+        areas: &[],
+        extra_kinds: &[],
+        shape: Shape::Search,
+    },
     Scenario::hot(
         "hot-tiers",
         hot::Stress::Tiers,
@@ -441,12 +451,14 @@ fn plan_with_operations(scenario: &Scenario, seed: u64, capabilities: Capabiliti
             let scenario = scenario.name.to_owned();
             Plan { scenario, ..plugin_plan(partitions::spec(seed), seed, capabilities) }
         }
+        Shape::Search if is_sql => search::plan(scenario.name, seed, capabilities),
         // Registers are the only contended workload without SQL.
         Shape::Hot(_)
         | Shape::Plugin
         | Shape::PluginInTier
         | Shape::Routines
         | Shape::Feed
+        | Shape::Search
         | Shape::Partitions => {
             mixed_plan(&Scenario { shape: Shape::Storm, ..*scenario }, seed, capabilities)
         }

@@ -625,11 +625,6 @@ fn tools_script() {
 }
 
 #[test]
-fn extensions_script() {
-    check("extensions.txt", include_str!("scripts/extensions.txt"));
-}
-
-#[test]
 fn comments_script() {
     check("comments.txt", include_str!("scripts/comments.txt"));
 }

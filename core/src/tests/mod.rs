@@ -56,6 +56,7 @@ mod rejected_ddl;
 mod rejoin;
 mod replication_connections;
 mod routines;
+mod search;
 mod sequences;
 mod shutdown;
 mod size_limits;

@@ -38,7 +38,11 @@ const TOTAL: &[(&str, &[&str])] = &[
         "{jsonb} ? 'a'", "{jsonb} @> {jsonb}", "{int4[]} @> {int4[]}", "{int4[]} && {int4[]}", "{int4} = {int8}", "{int2} < {int4}",
         "{int4} = {numeric}", "{int8} > {float8}", "{date} <= {timestamp}", "starts_with({text}, {text})",
         "{text} < {text} collate \"en-x-icu\"", "{text} >= {text} collate \"C\"", "{text} = {text} collate nocase", "{int4range} @> {int4}",
-        "{int4range} && {int4multirange}", "{int4multirange} @> {int4range}", "{pair} = any ({pair[]})", "{point} ~= {point}"]),
+        "{int4range} && {int4multirange}", "{int4multirange} @> {int4range}", "{pair} = any ({pair[]})", "{point} ~= {point}",
+        "{tsvector} @@ {tsquery}", "{tsvector} @@ 'a'", "{int4[]} <@ '{1,2}'", "{jsonb} ?| '{a,b}'", "{text} like '%abc%'", "{text} % 'abc'",
+        "{text}::citext = {text}::citext", "hstore('a', {text}) @> hstore({text}, 'b')"]),
+    ("tsvector", &["to_tsvector('english', {text})", "{tsvector} || {tsvector}", "setweight({tsvector}, 'B')", "strip({tsvector})"]),
+    ("tsquery", &["{tsquery} && {tsquery}", "{tsquery} || {tsquery}", "!! {tsquery}", "{tsquery} <-> {tsquery}"]),
     ("int2", &["(- {int2})", "({int4} % 5)::int2", "abs({int2})"]),
     ("int4", &["{int4} % 100 + {int4} % 100", "{int4} % 10 - {int4} % 7", "{int4} % 10 * 3", "abs({int4} % 50)", "length({text})", "{bool}::int4",
         "cardinality({int4[]})", "({int4[]})[1]", "{date} - date '2024-01-01'", "extract(year from {date})::int4", "strpos({text}, 'b')",
@@ -46,7 +50,7 @@ const TOTAL: &[(&str, &[&str])] = &[
     ("int8", &["{int8} % 1000 + {int4}", "{int4}::int8", "{int8} / 2", "{int8} % 9 * 2"]),
     ("numeric", &["{numeric} + {numeric}", "{numeric} - {numeric}", "{int4}::numeric", "round({numeric}, 1)", "abs({numeric})", "{numeric} / 4",
         "trunc({numeric})", "extract(epoch from {interval})", "{pg_lsn} - {pg_lsn}", "{money}::numeric"]),
-    ("float4", &["{int2}::float4"]),
+    ("float4", &["{int2}::float4", "similarity({text}, {text})"]),
     ("float8", &["{float8} + 1.5", "{float8} / 2", "{int4}::float8", "abs({float8})", "floor({float8})"]),
     ("text", &["{text} || {text}", "upper({text})", "lower({text})", "left({text}, 2)", "substr({text}, 2)", "replace({text}, 'a', 'x')", "{int4}::text",
         "{bool}::text", "{date}::text", "{text} || {int4}", "concat({t}, {t})", "{jsonb} ->> 'a'", "{mood}::text", "to_char({date}, 'YYYY-MM')",
@@ -79,7 +83,7 @@ const TOTAL: &[(&str, &[&str])] = &[
 /// The sortable types that `max` does not accept.
 #[rustfmt::skip]
 const WITHOUT_MAXIMUM: &[Type] =
-    &["bool", "bytea", "uuid", "jsonb", "varbit", "macaddr", "macaddr8", "int4range", "int4multirange", "pair"];
+    &["bool", "bytea", "uuid", "jsonb", "varbit", "macaddr", "macaddr8", "int4range", "int4multirange", "pair", "tsvector"];
 
 /// Aggregate calls. Each is either insensitive to row order or specifies an order.
 #[rustfmt::skip]

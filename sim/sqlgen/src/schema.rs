@@ -35,6 +35,13 @@ pub const STATEFUL_ID_MAX: usize = 48;
 /// The number of rows in the `edge` table.
 pub const EDGE_ROWS: usize = 36;
 
+/// Statements that install the extensions in use for all schemas. Each is safe to repeat.
+pub const EXTENSIONS: [&str; 3] = [
+    "create extension if not exists citext schema pg_catalog",
+    "create extension if not exists hstore schema pg_catalog",
+    "create extension if not exists pg_trgm schema pg_catalog",
+];
+
 /// Statements that create the types and collations in use. They run once at startup.
 pub const PRELUDE: [&str; 4] = [
     "create type mood as enum ('sad', 'ok', 'happy')",
@@ -151,6 +158,7 @@ fn table(name: &str, earlier: &[&str], generator: &mut Generator<'_>) -> Table {
     for _ in 0..generator.rng.below(3) {
         table.definition.push(index(&table, generator));
     }
+    table.definition.extend(inverted_index(&table));
     for at in 0..generator.rng.below(ROWS_MAX) {
         let row = table.row(&table.columns, generator);
         let row =
@@ -212,4 +220,19 @@ fn index(table: &Table, generator: &mut Generator<'_>) -> String {
         .map(|_| format!("{}{}", generator.rng.pick(&ordered).name, generator.direction()));
     let keys = keys.collect::<Vec<_>>().join(", ");
     format!("create index on {} ({keys})", table.name)
+}
+
+/// Returns a GIN index on all columns of `table` that can have one, if there are any.
+fn inverted_index(table: &Table) -> Option<String> {
+    let keys = table.columns.iter().enumerate().filter_map(|(at, column)| {
+        let class = match column.declared {
+            "text" => " gin_trgm_ops",
+            "jsonb" if at % 2 == 0 => " jsonb_path_ops",
+            "jsonb" | "tsvector" | "int4[]" | "text[]" | "numeric[]" => "",
+            _ => return None,
+        };
+        Some(format!("{}{class}", column.name))
+    });
+    let keys = keys.collect::<Vec<_>>().join(", ");
+    (!keys.is_empty()).then(|| format!("create index on {} using gin ({keys})", table.name))
 }

@@ -94,6 +94,17 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["MovedRowStays", "ForgetDeferredKeys"],
     ),
     (ordinary("partitions", |plan| plan.topology.has_several_sets()), &["ExclusionLocksOwnRow"]),
+    // Inverted indexes.
+    (
+        ordinary("search", |plan| !plan.topology.has_several_sets()),
+        &["SearchSkipsOwnWrites", "ForgetSearchedTerms"],
+    ),
+    (
+        ordinary("search", |plan| {
+            plan.seed % 3 != 2 && is_replicated(plan) && has_small_files(plan)
+        }),
+        &["LoadSkipsTerms"],
+    ),
     // One instance without faults.
     (
         hot("hot-calm", Lists, |plan| is_alone(plan) && is_plain(plan)),

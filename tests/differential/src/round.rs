@@ -6,7 +6,7 @@ use std::fmt::Write;
 use anyhow::{Context, Result};
 use basalt_sqlgen::expression::{Generator, Grammars, Scope};
 use basalt_sqlgen::rng::SeededRng;
-use basalt_sqlgen::schema::{self, EDGE_ROWS, PRELUDE, Table};
+use basalt_sqlgen::schema::{self, EDGE_ROWS, EXTENSIONS, PRELUDE, Table};
 use basalt_sqlgen::tree;
 use basalt_sqlgen::tree::Tree;
 use basalt_sqlgen::types::TYPES;
@@ -63,7 +63,8 @@ impl Servers {
             "drop type if exists mood, pair",
             "drop collation if exists nocase",
         ];
-        let texts = setup.iter().chain(&SETTINGS).chain(&PRELUDE).map(|text| text.to_string());
+        let texts = setup.iter().chain(&SETTINGS).chain(&EXTENSIONS).chain(&PRELUDE);
+        let texts = texts.map(|text| text.to_string());
         for text in texts.chain(edge.definition).chain(edge.rows) {
             for response in servers.run(std::slice::from_ref(&text))?.remove(0) {
                 anyhow::ensure!(

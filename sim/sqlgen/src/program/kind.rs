@@ -143,6 +143,7 @@ kinds! {
     UniqueIndex "unique-index" Ddl Anywhere 3 Risky "create unique index ";
     ExpressionIndex "expression-index" Ddl Anywhere 3 Safe "((id % 5))";
     PartialIndex "partial-index" Ddl Anywhere 2 Safe ") where id > ";
+    InvertedIndex "inverted-index" Ddl Anywhere 3 Safe " using gin ";
     DropIndex "drop-index" Ddl Anywhere 3 Safe "drop index ";
     RenameIndex "rename-index" Ddl Anywhere 1 Risky " rename to idx";
     CreateView "create-view" Ddl Anywhere 4 Safe "create view ";

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt::{self, Display, Formatter};
 
 use super::{Comparison, Ending, Kind, Statement, Step, Transaction};
+use crate::schema::EXTENSIONS;
 
 /// The separator between the statements of a multi-statement query.
 const SEPARATOR: &str = "; ";
@@ -42,7 +43,7 @@ impl Namespace {
             "create table if not exists harness_app_.markers (id int8 primary key, committed bool)",
             "grant insert on harness_app_.markers to public",
         ];
-        texts.map(|text| self.request(text)).to_vec()
+        texts.iter().chain(&EXTENSIONS).map(|text| self.request(text)).collect()
     }
 
     /// Returns the statement that must run first on each connection.

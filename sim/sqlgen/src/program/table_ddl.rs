@@ -76,6 +76,7 @@ impl Builder {
             Kind::CreateIndex | Kind::UniqueIndex | Kind::ExpressionIndex | Kind::PartialIndex => {
                 self.create_index(kind)?
             }
+            Kind::InvertedIndex => self.create_inverted_index()?,
             Kind::DropIndex | Kind::RenameIndex => self.change_index(kind)?,
             Kind::ValidateConstraint | Kind::DropConstraint => self.change_constraint(kind)?,
             Kind::CreateTableAs
@@ -500,6 +501,17 @@ impl Builder {
         let unique = if kind == Kind::UniqueIndex { "unique " } else { "" };
         let name = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
         Some(format!("create {unique}index {name} on {table} {definition}"))
+    }
+
+    fn create_inverted_index(&mut self) -> Option<String> {
+        let table = self.pick_table_name()?;
+        let types = ["text", "jsonb", "tsvector", "int4[]", "text[]"];
+        let column = self.pick_column(&table, |column| types.contains(&column.ty))?;
+        column.is_constrained = true;
+        let class = if column.ty == "text" { " gin_trgm_ops" } else { "" };
+        let key = format!("{}{class}", column.name);
+        let name = self.model.add_object(ObjectKind::Index, "idx", Some(&table));
+        Some(format!("create index {name} on {table} using gin ({key})"))
     }
 
     fn change_index(&mut self, kind: Kind) -> Option<String> {
