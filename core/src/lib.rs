@@ -20,7 +20,7 @@
 //! | [`plugin`] | the lifecycle of plugins, and their services |
 //! | `logical` | PostgreSQL's logical replication protocol, as a publisher and as a subscriber |
 //! | `advisory` | cluster-wide advisory locks |
-//! | `feed` | replication slots, and the merged feed of committed changes |
+//! | `feed` | replication slots, the merged feed of committed changes, and the server side of backups |
 //! | `replication` | the local Raft replicas, their persistence and their snapshots |
 //! | `cold` | tables on disk: waiting for blocks, flushes, compaction, throttling and repair |
 //! | `rebalance` | the bucket map, bucket migration and the copies of global tables |
@@ -84,6 +84,7 @@ mod turn;
 mod txn;
 mod wait;
 
+pub use basalt_backup as backup;
 pub use basalt_base as base;
 pub use basalt_catalog as catalog;
 pub use basalt_cluster as cluster;

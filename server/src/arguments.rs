@@ -40,6 +40,10 @@ pub enum Command {
     Expel(ExpelArguments),
     /// Recover a cluster after a replica set or the ring has permanently lost its quorum
     Recover(RecoverArguments),
+    /// Back up a running cluster, or list, verify or delete backups
+    Backup(BackupArguments),
+    /// Load a backup into a new, empty cluster of any topology
+    Restore(RestoreArguments),
     /// Start a temporary local cluster with sample data and open an SQL shell
     Demo(DemoArguments),
     /// Run a benchmark against a Basalt cluster or PostgreSQL
@@ -97,6 +101,93 @@ pub enum PluginCommand {
         #[arg(long, value_name = "SOCKET|URL")]
         connect: String,
     },
+}
+
+/// The arguments of `basalt backup`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub struct BackupArguments {
+    #[command(subcommand)]
+    pub command: Option<BackupCommand>,
+    /// Directory, or s3://BUCKET[/PREFIX] with the settings in the AWS_ environment variables
+    #[arg(long, value_name = "DIR|URL", required = true)]
+    pub to: Option<String>,
+    #[command(flatten)]
+    pub cluster: SessionArguments,
+    /// Add the changes since the last run to the newest incremental backup, or start one. The
+    /// cluster keeps its changes in a replication slot until the next run
+    #[arg(long, group = "kept")]
+    pub incremental: bool,
+    /// Like --incremental, but keep storing changes until interrupted
+    #[arg(long, group = "kept")]
+    pub continuous: bool,
+    /// Seconds between the objects of a continuous backup [default: 1]
+    #[arg(long, value_name = "SECONDS", requires = "continuous", conflicts_with = "incremental")]
+    pub interval: Option<u64>,
+    /// Start a new backup with a full copy, even if there is one to continue or resume
+    #[arg(long)]
+    pub full: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Show the backups at a location, with the times that each can restore
+    List {
+        #[command(flatten)]
+        from: LocationArguments,
+    },
+    /// Read backups completely and check them for damage
+    Verify {
+        #[command(flatten)]
+        from: LocationArguments,
+        /// ID of the backup to check. Defaults to all
+        #[arg(long, value_name = "ID")]
+        backup: Option<String>,
+    },
+    /// Delete old backups
+    Prune {
+        #[command(flatten)]
+        from: LocationArguments,
+        /// Number of complete backups to keep
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
+        keep: u16,
+    },
+}
+
+/// The arguments of `basalt restore`.
+#[derive(Args, Debug)]
+pub struct RestoreArguments {
+    #[command(flatten)]
+    pub from: LocationArguments,
+    #[command(flatten)]
+    pub cluster: SessionArguments,
+    /// ID of the backup. Defaults to the newest one that covers the requested time
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
+    /// Restore the state at this time, such as "2026-12-27 09:51:00+01". Defaults to the end of
+    /// the backup
+    #[arg(long, value_name = "TIME")]
+    pub time: Option<String>,
+    /// Restore the transactions before this position, as returned by pg_current_wal_lsn()
+    #[arg(long, visible_alias = "lsn", value_name = "LSN", conflicts_with = "time")]
+    pub stamp: Option<String>,
+}
+
+/// The option that names existing backups.
+#[derive(Args, Debug)]
+pub struct LocationArguments {
+    /// Directory, or s3://BUCKET[/PREFIX] with the settings in the AWS_ environment variables
+    #[arg(long = "from", value_name = "DIR|URL")]
+    pub location: String,
+}
+
+/// The option that names the instances on which a long job runs.
+#[derive(Args, Debug)]
+pub struct SessionArguments {
+    /// Path of an admin socket, or a postgres:// URL of a superuser. If it is repeated, the next
+    /// instance takes over when one fails
+    #[arg(long, value_name = "SOCKET|URL", default_value = "./data/admin.sock")]
+    pub connect: Vec<String>,
 }
 
 /// The arguments of `basalt plugin build`.

@@ -11,6 +11,7 @@
 
 mod allocator;
 mod arguments;
+mod backup;
 mod bench;
 mod demo;
 mod instance_options;
@@ -66,6 +67,8 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
+        Command::Backup(arguments) => backup::run_backup(arguments),
+        Command::Restore(arguments) => backup::run_restore(arguments),
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Plugin(command) => plugin::run(command),
         Command::Bench(arguments) => bench::run(&arguments),

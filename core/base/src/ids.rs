@@ -143,8 +143,8 @@ impl DatabaseId {
 impl TableId {
     /// The first OID for user tables. PostgreSQL reserves lower OIDs for system objects.
     pub const FIRST_USER: TableId = TableId(16_384);
-    /// The first of the IDs for the private storage of imported schema changes. No OID reaches it.
-    pub const FIRST_IMPORT_STORAGE: TableId = TableId(0xF000_0000);
+    /// The table that records the progress of a restore or of a live copy. No OID reaches its ID.
+    pub const IMPORT_PROGRESS: TableId = TableId(0xFFFE_FFFF);
     /// The first of the IDs for the segments of the change feed.
     pub const FIRST_SEGMENT: TableId = TableId(0xFFFF_0000);
 

@@ -95,6 +95,11 @@ impl Catalog {
         view
     }
 
+    /// Returns the database of which this is a view, or `None` for the whole catalog.
+    pub(crate) fn scope(&self) -> Option<DatabaseId> {
+        self.scope
+    }
+
     /// Turns this catalog into the view of a database, or into the whole catalog for `None`.
     pub fn set_scope(&mut self, scope: Option<DatabaseId>) {
         self.scope = scope;

@@ -91,6 +91,9 @@ pub struct Databases {
     by_id: Arc<BTreeMap<DatabaseId, Database>>,
     /// The database of each table and index table, unless that is the default database.
     homes: Arc<BTreeMap<TableId, DatabaseId>>,
+    /// The table [`TableId::IMPORT_PROGRESS`], which is in no database. It exists once the cluster has
+    /// [imported](crate::ddl::import) a catalog.
+    pub(crate) import_progress: Option<TableRef>,
 }
 
 impl Default for Databases {
@@ -116,7 +119,7 @@ static NO_OBJECTS: LazyLock<Arc<DatabaseObjects>> = LazyLock::new(Arc::default);
 
 impl Databases {
     fn none() -> Databases {
-        Databases { by_id: Arc::default(), homes: Arc::default() }
+        Databases { by_id: Arc::default(), homes: Arc::default(), import_progress: None }
     }
 
     pub fn get(&self, id: DatabaseId) -> Option<&DatabaseDef> {
@@ -164,7 +167,10 @@ impl Databases {
 
     /// Returns the table or index table `id` of any database.
     pub fn table(&self, id: TableId) -> Option<&TableRef> {
-        self.objects(self.home(id)).tables.with_index_tables(id)
+        match id {
+            TableId::IMPORT_PROGRESS => self.import_progress.as_ref(),
+            _ => self.objects(self.home(id)).tables.with_index_tables(id),
+        }
     }
 
     /// Returns the database that has the table or index table `id`.
@@ -188,7 +194,8 @@ impl Databases {
 
     /// Iterates over the relations of all databases that replica sets store, including index tables.
     pub fn stored_tables(&self) -> impl Iterator<Item = &TableRef> {
-        self.by_id.values().flat_map(|database| database.objects.tables.stored())
+        let tables = self.by_id.values().flat_map(|database| database.objects.tables.stored());
+        tables.chain(&self.import_progress)
     }
 
     /// Iterates over the subscriptions of all databases.
@@ -253,10 +260,12 @@ impl Wire for Databases {
     fn write(&self, w: &mut Writer) {
         w.varint(self.by_id.len() as u64);
         self.by_id.values().for_each(|database| database.write(w));
+        self.import_progress.write(w);
     }
     fn read(r: &mut Reader) -> CodecResult<Databases> {
         let mut databases = Databases::none();
         r.list(Database::read)?.iter().for_each(|one| databases.create(&one.def, &one.objects));
+        databases.import_progress = Wire::read(r)?;
         Ok(databases)
     }
 }

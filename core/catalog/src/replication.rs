@@ -64,6 +64,17 @@ pub struct PublishedTable {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
+/// The data that a subscription receives.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SubscriptionScope {
+    /// The rows of the published tables, through PostgreSQL's protocol.
+    #[default]
+    Tables,
+    /// Everything in another Basalt cluster. Such a subscription lists no tables, and records its
+    /// progress in [`TableId::IMPORT_PROGRESS`].
+    Cluster { copies_data: bool },
+}
+
 /// A standing request to apply the changes of another server's publications.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubscriptionDef {
@@ -77,6 +88,7 @@ pub struct SubscriptionDef {
     /// The connection string, as it was given.
     pub connection: Secret,
     pub publications: Vec<String>,
+    pub scope: SubscriptionScope,
     /// The name of the slot on the publisher. An enabled subscription has one.
     pub slot: Option<String>,
     pub is_enabled: bool,
@@ -239,6 +251,7 @@ wire_struct!(SubscriptionDef {
     revision,
     connection,
     publications,
+    scope,
     slot,
     is_enabled,
     is_binary,
@@ -248,6 +261,10 @@ wire_struct!(SubscriptionDef {
     skip_lsn,
     progress,
     tables,
+});
+wire_enum!(SubscriptionScope {
+    0 = Tables,
+    1 = Cluster { copies_data },
 });
 wire_enum!(ReplicationChange {
     0 = PutPublication(def),

@@ -17,6 +17,10 @@ pub(crate) fn apply_change(catalog: &mut Catalog, change: &ResolvedChange) -> Sq
     let next_oid = catalog.next_oid;
     match change {
         ResolvedChange::Schema(op) => catalog.apply(op),
+        ResolvedChange::Import(import) => {
+            catalog.import(import);
+            return Ok(catalog.next_oid);
+        }
         ResolvedChange::Access { first_oid, entries } => {
             catalog.next_oid = *first_oid;
             for entry in entries {
@@ -69,7 +73,7 @@ impl CatalogChange {
     /// Returns whether the transaction has made only schema changes, all of which `is_match` accepts.
     pub fn has_only(&self, is_match: impl Fn(&SchemaOp) -> bool) -> bool {
         !self.changes.is_empty()
-            && self.changes.iter().all(|change| !change.ops().is_empty())
+            && self.changes.iter().all(|change| matches!(change, ResolvedChange::Schema(_)))
             && self.ops().all(is_match)
     }
 

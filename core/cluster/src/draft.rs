@@ -18,7 +18,9 @@ use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId,
     Timestamp, TransactionId, UserId, Wire, wire_enum, wire_struct,
 };
+use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp};
+use basalt_catalog::roles::ADMIN;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -41,6 +43,8 @@ pub enum Change {
     Schema { requester: UserId, request: Box<DdlRequest> },
     /// Encoded ring entries that change roles and privileges.
     Access(Vec<Bytes>),
+    /// The catalog of another cluster, which replaces this one.
+    Import(ImportRequest),
 }
 
 /// A change together with everything that is needed to resolve it again.
@@ -85,16 +89,22 @@ impl RingState {
         first_oid: u32,
         version: CatalogVersion,
     ) -> SqlResult<Resolution> {
+        let resolver = |requester| Resolver {
+            catalog: &self.catalog,
+            tiers: &self.tiers,
+            requester,
+            version,
+            next_oid: first_oid,
+            notices: Vec::new(),
+        };
         let (effect, next_oid, notices) = match change {
+            Change::Import(request) => {
+                let mut resolver = resolver(ADMIN);
+                let import = resolver.import(request)?;
+                (Some(ResolvedChange::Import(import)), resolver.next_oid, Vec::new())
+            }
             Change::Schema { requester, request } => {
-                let mut resolver = Resolver {
-                    catalog: &self.catalog,
-                    tiers: &self.tiers,
-                    requester: *requester,
-                    version,
-                    next_oid: first_oid,
-                    notices: Vec::new(),
-                };
+                let mut resolver = resolver(*requester);
                 let op = resolver.resolve(request)?;
                 (op.map(ResolvedChange::Schema), resolver.next_oid, resolver.notices)
             }
@@ -152,7 +162,7 @@ impl RingState {
             Change::Access(entries) => {
                 Some(ResolvedChange::Access { first_oid: step.first_oid, entries: entries.clone() })
             }
-            Change::Schema { .. } => {
+            Change::Schema { .. } | Change::Import(_) => {
                 let again = self.resolve(&step.change, step.first_oid, step.version)?;
                 if again.step.digest != step.digest {
                     return Err(concurrent_change());
@@ -446,6 +456,7 @@ impl Draft {
 wire_enum!(Change {
     0 = Schema { requester, request },
     1 = Access(entries),
+    2 = Import(request),
 });
 wire_struct!(Step { change, first_oid, version, digest });
 wire_struct!(CommitRequest {

@@ -18,6 +18,7 @@ use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, wire_enum, wire_struct,
 };
 use basalt_catalog::ddl::SchemaOp;
+use basalt_catalog::ddl::import::Import;
 use bytes::Bytes;
 
 /// A ring entry that changes the state of drafts.
@@ -84,6 +85,7 @@ pub enum ResolvedChange {
         first_oid: u32,
         entries: Vec<Bytes>,
     },
+    Import(Import),
 }
 
 impl ResolvedChange {
@@ -91,6 +93,7 @@ impl ResolvedChange {
     pub fn ops(&self) -> &[SchemaOp] {
         match self {
             ResolvedChange::Schema(op) => op.ops(),
+            ResolvedChange::Import(import) => &import.ops,
             ResolvedChange::Access { .. } => &[],
         }
     }
@@ -191,6 +194,7 @@ wire_enum!(DraftEntry {
 wire_enum!(ResolvedChange {
     0 = Schema(op),
     1 = Access { first_oid, entries },
+    2 = Import(import),
 });
 wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, clock, changes });
 wire_struct!(OpenDraft { opened_at, first_oid, end_oid, first_version, end_version, excluded });

@@ -348,7 +348,9 @@ impl RingState {
                 Ok(done_if(before.unwrap_or_default() != *services))
             }
             RingEntry::Draft(entry) => self.apply_draft_entry(entry),
-            RingEntry::Slot(entry) => self.slots.apply(entry, &self.catalog).map(done_if),
+            RingEntry::Slot(entry) => {
+                self.slots.apply(self.applied, entry, &self.catalog).map(done_if)
+            }
             RingEntry::Access(request) => self.change_access(request),
             RingEntry::SetConfig { key, tier, value } => {
                 self.set_config(key, tier, value.as_deref())
@@ -709,7 +711,7 @@ impl RingState {
         match entry {
             DraftEntry::Reserve { transaction, oids, versions } => {
                 let first_oid = self.catalog.next_oid;
-                let is_valid = |next: &u32| *next <= TableId::FIRST_IMPORT_STORAGE.0;
+                let is_valid = |next: &u32| *next <= TableId::IMPORT_PROGRESS.0;
                 let Some(next_oid) = first_oid.checked_add(*oids).filter(is_valid) else {
                     return Err(SqlError::new(
                         SqlState::ProgramLimitExceeded,
@@ -743,6 +745,10 @@ impl RingState {
                 let stamp =
                     Timestamp(commit.clock.max(self.slots.catalog_stamp).0.saturating_add(1));
                 catalog.version = next.drafts.commit(commit, catalog.version, stamp);
+                if commit.changes.iter().any(|change| matches!(change, ResolvedChange::Import(_))) {
+                    // The imported objects may have the OIDs that other drafts have reserved.
+                    next.drafts.open.clear();
+                }
                 if commit.concerns_replicasets() {
                     catalog.schema_version = catalog.version;
                 }

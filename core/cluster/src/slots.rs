@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use basalt_base::{
-    DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp, TransactionId, wire_enum,
-    wire_struct,
+    DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId,
+    wire_enum, wire_struct,
 };
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::import::not_empty;
 
 use crate::catalog_history::CatalogChange;
 
@@ -62,25 +63,69 @@ impl Slot {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotEntry {
     /// Adds a temporary slot that needs all changes from now on.
-    Create { name: String, plugin: String, database: u32, creator: SlotLease },
+    Create {
+        name: String,
+        plugin: String,
+        database: u32,
+        creator: SlotLease,
+    },
     /// Sets the first position of the slot that `creator` has added.
-    Start { name: String, creator: TransactionId, stamp: Timestamp, is_temporary: bool },
+    Start {
+        name: String,
+        creator: TransactionId,
+        stamp: Timestamp,
+        is_temporary: bool,
+    },
     /// Makes `reader` the slot's reader. Rejected unless that is still `previous`.
-    Acquire { name: String, previous: Option<TransactionId>, reader: SlotLease },
+    Acquire {
+        name: String,
+        previous: Option<TransactionId>,
+        reader: SlotLease,
+    },
     /// Advances the slot that is being read under `lease`.
-    Confirm { lease: TransactionId, stamp: Timestamp },
+    Confirm {
+        lease: TransactionId,
+        stamp: Timestamp,
+    },
     /// Ends `lease`: its slot loses its reader, or is dropped if it is temporary.
-    Release { lease: TransactionId },
+    Release {
+        lease: TransactionId,
+    },
     /// Drops a slot. Rejected unless its reader is still `reader`.
-    Drop { name: String, creator: TransactionId, reader: Option<TransactionId> },
+    Drop {
+        name: String,
+        creator: TransactionId,
+        reader: Option<TransactionId>,
+    },
     /// Invalidates the slots that have confirmed less than `before`.
-    Invalidate { before: Timestamp },
+    Invalidate {
+        before: Timestamp,
+    },
     /// Records that no slot needs the changes of the drained replica set `set` anymore.
-    ForgetDrained { set: GroupId },
+    ForgetDrained {
+        set: GroupId,
+    },
     /// Records that a backup can restore the cluster as of `stamp`.
-    RecordBackup { stamp: Timestamp },
-    /// Records whether a backup is being restored into the cluster.
-    SetRestoring(bool),
+    RecordBackup {
+        stamp: Timestamp,
+    },
+    /// Begins a restore, unless one is in progress. Rejected if the cluster is not empty.
+    BeginRestore {
+        source: String,
+        until: Timestamp,
+    },
+    FinishRestore,
+}
+
+/// A restore, or the initial copy of another cluster, during which the tables are incomplete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restore {
+    /// The ID of the backup, or a description of the other cluster.
+    pub source: String,
+    /// The stamp of the last transaction to apply.
+    pub until: Timestamp,
+    /// The index of the entry that began it.
+    pub began: LogIndex,
 }
 
 /// The replication slots of a cluster.
@@ -97,8 +142,7 @@ pub struct SlotRegistry {
     pub drained: BTreeSet<GroupId>,
     /// The latest stamp as of which a backup can restore the cluster, if any.
     pub last_backup: Option<Timestamp>,
-    /// Whether a backup is being restored, so that the tables are incomplete.
-    pub is_restoring: bool,
+    pub restore: Option<Restore>,
 }
 
 /// Returns the error (`42704`) for an unknown slot.
@@ -134,8 +178,21 @@ impl SlotRegistry {
         self.by_name.values().filter(|slot| !slot.is_lost).map(|slot| slot.confirmed).min()
     }
 
-    /// Applies `entry` while the cluster has `catalog`, and returns whether it changed anything.
-    pub(crate) fn apply(&mut self, entry: &SlotEntry, catalog: &Arc<Catalog>) -> SqlResult<bool> {
+    /// Fails with `57P03` if a restore is in progress.
+    pub fn check_not_restoring(&self) -> SqlResult<()> {
+        let Some(Restore { source, .. }) = &self.restore else { return Ok(()) };
+        Err(SqlError::new(SqlState::CannotConnectNow, "the cluster is being restored")
+            .with_detail(format!("Its tables are incomplete until {source} has been copied."))
+            .with_hint("Wait until pg_is_in_recovery() returns false."))
+    }
+
+    /// Applies `entry`, which is at `index`, while the cluster has `catalog`, and returns whether it changed anything.
+    pub(crate) fn apply(
+        &mut self,
+        index: LogIndex,
+        entry: &SlotEntry,
+        catalog: &Arc<Catalog>,
+    ) -> SqlResult<bool> {
         let before = self.by_name.clone();
         match entry {
             SlotEntry::Create { name, plugin, database, creator } => {
@@ -175,11 +232,14 @@ impl SlotRegistry {
                 self.last_backup = self.last_backup.max(Some(*stamp));
                 return Ok(true);
             }
-            SlotEntry::SetRestoring(is_restoring) => {
-                return Ok(
-                    std::mem::replace(&mut self.is_restoring, *is_restoring) != *is_restoring
-                );
+            SlotEntry::BeginRestore { .. } if self.restore.is_some() => return Ok(false),
+            SlotEntry::BeginRestore { .. } if !catalog.is_empty() => return Err(not_empty()),
+            SlotEntry::BeginRestore { source, until } => {
+                self.restore =
+                    Some(Restore { source: source.clone(), until: *until, began: index });
+                return Ok(true);
             }
+            SlotEntry::FinishRestore => return Ok(self.restore.take().is_some()),
         }
         self.trim_history();
         Ok(self.by_name != before)
@@ -273,6 +333,7 @@ impl SlotRegistry {
     }
 }
 
+wire_struct!(Restore { source, until, began });
 wire_struct!(SlotLease { id, pid });
 wire_struct!(Slot { plugin, database, creator, is_temporary, reader, confirmed, is_lost });
 wire_enum!(SlotEntry {
@@ -285,7 +346,8 @@ wire_enum!(SlotEntry {
     6 = Invalidate { before },
     7 = ForgetDrained { set },
     8 = RecordBackup { stamp },
-    9 = SetRestoring(is_restoring),
+    9 = BeginRestore { source, until },
+    10 = FinishRestore,
 });
 wire_struct!(SlotRegistry {
     by_name,
@@ -294,5 +356,5 @@ wire_struct!(SlotRegistry {
     history,
     drained,
     last_backup,
-    is_restoring,
+    restore,
 });

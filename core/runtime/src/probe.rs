@@ -236,6 +236,14 @@ canaries! {
 
     /// A write to a global table skips the last copy.
     SkipGlobalCopy => "acks linearizability serializability invariants sql replicas",
+    /// A backup advances its slot before the changes are in the object store.
+    BackupConfirmsEarly => "feed",
+    /// A backup counts as complete before the feed has caught up with the copied rows.
+    BackupEndsWithCopy => "feed",
+    /// The checksum of a backup's object is not checked.
+    BackupIgnoresChecksum => "feed",
+    /// A restore keeps the bucket numbers of a cluster that has another number of buckets.
+    RestoreKeepsBuckets => "feed",
     /// The feed's resolved stamp passes a prepared transaction.
     ResolvePastPrepared => "feed",
     /// A primary participant chooses a stamp without regard to the other participants' clocks.

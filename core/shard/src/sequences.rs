@@ -189,6 +189,11 @@ impl Sequences {
         }
     }
 
+    /// Drops the cached state of the relation `id`, whose row is being replaced by another cluster's.
+    pub fn forget(&mut self, id: TableId) {
+        self.open.remove(&id);
+    }
+
     /// Allocates the next value. If the sequence's latest log entry does not cover it, a new block
     /// is queued for [`Sequences::log`].
     pub fn next(&mut self, sequence: SequenceRef<'_>) -> SqlResult<Allocation> {

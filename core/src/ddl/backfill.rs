@@ -255,7 +255,7 @@ async fn read_page(
 }
 
 /// Sends rewritten rows to the replica sets that own them.
-async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
+pub async fn fill(owners: Owners<'_>, writes: Vec<RowWrite>) -> SqlResult<()> {
     let mut by_group: BTreeMap<GroupId, Vec<RowWrite>> = BTreeMap::new();
     let (map, deadline) = {
         let state = owners.instance.borrow();

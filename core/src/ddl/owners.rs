@@ -405,7 +405,8 @@ fn pending_installations(
             return None;
         }
         let stored = TableDef { id: relation.storage, ..TableDef::clone(definition) };
-        let committed = draft.base().catalog.by_id(table).filter(|_| relation.storage == table);
+        let committed =
+            draft.base().catalog.databases.table(table).filter(|_| relation.storage == table);
         Some(Installation { table, draft: Some(Arc::new(stored)), committed: committed.cloned() })
     };
     all.into_iter().filter_map(installation).collect()

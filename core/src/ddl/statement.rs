@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_catalog::ddl::{DdlRequest, SchemaOp, TableAlteration};
 use basalt_cluster::RingEntry;
@@ -19,7 +20,7 @@ use basalt_parser::SessionStmt;
 use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_runtime::Mono;
 use basalt_session::{
-    Call, CommandCompletion, Notice, SessionContext, Tag, Transaction, write_command,
+    Call, CommandCompletion, LockWait, Notice, SessionContext, Tag, Transaction, write_command,
 };
 use basalt_shard::transactions::transaction_lost;
 use basalt_types::lock_tag::TableLockMode;
@@ -269,6 +270,49 @@ async fn apply(
     }
 }
 
+/// Replaces the catalog of the transaction with that of another cluster.
+///
+/// # Errors
+/// `55000` if the current catalog is not the one that `request` expects, or as [`Owners::lock`].
+pub async fn import(owners: Owners<'_>, request: ImportRequest) -> SqlResult<()> {
+    let Owners { instance, transaction, .. } = owners;
+    let (change, mut held) = (Change::Import(request), BTreeMap::new());
+    let deadline = instance.borrow().leader_wait_deadline();
+    if !transaction.has_draft() {
+        // The draft's database must survive the import. The first one is a template.
+        let ring = RingView::new(instance.borrow().ring.as_ref(), None)?.catalog.clone();
+        let database = ring.databases.iter().next().map_or(DatabaseId::DEFAULT, |def| def.id);
+        reserve(owners, database, 0, deadline).await?;
+    }
+    let resolution = loop {
+        wait::next_turn(instance).await;
+        let (resolution, shortage, mut locks) = owners.with_draft(|draft, ring| {
+            let resolution = draft.resolve(&change)?;
+            let locks = required_locks(draft, &ring.catalog, &resolution);
+            let shortage = draft.shortage(resolution.oids);
+            SqlResult::Ok((resolution, shortage, locks))
+        })??;
+        locks.retain(|(table, mode)| held.get(&table.id) < Some(mode));
+        match shortage {
+            Some(count) => reserve(owners, DatabaseId::DEFAULT, count, deadline).await?,
+            None if locks.is_empty() => break resolution,
+            None => {}
+        }
+        for (table, mode) in locks {
+            owners.lock(0, &table, mode, LockWait::AtMost(None)).await?;
+            held.insert(table.id, mode);
+        }
+    };
+    owners.with_draft(|draft, _| draft.consume(&resolution))?;
+    let stored = changed_tables(owners, resolution.ops())?;
+    owners.install(stored.keys().copied()).await?;
+    let statement = transaction.completed_statements() + 1;
+    owners.with_draft(|draft, _| draft.push(statement, &resolution))??;
+    transaction.next_statement();
+    transaction.record_row_locks();
+    owners.install(stored.into_keys()).await
+}
+
 /// Reserves `oids` OIDs and some definition versions for the transaction, and opens its draft in
 /// `database` if it has none.
 async fn reserve(
@@ -371,16 +415,7 @@ async fn execute_resolved(
     let transaction = owners.transaction;
     owners.with_draft(|draft, _| draft.consume(resolution))?;
     let ops = resolution.ops();
-    // A table that the draft has created and never used has no rows, and needs no replica set.
-    let stored: BTreeMap<TableId, TableRef> = owners.with_draft(|draft, ring| {
-        let is_unused = |id: &TableId| {
-            draft.relations().get(id).is_some_and(|r| r.is_new) && !draft.installed.contains_key(id)
-        };
-        let changed = ops.iter().filter_map(SchemaOp::relation).filter(|id| !is_unused(id));
-        let tables =
-            changed.filter_map(|id| ring.catalog.databases.table(id)).filter(|t| t.has_storage());
-        tables.map(|table| (table.id, table.clone())).collect()
-    })?;
+    let stored = changed_tables(owners, ops)?;
     let old = |op: &SchemaOp| stored.get(&op.relation()?);
     check_no_pending_triggers(transaction, call.prepared, &stored)?;
     owners.install(stored.keys().copied()).await?;
@@ -423,6 +458,20 @@ async fn execute_resolved(
         }
     }
     Ok(warnings)
+}
+
+/// Returns the tables that `ops` change and that may have rows, as they are before the change.
+fn changed_tables(owners: Owners<'_>, ops: &[SchemaOp]) -> SqlResult<BTreeMap<TableId, TableRef>> {
+    // A table that the draft has created and never used has no rows, and needs no replica set.
+    owners.with_draft(|draft, ring| {
+        let is_unused = |id: &TableId| {
+            draft.relations().get(id).is_some_and(|r| r.is_new) && !draft.installed.contains_key(id)
+        };
+        let changed = ops.iter().filter_map(SchemaOp::relation).filter(|id| !is_unused(id));
+        let tables =
+            changed.filter_map(|id| ring.catalog.databases.table(id)).filter(|t| t.has_storage());
+        tables.map(|table| (table.id, table.clone())).collect()
+    })
 }
 
 /// Fills the index tables of `tables` to which the statement's `ops` have given empty storage.

@@ -21,8 +21,9 @@ pub enum FeedRequest {
     Read { after: RecordKey, through: Timestamp },
     /// Returns the batches of `staged` that follow the log index `after`.
     ReadStaged { staged: StagedChanges, after: LogIndex },
-    /// Returns the newest rows of `table`, which must have the definition `version`.
-    Copy { table: TableId, version: CatalogVersion, from: CopyPosition },
+    /// Returns the newest rows of `table`, which must have the definition `version`, up to the
+    /// bucket `last`.
+    Copy { table: TableId, version: CatalogVersion, from: CopyPosition, last: BucketId },
 }
 
 /// Consecutive values of a replica set's feed.
@@ -46,7 +47,7 @@ pub struct CopyPosition {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopiedRows {
     pub rows: Vec<RowWrite>,
-    /// The position at which to continue, or `None` at the end of the table.
+    /// The position at which to continue, or `None` at the end of the range.
     pub next: Option<CopyPosition>,
     /// A stamp that is at least that of every transaction that `rows` reflect.
     pub clock: Timestamp,
@@ -59,7 +60,7 @@ wire_enum!(FeedRequest {
     3 = Wait { after },
     4 = Read { after, through },
     5 = ReadStaged { staged, after },
-    6 = Copy { table, version, from },
+    6 = Copy { table, version, from, last },
 });
 wire_struct!(FeedPage { values, is_last });
 wire_struct!(CopyPosition { bucket, after });

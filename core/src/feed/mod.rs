@@ -22,14 +22,19 @@
 //! |---|---|
 //! | a consumer's instance | [`slots`], [`reader`], [`merge`], [`position`] |
 //! | a replica set's leader | [`source`] |
+//! | backups, restores and live copies | [`service`], [`stream`], [`producer`], [`applier`] |
 //! | every instance | [`maintenance`], [`state`], [`message`] |
 
+pub mod applier;
 pub mod maintenance;
 pub mod merge;
 pub mod message;
+pub mod producer;
 pub mod reader;
+pub mod service;
 pub mod slots;
 pub mod source;
 pub mod state;
+pub mod stream;
 
 pub use basalt_cluster::feed_position as position;

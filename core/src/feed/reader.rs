@@ -16,8 +16,8 @@ use std::sync::Arc;
 use basalt_base::{BucketId, GroupId, LogIndex, SqlResult, TableId, Timestamp};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
+use basalt_catalog::ddl::import::is_local_schema;
 use basalt_cluster::catalog_history::CatalogChange;
-use basalt_planner::bind::is_temporary;
 use basalt_shard::feed::{Previous, RowChange, StagedChanges};
 use basalt_types::RowWrite;
 use basalt_types::schema::{RelationKind, TableDef, TableRef};
@@ -399,18 +399,18 @@ impl Pass {
     }
 }
 
-/// Returns whether `table` stores rows that outlive their session.
+/// Returns whether `table` stores rows, and is neither temporary nor a subscription's own.
 pub fn is_permanent(table: &TableDef) -> bool {
-    table.has_storage() && !is_temporary(&table.schema)
+    table.has_storage() && !is_local_schema(&table.schema)
 }
 
 /// Returns whether `op`, which is about to change `catalog`, concerns only temporary objects.
 fn is_temporary_change(catalog: &Catalog, op: &SchemaOp) -> bool {
     match op {
-        SchemaOp::PutNamespace(namespace) => is_temporary(&namespace.name),
+        SchemaOp::PutNamespace(namespace) => is_local_schema(&namespace.name),
         _ => {
             let table = op.new_definition().or(op.relation().and_then(|id| catalog.by_id(id)));
-            table.is_some_and(|table| is_temporary(&table.schema))
+            table.is_some_and(|table| is_local_schema(&table.schema))
         }
     }
 }

@@ -54,7 +54,9 @@ pub async fn handle_request(
             let tables = |shard: &ShardReplica| Some(vec![shard.feed.table_of(&staged)?]);
             leader.read_page(range, tables).await
         }
-        FeedRequest::Copy { table, version, from } => leader.copy(table, version, from).await,
+        FeedRequest::Copy { table, version, from, last } => {
+            leader.copy(table, version, from, last).await
+        }
     };
     response.unwrap_or_else(|error| match error == transaction_lost() {
         true => ResponseKind::NotLeader(None),
@@ -201,12 +203,13 @@ impl Leader<'_> {
         }
     }
 
-    /// Reads the rows of `table` from `from` on, up to the first bucket that is not owned.
+    /// Reads the rows of `table` from `from` on, up to the bucket `last` or one that is not owned.
     async fn copy(
         self,
         table: TableId,
         version: CatalogVersion,
         from: CopyPosition,
+        last: BucketId,
     ) -> SqlResult<ResponseKind> {
         let read = |shard: &ShardReplica| {
             let stored = shard.store.table(table).filter(|stored| stored.version == version);
@@ -214,7 +217,7 @@ impl Leader<'_> {
             if !shard.ledger.owns(from.bucket) {
                 return Err(SqlError::bucket_not_owned());
             }
-            let later = buckets.ids().skip_while(|bucket| *bucket <= from.bucket);
+            let later = buckets.ids().filter(|bucket| *bucket > from.bucket && *bucket <= last);
             let (mut page, mut after) = (PageScan::default(), from.after.clone());
             for bucket in std::iter::once(from.bucket).chain(later) {
                 if !shard.ledger.owns(bucket) {

@@ -29,10 +29,12 @@
 //! | [`supervisor`], [`state`] | the choice of a worker's instance, restarts and statistics |
 //! | `worker_session` | the worker's SQL session, and the progress row that fences other workers |
 //! | `table_copy`, `apply` | the initial copy, and the stream of transactions |
+//! | `cluster_copy` | the worker of a subscription to a whole Basalt cluster |
 //! | `target_table` | the statements that apply changes to one table |
 //! | [`read_only`] | the cluster parameter that leaves subscriptions as the only writers |
 
 mod apply;
+mod cluster_copy;
 mod decoder;
 mod output_plugin;
 mod pgoutput;

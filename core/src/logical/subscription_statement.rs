@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use basalt_backup::protocol::Request;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
 use basalt_catalog::ddl::replication_request::{
     ReplicationRequest, SubscriptionChange, SubscriptionRequest,
 };
 use basalt_catalog::ddl::{DdlRequest, ObjectName, SchemaOp};
-use basalt_catalog::replication::{ReplicationChange, SubscriptionDef};
+use basalt_catalog::replication::{ReplicationChange, SubscriptionDef, SubscriptionScope};
 use basalt_cluster::draft::Change;
 use basalt_exec::{Host, NullSink};
 use basalt_pgwire::connection_string::ConnectionString;
@@ -15,6 +16,7 @@ use basalt_plan::{Ddl, Plan, Prepared};
 use basalt_session::{Call, CommandCompletion, Notice, Tag};
 use basalt_types::{Datum, SqlType};
 
+use super::cluster_copy;
 use super::upstream::{SessionKind, Upstream};
 use super::worker_session::{self, literal, quoted, quoted_name};
 use crate::ddl;
@@ -53,6 +55,10 @@ pub async fn execute(
         (SubscriptionChange::Drop { .. }, Some(def)) if def.slot.is_some() => {
             statement.drop_with_slot(&def).await?
         }
+        // A copy of a cluster has no list of tables to refresh, and receives its sequences.
+        (_, Some(def)) if def.scope != SubscriptionScope::Tables => {
+            statement.change_catalog().await?
+        }
         (SubscriptionChange::RefreshSequences, Some(def)) => {
             statement.refresh_sequences(&def).await?
         }
@@ -74,13 +80,21 @@ impl Statement<'_> {
             self.check_autocommit("CREATE SUBSCRIPTION ... WITH (create_slot = true)")?;
         }
         let mut upstream = self.connect(def).await?;
-        self.fetch_tables(&mut upstream, def).await?;
+        self.request.options.copies_cluster = self.publishes_cluster(&mut upstream, def).await?;
+        if self.request.options.copies_cluster {
+            upstream = self.wait(cluster_copy::connect(self.instance, def)).await?;
+        } else {
+            self.fetch_tables(&mut upstream, def).await?;
+        }
         let Some(slot) = slot else { return self.change_catalog().await };
         // A missing table must not leave a slot behind.
         self.definition()?;
         let sql =
             format!("CREATE_REPLICATION_SLOT {} LOGICAL pgoutput NOEXPORT_SNAPSHOT", quoted(slot));
-        let created = self.wait(upstream.query(&sql)).await;
+        let created = match self.request.options.copies_cluster {
+            true => self.call(&mut upstream, Request::CreateSlot { slot: slot.clone() }).await,
+            false => self.wait(upstream.query(&sql)).await.map(drop),
+        };
         created.map_err(|error| {
             prefixed(error, &format!("could not create replication slot \"{slot}\""))
         })?;
@@ -119,7 +133,14 @@ impl Statement<'_> {
     /// worker that uses the slot.
     async fn drop_with_slot(&mut self, def: &SubscriptionDef) -> SqlResult<()> {
         self.check_autocommit("DROP SUBSCRIPTION")?;
-        let mut upstream = self.connect(def).await.map_err(|error| {
+        self.request.options.copies_cluster = def.scope != SubscriptionScope::Tables;
+        let connected = match def.scope {
+            SubscriptionScope::Tables => self.connect(def).await,
+            SubscriptionScope::Cluster { .. } => {
+                self.wait(cluster_copy::connect(self.instance, def)).await
+            }
+        };
+        let mut upstream = connected.map_err(|error| {
             error.with_hint("Use ALTER SUBSCRIPTION ... DISABLE to disable the subscription, and then use ALTER SUBSCRIPTION ... SET (slot_name = NONE) to disassociate it from the slot.")
         })?;
         self.change_catalog().await?;
@@ -129,8 +150,12 @@ impl Statement<'_> {
 
     async fn drop_slot(&mut self, upstream: &mut Upstream, slot: &str) {
         let sql = format!("DROP_REPLICATION_SLOT {} WAIT", quoted(slot));
-        match self.wait(upstream.query(&sql)).await {
-            Ok(_) => self.note(format!("dropped replication slot \"{slot}\" on publisher")),
+        let dropped = match self.request.options.copies_cluster {
+            true => self.call(upstream, Request::DropSlot { slot: slot.to_owned() }).await,
+            false => self.wait(upstream.query(&sql)).await.map(drop),
+        };
+        match dropped {
+            Ok(()) => self.note(format!("dropped replication slot \"{slot}\" on publisher")),
             Err(error) => {
                 self.warn(&format!(
                     "could not drop replication slot \"{slot}\" on publisher: {}",
@@ -216,6 +241,25 @@ impl Statement<'_> {
             )));
         }
         Ok(upstream)
+    }
+
+    /// Returns whether a publication of `def` has the option `publish_schema`, which only Basalt has.
+    async fn publishes_cluster(
+        &self,
+        upstream: &mut Upstream,
+        def: &SubscriptionDef,
+    ) -> SqlResult<bool> {
+        let listed =
+            def.publications.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ");
+        let sql = format!(
+            "SELECT 1 FROM pg_catalog.pg_publication p \
+             WHERE pubname IN ({listed}) AND pg_catalog.to_jsonb(p) ->> 'pubschema' = 'true'"
+        );
+        Ok(!self.wait(upstream.query(&sql)).await?.is_empty())
+    }
+
+    async fn call(&self, source: &mut Upstream, request: Request) -> SqlResult<()> {
+        self.wait(cluster_copy::call::<bool>(source, &request)).await.map(drop)
     }
 
     /// Adds the tables of the publications to the request, and warns of missing publications.

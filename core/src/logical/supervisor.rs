@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult};
 use basalt_catalog::ddl::replication_request::WorkerReport;
-use basalt_catalog::replication::SubscriptionDef;
+use basalt_catalog::replication::{SubscriptionDef, SubscriptionScope};
 use basalt_cluster::replication_activity::WorkerActivity;
 use basalt_session::{Interrupt, InterruptReason};
 
 use super::state::Worker;
 use super::worker_session::{self, Progress, is_transient};
-use super::{apply, table_copy};
+use super::{apply, cluster_copy, table_copy};
 use crate::routine::host::SqlHost;
 use crate::state::{InstanceHandle, Phase, State};
 use crate::wait::{self, unless_interrupted, with_background};
@@ -72,7 +72,10 @@ fn assigned_subscriptions(state: &State) -> BTreeMap<u32, Arc<SubscriptionDef>> 
     };
     let catalog = &ring.state.catalog;
     let is_assigned = |def: &&Arc<SubscriptionDef>| {
-        let buckets = catalog.by_id(def.progress).map(|table| table.buckets());
+        // The progress table of a copy of a cluster is created by its worker, in the default tier.
+        let default =
+            || ring.state.tiers.values().find(|tier| tier.is_default).map(|tier| tier.buckets);
+        let buckets = catalog.by_id(def.progress).map(|table| table.buckets()).or_else(default);
         buckets.filter(|buckets| !buckets.is_empty()).is_some_and(|buckets| {
             // The multiplier spreads consecutive OIDs over the ranges of different replica sets.
             let number = def.oid.wrapping_mul(2_654_435_761) % u32::from(buckets.count());
@@ -90,9 +93,18 @@ async fn supervise(instance: &InstanceHandle, worker: &Worker) {
     while worker.interrupt.reason().is_none() {
         let progress = || (worker.activity.borrow().applied_lsn, worker.unbatched_until.get());
         let before = progress();
-        let result =
-            worker_session::run(instance, def, &worker.interrupt, |host| replicate(host, worker));
-        let error = result.await.err().filter(|_| worker.interrupt.reason().is_none());
+        let result = match def.scope {
+            SubscriptionScope::Cluster { copies_data } => {
+                Box::pin(cluster_copy::run(instance, worker, copies_data)).await
+            }
+            SubscriptionScope::Tables => {
+                worker_session::run(instance, def, &worker.interrupt, |host| {
+                    replicate(host, worker)
+                })
+                .await
+            }
+        };
+        let error = result.err().filter(|_| worker.interrupt.reason().is_none());
         record_end(worker, error.as_ref());
         delay = if progress() == before {
             TRANSIENT_RETRY_DELAY_MAX.min(delay * 2)

@@ -2,6 +2,7 @@
 //! catalog.
 
 use crate::ddl::ring_view::RingView;
+use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -100,6 +101,9 @@ impl State {
                 plan
             }
         };
+        if ring.slots.restore.is_some() && !is_allowed_during_restore(&plan) {
+            ring.slots.check_not_restoring()?;
+        }
         Ok(plan)
     }
 
@@ -233,5 +237,18 @@ impl State {
                     .map(|progress| Rc::new(Transaction::from_progress(group, progress)))
             },
         })
+    }
+}
+
+/// Returns whether `prepared` may run while the tables are incomplete.
+fn is_allowed_during_restore(prepared: &Prepared) -> bool {
+    match &prepared.plan {
+        Plan::AlterSystem(_) => true,
+        Plan::Ddl(ddl, _) => matches!(ddl.replication(), Some(ReplicationRequest::Subscription(_))),
+        plan => {
+            basalt_session::write_command(plan).is_none()
+                && prepared.access.tables().next().is_none()
+                && !prepared.access.uses_sequences
+        }
     }
 }

@@ -1,5 +1,5 @@
 //! The SQL functions that wait for a timer, another session or another instance: `pg_sleep`, the
-//! advisory lock functions, and the functions that inspect or signal other sessions.
+//! advisory lock functions, the functions that inspect or signal other sessions, and backups.
 
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use super::call_context::CallContext;
 use super::fiber::FiberHost;
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::service;
+use crate::feed::{self, service::Caller};
 use crate::monitor::signals;
 use crate::rpc::message::Signal;
+use crate::state::State;
 
 /// The longest sleep, in seconds (about 30 years).
 const SLEEP_SECONDS_MAX: f64 = 1e9;
@@ -31,6 +33,7 @@ impl CallContext<'_> {
                 let now = self.with_state(|state| state.now.wall.since_2000());
                 self.sleep(until.saturating_sub(now) as f64 / 1e6)
             }
+            ("basalt_replicate", [Datum::Bytea(request)]) => self.replicate(request),
             ("pg_blocking_pids", [Datum::Int4(pid)]) => self.blocking_pids(*pid),
             ("pg_cancel_backend", [Datum::Int4(pid)]) => self.signal(*pid, Signal::Cancel { by }),
             ("pg_terminate_backend", [Datum::Int4(pid)]) => {
@@ -86,6 +89,24 @@ impl CallContext<'_> {
         let (succeeded, warning) = fiber.wait(sent)?;
         self.statement.side_effects.current().warnings.extend(warning);
         Ok(Datum::Bool(succeeded))
+    }
+
+    /// Executes a request of a backup, a restore or another cluster.
+    fn replicate(&self, request: &[u8]) -> SqlResult<Datum> {
+        let context = self.statement.context;
+        let is_superuser = |state: &State| {
+            state.ring.iter().any(|ring| ring.state.catalog.is_superuser(context.user))
+        };
+        if !self.with_state(is_superuser) {
+            let message = "must be superuser to back up, restore or copy a cluster";
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        self.require_all_buckets()?;
+        let fiber = self.begin_irreversible_call()?;
+        let caller = Caller { pid: context.values.backend_pid, database: context.database };
+        let request = bytes::Bytes::copy_from_slice(request);
+        let response = fiber.wait(feed::service::execute(fiber.host.instance, caller, request))?;
+        Ok(Datum::Bytea(response[..].into()))
     }
 
     fn blocking_pids(&self, pid: i32) -> SqlResult<Datum> {

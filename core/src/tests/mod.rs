@@ -9,6 +9,7 @@ mod address_change;
 mod advisory_locks;
 mod arbiters;
 mod backpressure;
+mod backup;
 mod bulk_copy;
 mod catalog_changes;
 mod closed_drafts;

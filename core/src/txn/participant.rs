@@ -435,6 +435,7 @@ impl State {
         self.check_valid(progress)?;
         self.check_disk_space(writes)?;
         self.charge_rows(WRITE_COST_ROWS * writes.len());
+        tables.iter().for_each(|table| self.query.sequences.get_mut().forget(*table));
         let (transactions, shard) = self.transactions_and_shard()?;
         transactions.record_batch(shard, progress, batch_number, writes)?;
         if is_last {

@@ -19,14 +19,21 @@ impl ByteArena {
     /// Returns a copy of `bytes`.
     #[inline]
     pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        if bytes.len() > self.free.capacity() {
+        self.concat([bytes])
+    }
+
+    /// Returns the concatenation of `parts`.
+    #[inline]
+    pub fn concat<const N: usize>(&mut self, parts: [&[u8]; N]) -> Bytes {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        if length > self.free.capacity() {
             self.block_bytes = (2 * self.block_bytes).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
-            if bytes.len() > self.block_bytes / 2 {
-                return Bytes::copy_from_slice(bytes);
+            if length > self.block_bytes / 2 {
+                return parts.concat().into();
             }
             self.free = BytesMut::with_capacity(self.block_bytes);
         }
-        self.free.extend_from_slice(bytes);
+        parts.iter().for_each(|part| self.free.extend_from_slice(part));
         self.free.split().freeze()
     }
 }

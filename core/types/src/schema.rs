@@ -481,6 +481,32 @@ pub struct TableDef {
 pub type TableRef = Arc<TableDef>;
 
 impl TableDef {
+    /// Defines a global memory table that is in no schema. Its first column is the primary key.
+    pub fn internal(id: TableId, name: String, columns: Vec<ColumnDef>) -> TableDef {
+        TableDef {
+            id,
+            schema: String::new(),
+            name,
+            owner: UserId(0),
+            kind: RelationKind::Table,
+            columns,
+            primary_key: vec![0],
+            primary_key_name: String::new(),
+            primary_key_id: IndexId(0),
+            distribution: Distribution::Global,
+            has_default_distribution_key: false,
+            replica_identity: Default::default(),
+            engine: Engine::Memtx,
+            unlogged: false,
+            indexes: Vec::new(),
+            global_indexes: Vec::new(),
+            constraints: Constraints::default(),
+            partitioning: Default::default(),
+            security: Default::default(),
+            version: CatalogVersion(0),
+        }
+    }
+
     /// Returns the composite type of the visible columns. It has the OID of the relation.
     pub fn row_type(&self) -> CompositeType {
         CompositeType::intern(self.row_type_def())

@@ -90,11 +90,7 @@ fn configure(name: &str, version: &str, file: &Path, connect: &str) -> Result<St
         serde_yaml_ng::from_str(&read(file)?).with_context(|| {
             format!("{} must have the form SERVICE: {{KEY: VALUE}}", file.display())
         })?;
-    let target = match connect.contains("://") {
-        true => Target::from_url(connect, |name| std::env::var(name).ok())?,
-        false => Target::admin(Path::new(connect)),
-    };
-    let mut connection = Connection::open(target)?;
+    let mut connection = Connection::open(Target::from_socket_or_url(connect)?)?;
     let statement = topology::set_statement(
         name,
         version,

@@ -2,11 +2,14 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use basalt_core::base::SqlState;
-use basalt_core::pgwire::client::{self, Client, ClientEvent, Login, Reply, ServerError};
+use basalt_core::pgwire::Format;
+use basalt_core::pgwire::client::{
+    self, BindRequest, Client, ClientEvent, Login, Reply, ServerError,
+};
 use bytes::{Bytes, BytesMut};
 
 use super::connection_settings::Target;
@@ -29,7 +32,7 @@ impl std::fmt::Display for PasswordRequired {
     }
 }
 
-/// An authenticated session that uses the simple query protocol.
+/// An authenticated session.
 pub struct Connection {
     target: Target,
     stream: Box<dyn Stream>,
@@ -122,6 +125,30 @@ impl Connection {
             if interrupted.swap(false, Ordering::Relaxed) {
                 self.cancel().context("cannot cancel the statement")?;
             }
+        }
+    }
+
+    /// Runs `sql` with one parameter, which like the result is in binary format. SQL errors are part
+    /// of the reply; `Err` means that the connection is lost or that `timeout` has expired.
+    pub fn call(&mut self, sql: &str, parameter: Bytes, timeout: Duration) -> Result<Reply> {
+        let (mut out, start) = (BytesMut::new(), Instant::now());
+        let (parameters, parameter_format, result_format) =
+            (vec![Some(parameter)], Format::Binary, Format::Binary);
+        client::parse(&mut out, "", sql, &[]);
+        client::bind(
+            &mut out,
+            BindRequest { parameters, parameter_format, result_format, ..Default::default() },
+        );
+        client::execute(&mut out, "", 0);
+        client::sync(&mut out);
+        self.send(&mut out)?;
+        loop {
+            match self.client.event() {
+                Some(ClientEvent::Reply(reply)) => return Ok(reply),
+                Some(ClientEvent::Closed(error)) => return Err(to_error(&error)),
+                Some(ClientEvent::Ready) | None => self.receive()?,
+            }
+            ensure!(start.elapsed() < timeout, "the server does not respond");
         }
     }
 

@@ -42,6 +42,14 @@ pub enum SslMode {
 }
 
 impl Target {
+    /// Returns the settings for a `postgres://` URL or, for any other text, an admin socket.
+    pub fn from_socket_or_url(address: &str) -> Result<Target> {
+        match address.contains("://") {
+            true => Target::from_url(address, |name| std::env::var(name).ok()),
+            false => Ok(Target::admin(Path::new(address))),
+        }
+    }
+
     /// Returns the settings for the superuser on an admin socket, which needs no password.
     pub fn admin(socket: &Path) -> Target {
         Target {

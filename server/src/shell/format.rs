@@ -94,6 +94,15 @@ pub fn table(result: &ResultSet) -> String {
     out
 }
 
+/// Formats rows of text as an aligned table.
+pub fn text_table(header: &[&str], rows: Vec<Vec<String>>) -> String {
+    let column = |name: &&str| Column { name: (*name).to_owned(), ..Column::default() };
+    let row = |row: Vec<String>| row.into_iter().map(|value| Some(value.into())).collect();
+    let (columns, rows) =
+        (header.iter().map(column).collect(), rows.into_iter().map(row).collect());
+    table(&ResultSet { columns, rows, ..ResultSet::default() })
+}
+
 /// Appends one table row to `out`, padding each cell to its entry in `widths` and putting `+` after
 /// each line of a value that continues. `indent` takes a column index and a cell's total padding,
 /// and returns the padding to put on the left.

@@ -37,6 +37,7 @@ use connection::PasswordRequired;
 pub use connection::{Connection, random_token};
 pub use connection_settings::{Address, SslMode, Target};
 use format::Format;
+pub use format::text_table;
 use input::{Buffer, Input, Item, Line, Terminal};
 pub use input::{TerminalGuard, is_foreground_terminal};
 pub use meta_commands::InstanceAction;

@@ -20,6 +20,7 @@ mod extensions;
 mod foreign_keys;
 mod functions;
 mod global_indexes;
+pub mod import;
 pub mod namespaces;
 mod ownership;
 pub mod partition_bounds;

@@ -129,6 +129,8 @@ pub struct SubscriptionOptions {
     pub disables_on_error: Option<bool>,
     pub is_upsert: Option<bool>,
     pub synchronous_commit: Option<String>,
+    /// Whether the publisher has reported that a publication has `publish_schema`.
+    pub copies_cluster: bool,
 }
 
 /// The argument of `ALTER TABLE … REPLICA IDENTITY`.
@@ -209,6 +211,7 @@ wire_struct!(SubscriptionOptions {
     disables_on_error,
     is_upsert,
     synchronous_commit,
+    copies_cluster,
 });
 wire_enum!(IdentityRequest {
     0 = Default,

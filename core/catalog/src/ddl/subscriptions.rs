@@ -16,7 +16,7 @@ use super::replication_request::{
 use super::{CreateTableRequest, ObjectName, PG_SUBSCRIPTION, Resolver, SchemaOp, check_name};
 use crate::access::denied;
 use crate::catalog::relation_kind_name;
-use crate::replication::{PROGRESS_SCHEMA, ReplicationChange, SubscriptionDef};
+use crate::replication::{PROGRESS_SCHEMA, ReplicationChange, SubscriptionDef, SubscriptionScope};
 use crate::roles::ADMIN;
 
 /// The columns of a progress table, all of type `bigint`. The first is the primary key.
@@ -29,7 +29,7 @@ impl Resolver<'_> {
     ) -> SqlResult<Option<SchemaOp>> {
         let (catalog, name, mut ops) = (self.catalog, &request.name, Vec::new());
         let mut def = match (&request.change, catalog.replication.subscription(name)) {
-            (SubscriptionChange::Create { .. }, _) => self.new_subscription(name, &mut ops)?,
+            (SubscriptionChange::Create { .. }, _) => self.new_subscription(request, &mut ops)?,
             (_, Some(def)) if catalog.rights(self.requester).includes(def.owner) => {
                 SubscriptionDef { revision: def.revision + 1, ..SubscriptionDef::clone(def) }
             }
@@ -59,6 +59,11 @@ impl Resolver<'_> {
             change => self.alter_subscription(&mut def, change)?,
         }
         set_options(&mut def, &request.options)?;
+        if def.scope != SubscriptionScope::Tables && (def.skip_lsn != 0 || def.is_upsert) {
+            return Err(SqlError::unsupported(
+                "skipping or merging changes in a copy of a cluster",
+            ));
+        }
         if let Some(tables) = &request.tables {
             let start = (request.options.copies_data == Some(false)).then_some(0);
             let state = |id: TableId| (id, def.tables.get(&id).copied().unwrap_or(start));
@@ -73,12 +78,44 @@ impl Resolver<'_> {
     /// progress table to `ops`.
     fn new_subscription(
         &mut self,
-        name: &str,
+        request: &SubscriptionRequest,
         ops: &mut Vec<SchemaOp>,
     ) -> SqlResult<SubscriptionDef> {
+        let SubscriptionRequest { name, options, .. } = request;
         self.require_superuser("create subscriptions")?;
         self.check_new_subscription_name(name)?;
         let oid = self.allocate_oid();
+        let is_cluster = |def: &SubscriptionDef| {
+            options.copies_cluster || def.scope != SubscriptionScope::Tables
+        };
+        if let Some(other) = self.catalog.databases.subscriptions().find(|def| is_cluster(def)) {
+            let message = "a cluster that is a copy of another can have only one subscription";
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_detail(format!("It has the subscription \"{}\".", other.name)));
+        }
+        let copies_data = options.copies_data != Some(false);
+        let (scope, progress) = match options.copies_cluster {
+            true if copies_data && !self.catalog.is_empty() => {
+                return Err(super::import::not_empty());
+            }
+            true => (SubscriptionScope::Cluster { copies_data }, TableId::IMPORT_PROGRESS),
+            false => (SubscriptionScope::Tables, self.create_progress_table(oid, ops)?),
+        };
+        Ok(SubscriptionDef {
+            oid,
+            database: self.catalog.database_id(),
+            name: name.to_owned(),
+            owner: self.requester,
+            scope,
+            slot: Some(name.to_owned()),
+            is_enabled: true,
+            synchronous_commit: "off".to_owned(),
+            progress,
+            ..SubscriptionDef::default()
+        })
+    }
+
+    fn create_progress_table(&mut self, oid: u32, ops: &mut Vec<SchemaOp>) -> SqlResult<TableId> {
         let column = |name: &str| ColumnDef::plain(name, SqlType::Int8, -1);
         let table = CreateTableRequest {
             columns: PROGRESS_COLUMNS.map(column).into(),
@@ -92,18 +129,7 @@ impl Resolver<'_> {
         };
         ops.extend(self.create_table(&table)?.iter().flat_map(SchemaOp::ops).cloned());
         let progress = ops.iter().find_map(SchemaOp::relation);
-        Ok(SubscriptionDef {
-            oid,
-            database: self.catalog.database_id(),
-            name: name.to_owned(),
-            owner: self.requester,
-            slot: Some(name.to_owned()),
-            is_enabled: true,
-            synchronous_commit: "off".to_owned(),
-            progress: progress
-                .ok_or_else(|| SqlError::internal("no progress table was created"))?,
-            ..SubscriptionDef::default()
-        })
+        progress.ok_or_else(|| SqlError::internal("no progress table was created"))
     }
 
     fn check_new_subscription_name(&self, name: &str) -> SqlResult<()> {

@@ -79,7 +79,7 @@ impl Resolver<'_> {
 
     /// Returns the view of `database` after its temporary schemas and the progress tables of its
     /// subscriptions have been dropped.
-    fn without_temporary_schemas(&self, database: DatabaseId) -> SqlResult<Catalog> {
+    pub(super) fn without_temporary_schemas(&self, database: DatabaseId) -> SqlResult<Catalog> {
         let mut view = self.catalog.in_database(database);
         let names = view.namespaces.iter().map(|schema| &schema.name);
         let names =

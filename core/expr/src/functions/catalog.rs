@@ -122,6 +122,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(2096, "pg_terminate_backend", &[INT4, INT8], BOOL).volatile(),
     // PostgreSQL has a single function, whose timeout argument defaults to 0.
     Function::catalog(16_350, "pg_terminate_backend", &[INT4], BOOL).volatile(),
+    Function::catalog(16_349, "basalt_replicate", &[SqlType::Bytea], SqlType::Bytea).volatile(),
     Function::catalog(2561, "pg_blocking_pids", &[INT4], SqlType::Int4Array).volatile(),
     Function::catalog(2880, "pg_advisory_lock", &[INT8], SqlType::Void).volatile(),
     Function::catalog(2886, "pg_advisory_lock", &[INT4, INT4], SqlType::Void).volatile(),

@@ -25,7 +25,8 @@ use super::{
 };
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
-const WAITING_FUNCTIONS: [&str; 7] = [
+const WAITING_FUNCTIONS: [&str; 8] = [
+    "basalt_replicate",
     "pg_advisory_",
     "pg_blocking_pids",
     "pg_cancel_backend",
@@ -36,8 +37,14 @@ const WAITING_FUNCTIONS: [&str; 7] = [
 ];
 
 /// The name prefixes of the functions whose effects outlast a statement that fails.
-const LASTING_FUNCTIONS: [&str; 5] =
-    ["pg_advisory_", "pg_cancel_backend", "pg_terminate_backend", "pg_try_advisory_", "setval"];
+const LASTING_FUNCTIONS: [&str; 6] = [
+    "basalt_replicate",
+    "pg_advisory_",
+    "pg_cancel_backend",
+    "pg_terminate_backend",
+    "pg_try_advisory_",
+    "setval",
+];
 
 /// The name prefixes of the functions of replication slots, which both wait and have such effects.
 const SLOT_FUNCTIONS: [&str; 4] =

@@ -6,13 +6,10 @@ use std::sync::Arc;
 
 use basalt_base::codec::Writer;
 use basalt_base::{
-    BucketId, CatalogVersion, IndexId, LogIndex, TableId, Term, Timestamp, TransactionId, UserId,
-    Wire, wire_enum, wire_struct,
+    BucketId, LogIndex, TableId, Term, Timestamp, TransactionId, Wire, wire_enum, wire_struct,
 };
 use basalt_storage::Store;
-use basalt_types::schema::{
-    ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef,
-};
+use basalt_types::schema::{ColumnDef, Engine, TableDef, TableRef};
 use basalt_types::{RowWrite, SqlType};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -87,29 +84,11 @@ pub struct FeedLog {
 }
 
 fn segment_table(number: u64) -> TableRef {
-    Arc::new(TableDef {
-        id: TableId::of_segment(number),
-        schema: String::new(),
-        name: format!("feed segment {number}"),
-        owner: UserId(0),
-        kind: RelationKind::Table,
-        // Records are stored as they are, and no index needs to interpret them.
-        columns: vec![ColumnDef::plain("record", SqlType::Bytea, -1)],
-        primary_key: vec![0],
-        primary_key_name: String::new(),
-        primary_key_id: IndexId(0),
-        distribution: Distribution::Global,
-        has_default_distribution_key: false,
-        replica_identity: Default::default(),
-        engine: Engine::Vinyl,
-        unlogged: false,
-        indexes: Vec::new(),
-        global_indexes: Vec::new(),
-        constraints: Constraints::default(),
-        security: Default::default(),
-        partitioning: Default::default(),
-        version: CatalogVersion(0),
-    })
+    // Records are stored as they are, and no index needs to interpret them.
+    let columns = vec![ColumnDef::plain("record", SqlType::Bytea, -1)];
+    let table =
+        TableDef::internal(TableId::of_segment(number), format!("feed segment {number}"), columns);
+    Arc::new(TableDef { engine: Engine::Vinyl, ..table })
 }
 
 impl Segment {

@@ -187,7 +187,7 @@ impl RingFunctions<'_> {
             }
             ("pg_last_xact_replay_timestamp", []) => Ok(Datum::Null),
             ("pg_conf_load_time", []) => Ok(Datum::Timestamp(self.started)),
-            ("pg_is_in_recovery", []) => Ok(Datum::Bool(false)),
+            ("pg_is_in_recovery", []) => Ok(Datum::Bool(self.ring.slots.restore.is_some())),
             ("pg_postmaster_start_time", []) => Ok(Datum::Timestamp(self.started)),
             ("pg_is_wal_replay_paused", []) => {
                 let state = SqlState::ObjectNotInPrerequisiteState;

@@ -1,0 +1,318 @@
+//! The objects of a backup, and the operations that need no cluster.
+//!
+//! A backup is a folder whose name, its ID, is the time at which it began:
+//!
+//! ```text
+//!   20261227-095100-123456/start              the cluster, and whether the backup is incremental
+//!                          data-0000000001    consecutive batches of the stream
+//!                          data-0000000002
+//!                          complete           the first time to which it can be restored
+//!                          data-0000000003    later transactions
+//!                          closed             the slot is gone, so no data can follow
+//! ```
+//! Every object has this form:
+//!
+//! ```text
+//!   "BASALTBK"   version u8   XXH3 u64 of the name and the rest   length u32   LZ4 block
+//! ```
+//! The checksum covers the name, so an object that was moved or renamed counts as damaged.
+
+use std::collections::BTreeSet;
+
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_struct};
+use bytes::Bytes;
+use uuid::Uuid;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::environment::{ObjectStore, overtaken};
+use crate::protocol::{self, Batch, Boundary};
+
+const MAGIC: &[u8; 8] = b"BASALTBK";
+/// The maximum size of an object's contents in bytes, far above what a backup writes.
+const CONTENTS_MAX: usize = 1 << 30;
+const DATA_PREFIX: &str = "data-";
+pub(crate) const START: &str = "start";
+pub(crate) const COMPLETE: &str = "complete";
+pub(crate) const CLOSED: &str = "closed";
+
+/// The contents of the object `start`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    pub cluster: Uuid,
+    pub cluster_name: String,
+    /// Whether the backup keeps its slot once it is complete, so that it can be continued.
+    pub is_incremental: bool,
+}
+
+/// The contents of a data object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Segment {
+    pub batches: Vec<Batch>,
+    /// The last boundary in this object or an earlier one.
+    pub last: Option<Boundary>,
+}
+
+/// The contents of the objects `complete` and `closed`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Marker {
+    /// The number of data objects when the marker was written.
+    pub objects: u64,
+    /// The stamp that those objects reach.
+    pub stamp: Timestamp,
+}
+
+/// The state of one backup.
+#[derive(Clone, Debug, Default)]
+pub struct Backup {
+    pub id: String,
+    pub origin: Origin,
+    /// The first stamp as of which it can restore the cluster, or `None` if it is incomplete.
+    pub earliest: Option<Timestamp>,
+    /// The end of the stored stream, or `None` if there is none.
+    pub last: Option<Boundary>,
+    pub is_closed: bool,
+    /// The number of the last data object.
+    pub objects: u64,
+    /// The total size of the objects in bytes.
+    pub bytes: u64,
+    /// The damage that listing the backup has revealed. Only [`Backup::verify`] reads all objects.
+    pub damage: Option<SqlError>,
+}
+
+/// The batches that restore a backup as of some stamp.
+#[derive(Clone, Debug, Default)]
+pub struct RestorePlan {
+    /// The last batch to apply.
+    pub last: BatchNumber,
+    /// The batches with parts of a transaction that was later read again from its start.
+    pub abandoned: BTreeSet<BatchNumber>,
+}
+
+/// The location of a batch within a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BatchNumber {
+    pub object: u64,
+    pub index: u32,
+}
+
+/// Returns the time of `stamp`, in a form that SQL accepts.
+pub fn format_stamp(stamp: Timestamp) -> String {
+    time_of(stamp).strftime("%Y-%m-%d %H:%M:%S%.6f+00").to_string()
+}
+
+/// Returns the last stamp of the microsecond that `text` names, such as `2026-12-27 09:51:00+01`.
+///
+/// # Errors
+/// `22007` unless it has a date, a time and an offset from UTC.
+pub fn parse_time(text: &str) -> SqlResult<Timestamp> {
+    let micros = text.parse().ok().map(|time: jiff::Timestamp| time.as_microsecond());
+    let micros = micros.and_then(|micros| u64::try_from(micros).ok());
+    let micros = micros.filter(|micros| *micros < Timestamp::MAX.micros()).ok_or_else(|| {
+        SqlError::new(SqlState::InvalidDatetimeFormat, format!("invalid time \"{text}\""))
+            .with_hint("Give a date, a time and a UTC offset, as in \"2026-12-27 09:51:00+01\".")
+    })?;
+    Ok(Timestamp(Timestamp::from_micros(micros + 1).0 - 1))
+}
+
+fn time_of(stamp: Timestamp) -> jiff::Timestamp {
+    jiff::Timestamp::from_microsecond(stamp.micros().cast_signed()).unwrap_or_default()
+}
+
+/// Returns the ID of a backup that begins at `stamp`. IDs sort by time.
+pub(crate) fn backup_id(stamp: Timestamp) -> String {
+    time_of(stamp).strftime("%Y%m%d-%H%M%S-%6f").to_string()
+}
+
+fn is_backup_id(name: &str) -> bool {
+    let is_number = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    name.split('-').map(str::len).eq([8, 6, 6]) && name.split('-').all(is_number)
+}
+
+pub(crate) fn data_file(number: u64) -> String {
+    format!("{DATA_PREFIX}{number:010}")
+}
+
+fn checksum(name: &str, body: &[u8]) -> [u8; 8] {
+    xxh3_64_with_seed(body, xxh3_64(name.as_bytes())).to_le_bytes()
+}
+
+/// Returns the object `name` with the contents `value`.
+fn seal(name: &str, value: &impl Wire) -> Bytes {
+    let body = lz4_flex::compress_prepend_size(&protocol::encode(value));
+    [&MAGIC[..], &[protocol::VERSION], &checksum(name, &body), &body].concat().into()
+}
+
+/// Returns the contents of the object `name`.
+///
+/// # Errors
+/// `XX001` if it is damaged, or `0A000` if it has an unknown version.
+fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
+    let header = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<9>);
+    let ([version, sum @ ..], body) = header.ok_or_else(|| damaged(name, "has no valid header"))?;
+    if *version != protocol::VERSION {
+        let subject = format_args!("format version {version} of backup object \"{name}\"");
+        return Err(SqlError::unsupported(subject));
+    }
+    if *sum != checksum(name, body) && !basalt_runtime::canary!(BackupIgnoresChecksum) {
+        return Err(damaged(name, "has a wrong checksum"));
+    }
+    let sized = lz4_flex::block::uncompressed_size(body).ok();
+    let contents = sized
+        .filter(|(size, _)| *size <= CONTENTS_MAX)
+        .and_then(|(size, block)| lz4_flex::decompress(block, size).ok());
+    let value = contents.and_then(|contents| protocol::decode(contents.into()).ok());
+    value.ok_or_else(|| damaged(name, "cannot be decoded"))
+}
+
+fn damaged(name: &str, problem: &str) -> SqlError {
+    SqlError::new(SqlState::DataCorrupted, format!("backup object \"{name}\" {problem}"))
+}
+
+/// Returns all backups in `store`, oldest first.
+pub async fn list(store: &mut impl ObjectStore) -> SqlResult<Vec<Backup>> {
+    let mut backups = Vec::new();
+    for id in BTreeSet::from_iter(store.folders().await?).into_iter().filter(|id| is_backup_id(id))
+    {
+        let files = store.files(&id).await?;
+        let mut backup = Backup { id, ..Backup::default() };
+        match backup.load(store, &files).await {
+            Err(error) if error.state == SqlState::IoError => return Err(error),
+            loaded => backup.damage = loaded.err(),
+        }
+        backups.extend((!files.is_empty()).then_some(backup));
+    }
+    Ok(backups)
+}
+
+/// Returns the backups among `backups`, which are ordered oldest first, that are older than the
+/// newest `keep` complete and undamaged ones. The backup that a cluster's next incremental backup
+/// would continue is never among them.
+pub fn expired(backups: &[Backup], keep: usize) -> Vec<&Backup> {
+    let is_usable = |backup: &&Backup| backup.earliest.is_some() && backup.damage.is_none();
+    let Some(oldest) = backups.iter().rev().filter(is_usable).nth(keep.max(1) - 1) else {
+        return Vec::new();
+    };
+    let continued =
+        backups.iter().rfind(|backup| backup.origin.is_incremental && !backup.is_closed);
+    let is_continued = |backup: &Backup| continued.is_some_and(|open| open.id == backup.id);
+    backups.iter().filter(|backup| backup.id < oldest.id && !is_continued(backup)).collect()
+}
+
+impl Backup {
+    /// Returns the name of the replication slot that feeds this backup.
+    pub fn slot(&self) -> String {
+        format!("backup_{}", self.id.replace('-', "_"))
+    }
+
+    /// Returns the last stamp as of which it can restore the cluster, or `None` if there is none.
+    pub fn latest(&self) -> Option<Timestamp> {
+        self.earliest.and(self.last.as_ref()).map(|last| last.stamp)
+    }
+
+    fn name(&self, file: &str) -> String {
+        format!("{}/{file}", self.id)
+    }
+
+    /// Returns the contents of `file`, or fails with `XX001` if it is missing or damaged.
+    pub(crate) async fn read<T: Wire>(
+        &self,
+        store: &mut impl ObjectStore,
+        file: &str,
+    ) -> SqlResult<T> {
+        let name = self.name(file);
+        unseal(&name, &store.get(&name).await?.ok_or_else(|| damaged(&name, "is missing"))?)
+    }
+
+    /// Creates `file`, or fails with `40001` if it exists.
+    pub(crate) async fn write(
+        &mut self,
+        store: &mut impl ObjectStore,
+        file: &str,
+        value: &impl Wire,
+    ) -> SqlResult<()> {
+        let name = self.name(file);
+        let object = seal(&name, value);
+        self.bytes += object.len() as u64;
+        match store.create(&name, object).await? {
+            true => Ok(()),
+            false => Err(overtaken(format!("backup object \"{name}\" already exists"))),
+        }
+    }
+
+    /// Reads the markers and the last data object. `files` is the listing of the folder.
+    async fn load(
+        &mut self,
+        store: &mut impl ObjectStore,
+        files: &[(String, u64)],
+    ) -> SqlResult<()> {
+        let has = |file: &str| files.iter().any(|(name, _)| name == file);
+        let number = |(name, _): &(String, u64)| name.strip_prefix(DATA_PREFIX)?.parse().ok();
+        let numbers: BTreeSet<u64> = files.iter().filter_map(number).collect();
+        self.objects = numbers.last().copied().unwrap_or(0);
+        self.bytes = files.iter().map(|(_, bytes)| bytes).sum();
+        self.is_closed = has(CLOSED);
+        self.origin = self.read(store, START).await?;
+        for file in [COMPLETE, CLOSED].into_iter().filter(|file| has(file)) {
+            let marker: Marker = self.read(store, file).await?;
+            self.objects = self.objects.max(marker.objects);
+            self.earliest = self.earliest.or((file == COMPLETE).then_some(marker.stamp));
+        }
+        if self.objects > 0 {
+            self.last = self.read::<Segment>(store, &data_file(self.objects)).await?.last;
+        }
+        match (1..=self.objects).find(|number| !numbers.contains(number)) {
+            Some(missing) => Err(damaged(&self.name(&data_file(missing)), "is missing")),
+            None => Ok(()),
+        }
+    }
+
+    /// Reads and checks the objects that restore the cluster as of `until`.
+    ///
+    /// # Errors
+    /// `XX001` if one is missing or damaged, or `55000` if the backup does not reach `until`.
+    pub async fn verify(
+        &self,
+        store: &mut impl ObjectStore,
+        until: Timestamp,
+    ) -> SqlResult<RestorePlan> {
+        self.read::<Origin>(store, START).await?;
+        self.read::<Marker>(store, COMPLETE).await?;
+        let (mut abandoned, mut parts) = (BTreeSet::new(), Vec::new());
+        for object in 1..=self.objects {
+            let segment: Segment = self.read(store, &data_file(object)).await?;
+            for (index, batch) in (0..).zip(segment.batches) {
+                if batch.part == 0 {
+                    abandoned.extend(parts.drain(..));
+                } else if batch.part as usize != parts.len() {
+                    return Err(damaged(&self.name(&data_file(object)), "is out of sequence"));
+                }
+                let last = BatchNumber { object, index };
+                match batch.end {
+                    Some(end) if end.is_consistent && end.stamp >= until => {
+                        return Ok(RestorePlan { last, abandoned });
+                    }
+                    Some(_) => parts.clear(),
+                    None => parts.push(last),
+                }
+            }
+        }
+        let message = format!("backup {} ends before {}", self.id, format_stamp(until));
+        Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
+    }
+
+    /// Deletes the backup. If that is interrupted, the rest is an incomplete backup.
+    pub async fn delete(&self, store: &mut impl ObjectStore) -> SqlResult<()> {
+        let data = (1..=self.objects).rev().map(data_file);
+        for file in
+            [COMPLETE.to_owned()].into_iter().chain(data).chain([CLOSED, START].map(Into::into))
+        {
+            store.delete(&self.name(&file)).await?;
+        }
+        Ok(())
+    }
+}
+
+wire_struct!(Origin { cluster, cluster_name, is_incremental });
+wire_struct!(Segment { batches, last });
+wire_struct!(Marker { objects, stamp });
+wire_struct!(BatchNumber { object, index });

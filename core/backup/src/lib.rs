@@ -1,0 +1,34 @@
+//! Backups: the archive format, and the jobs that write, check and restore an archive.
+//!
+//! A cluster offers its contents as one *stream*: its catalog, then its rows interleaved with the
+//! transactions that commit while they are read, and then every later transaction. A backup stores
+//! that stream, and a restore passes it to an empty cluster, up to a chosen time.
+//!
+//! ```text
+//!   cluster ── Read ──► back_up ──► object store ──► restore ── Apply ──► empty cluster
+//!      ▲                   │
+//!      └──── Confirm ──────┘  once the object is durable
+//! ```
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`protocol`] | the requests to a cluster |
+//! | [`environment`] | the cluster connection and the object store, which the caller provides |
+//! | [`archive`] | the objects of a backup; listing, verifying and deleting backups |
+//! | [`backup`], [`restore`] | the two jobs |
+//!
+//! # Invariants
+//!
+//! - Objects are never modified. All state of a backup is in the object store, and all state of a
+//!   restore is in the target cluster, so a job can be killed at any time and started again.
+//! - A restore writes nothing until it has verified every object that it needs.
+//!
+//! # Boundaries
+//!
+//! This crate does no I/O and has no clock. It does not know the contents of the stream.
+
+pub mod archive;
+pub mod backup;
+pub mod environment;
+pub mod protocol;
+pub mod restore;

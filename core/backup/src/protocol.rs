@@ -1,0 +1,192 @@
+//! The requests with which a client reads a cluster's stream, or applies it to another cluster.
+//!
+//! A request is the argument of the SQL function `basalt_replicate`, and the response is its result.
+//! The protocol therefore uses the authentication and encryption of an ordinary connection. A
+//! request that has failed, or whose response was lost, can be repeated on any instance.
+
+use basalt_base::codec::{CodecError, Reader, Writer};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_enum, wire_struct};
+use bytes::Bytes;
+use uuid::Uuid;
+
+/// The statement that executes a request. Its parameter and result have the type `bytea`.
+pub const STATEMENT: &str = "SELECT pg_catalog.basalt_replicate($1)";
+/// The version of the protocol and of the stream, which is the first byte of a request.
+pub const VERSION: u8 = 1;
+
+/// A request to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    Describe,
+    /// Creates a replication slot. Fails with `42710` if it exists.
+    CreateSlot {
+        slot: String,
+    },
+    /// Drops a slot if it exists.
+    DropSlot {
+        slot: String,
+    },
+    /// Returns the next batch of the stream, after waiting briefly for changes.
+    Read(Read),
+    /// Lets the slot forget the transactions up to `stamp`, which a backup has stored.
+    Confirm {
+        slot: String,
+        stamp: Timestamp,
+        is_restorable: bool,
+    },
+    /// Closes an empty cluster to clients, unless it is already being restored to the same point.
+    /// Returns the `position` of the last `Apply`.
+    BeginRestore(RestorePoint),
+    Apply(Apply),
+    /// Opens the cluster to clients.
+    FinishRestore,
+}
+
+/// The arguments of [`Request::Read`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Read {
+    pub slot: String,
+    pub from: Start,
+    /// The number of batches without a [`Boundary`] that the client has received since `from`. After
+    /// an error, the client must discard them and start again with 0.
+    pub part: u32,
+    /// The stamp up to which the slot may forget transactions.
+    pub confirmed: Timestamp,
+}
+
+/// The point from which a stream is read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// The beginning of a stream that includes the existing rows.
+    Copy,
+    /// The beginning of a stream for a cluster that already has the same contents.
+    Changes,
+    /// The cursor of a [`Boundary`].
+    After(Bytes),
+}
+
+/// Consecutive messages of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The encoded messages, which only a cluster interprets. Empty if nothing has changed.
+    pub changes: Bytes,
+    /// The `part` of the request.
+    pub part: u32,
+    /// The end of the batch, or `None` if it ends within a transaction.
+    pub end: Option<Boundary>,
+}
+
+/// A point between two transactions of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Boundary {
+    /// The value with which to continue reading.
+    pub cursor: Bytes,
+    /// The stamp up to which the stream has all transactions.
+    pub stamp: Timestamp,
+    /// Whether the copy of the existing rows is complete, so that the stream up to here yields the
+    /// source's state as of `stamp`. It then holds for all later boundaries.
+    pub is_consistent: bool,
+    /// Whether the source had nothing more to send.
+    pub is_current: bool,
+    /// The number of existing rows that the stream has copied so far.
+    pub copied_rows: u64,
+}
+
+/// The state that a restore produces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// The ID of the backup.
+    pub backup: String,
+    /// The stamp of the last transaction to apply.
+    pub until: Timestamp,
+}
+
+/// The arguments of [`Request::Apply`], which applies one batch in one transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Apply {
+    pub point: RestorePoint,
+    /// The `position` of the previous request. The request fails with `40001` if the cluster has
+    /// recorded another.
+    pub expected: Option<Bytes>,
+    /// A value that the cluster records together with the changes.
+    pub position: Bytes,
+    pub changes: Bytes,
+}
+
+/// The response to [`Request::Describe`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Description {
+    pub cluster: Uuid,
+    pub cluster_name: String,
+    /// A stamp that is at least that of every committed transaction.
+    pub stamp: Timestamp,
+    /// Whether the catalog is that of a new cluster.
+    pub is_empty: bool,
+    /// The restore that is in progress, if any.
+    pub restore: Option<RestorePoint>,
+}
+
+/// Returns the encoding of `value`.
+pub fn encode(value: &impl Wire) -> Bytes {
+    let mut w = Writer::new();
+    value.write(&mut w);
+    w.into_bytes()
+}
+
+/// Decodes all of `bytes`. Fails with `08P01` if they are not a `T`.
+pub fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
+    let mut r = Reader::new(bytes, "replication message");
+    let decoded = T::read(&mut r).and_then(|decoded| r.finish().map(|()| decoded));
+    decoded.map_err(invalid_message)
+}
+
+/// Returns the error (`08P01`) for a message that cannot be decoded.
+pub fn invalid_message(error: CodecError) -> SqlError {
+    SqlError::new(SqlState::ProtocolViolation, error.to_string())
+}
+
+impl Request {
+    /// Returns the argument for [`STATEMENT`].
+    pub fn encode(&self) -> Bytes {
+        let mut w = Writer::new();
+        w.u8(VERSION);
+        self.write(&mut w);
+        w.into_bytes()
+    }
+
+    /// Decodes the argument of [`STATEMENT`].
+    ///
+    /// # Errors
+    /// `0A000` for another version of the protocol, or `08P01`.
+    pub fn decode(bytes: Bytes) -> SqlResult<Request> {
+        match bytes.first() {
+            Some(&VERSION) => decode(bytes.slice(1..)),
+            Some(other) => {
+                Err(SqlError::unsupported(format_args!("version {other} of the backup protocol")))
+            }
+            None => decode(bytes),
+        }
+    }
+}
+
+wire_enum!(Request {
+    0 = Describe,
+    1 = CreateSlot { slot },
+    2 = DropSlot { slot },
+    3 = Read(read),
+    4 = Confirm { slot, stamp, is_restorable },
+    5 = BeginRestore(point),
+    6 = Apply(apply),
+    7 = FinishRestore,
+});
+wire_struct!(Read { slot, from, part, confirmed });
+wire_enum!(Start {
+    0 = Copy,
+    1 = Changes,
+    2 = After(cursor),
+});
+wire_struct!(Batch { changes, part, end });
+wire_struct!(Boundary { cursor, stamp, is_consistent, is_current, copied_rows });
+wire_struct!(RestorePoint { backup, until });
+wire_struct!(Apply { point, expected, position, changes });
+wire_struct!(Description { cluster, cluster_name, stamp, is_empty, restore });

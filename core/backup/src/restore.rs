@@ -1,0 +1,177 @@
+//! The job that loads a backup into an empty cluster.
+//!
+//! The cluster records the number of each batch in the transaction that applies it, so an
+//! interrupted restore continues with the next one.
+
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use bytes::Bytes;
+
+use crate::archive::{self, Backup, BatchNumber, RestorePlan, Segment, format_stamp};
+use crate::environment::{Failures, ObjectStore, Progress, Session, call};
+use crate::protocol::{self, Apply, Description, Request, RestorePoint};
+
+/// The state to restore.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The ID of a backup, or `None` for the newest one that reaches `until`.
+    pub backup: Option<String>,
+    /// The stamp of the last transaction to restore, or `None` for all.
+    pub until: Option<Timestamp>,
+}
+
+/// Restores a backup, or resumes doing so, and returns the point that the cluster has reached.
+///
+/// # Errors
+/// `55000` if the cluster is not empty or no backup matches, and `XX001` if the backup is damaged. The
+/// cluster is then unchanged. After any other error, running the job again resumes it.
+pub async fn restore(
+    session: &mut impl Session,
+    store: &mut impl ObjectStore,
+    options: &Options,
+) -> SqlResult<RestorePoint> {
+    let mut failures = Failures::default();
+    let (backup, point, plan) = loop {
+        match prepare(session, store, options).await {
+            Ok(prepared) => break prepared,
+            Err(error) => failures.wait(session, error).await?,
+        }
+    };
+    let mut job = Job { session, store, backup, point, plan, failures };
+    while let Err(error) = job.apply_batches().await {
+        job.failures.wait(job.session, error).await?;
+    }
+    while let Err(error) = call::<bool>(job.session, &Request::FinishRestore).await {
+        job.failures.wait(job.session, error).await?;
+    }
+    Ok(job.point)
+}
+
+/// Returns the error (`55000`) for a cluster that is being restored to another point.
+pub fn restore_in_progress(point: &RestorePoint) -> SqlError {
+    let message = format!("the cluster is being restored from {}", point.backup);
+    refused(message).with_hint("Resume that with the same options, or use a new cluster.")
+}
+
+fn refused(message: String) -> SqlError {
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+}
+
+/// Chooses and verifies the backup, without changing the cluster.
+async fn prepare(
+    session: &mut impl Session,
+    store: &mut impl ObjectStore,
+    options: &Options,
+) -> SqlResult<(Backup, RestorePoint, RestorePlan)> {
+    let description: Description = call(session, &Request::Describe).await?;
+    let options = match description.restore {
+        // The backup may have grown since the restore began, so the defaults are not chosen again.
+        Some(point)
+            if options.backup.as_ref().is_none_or(|backup| *backup == point.backup)
+                && options.until.is_none_or(|until| until == point.until) =>
+        {
+            Options { backup: Some(point.backup), until: Some(point.until) }
+        }
+        Some(point) => return Err(restore_in_progress(&point)),
+        None if description.is_empty => options.clone(),
+        None => {
+            return Err(refused("the cluster is not empty".to_owned())
+                .with_hint("Restore into a new cluster."));
+        }
+    };
+    let backup = choose(archive::list(store).await?, &options)?;
+    let until = match (options.until, &backup.damage) {
+        (Some(until), _) => until,
+        (None, Some(damage)) => return Err(damage.clone()),
+        (None, None) => backup.latest().unwrap_or_default(),
+    };
+    session.report(Progress::Verifying(&backup.id));
+    let plan = backup.verify(store, until).await?;
+    let point = RestorePoint { backup: backup.id.clone(), until };
+    Ok((backup, point, plan))
+}
+
+/// Returns the backup that `options` select. A damaged backup is not passed over, because the user
+/// would silently get an older state.
+fn choose(mut backups: Vec<Backup>, options: &Options) -> SqlResult<Backup> {
+    if let Some(id) = &options.backup {
+        backups.retain(|backup| backup.id == *id);
+    }
+    let subject =
+        options.backup.as_ref().map_or("backup".to_owned(), |id| format!("backup \"{id}\""));
+    if backups.is_empty() {
+        return Err(refused(format!("there is no {subject} at this location")));
+    }
+    backups
+        .retain(|backup| backup.earliest.is_some() || backup.damage.is_some() && !backup.is_closed);
+    if backups.is_empty() {
+        return Err(refused(format!("there is no complete {subject} at this location")));
+    }
+    let end = |backup: &Backup| backup.latest().unwrap_or(Timestamp::MAX);
+    let Some(until) = options.until else {
+        // The end of a damaged backup may be unknown, so only its start is compared.
+        let known_end =
+            |backup: &Backup| backup.latest().map_or(backup.id.clone(), archive::backup_id);
+        return Ok(backups.into_iter().max_by_key(known_end).expect("there is a backup"));
+    };
+    let range = |backup: &Backup| {
+        let (first, last) = backup.earliest.zip(backup.latest())?;
+        Some(format!(
+            "Backup {} covers {} to {}.",
+            backup.id,
+            format_stamp(first),
+            format_stamp(last)
+        ))
+    };
+    let ranges = backups.iter().rev().filter_map(range).take(5).collect::<Vec<_>>().join(" ");
+    backups.retain(|backup| {
+        backup.earliest.is_some_and(|first| (first..=end(backup)).contains(&until))
+    });
+    if backups.iter().any(|backup| backup.origin.cluster != backups[0].origin.cluster) {
+        return Err(refused(format!("backups of several clusters cover {}", format_stamp(until)))
+            .with_hint("Choose a backup by its ID."));
+    }
+    let missing =
+        || refused(format!("no {subject} covers {}", format_stamp(until))).with_detail(ranges);
+    backups.into_iter().max_by_key(|backup| backup.damage.is_none()).ok_or_else(missing)
+}
+
+struct Job<'a, S, O> {
+    session: &'a mut S,
+    store: &'a mut O,
+    backup: Backup,
+    point: RestorePoint,
+    plan: RestorePlan,
+    failures: Failures,
+}
+
+impl<S: Session, O: ObjectStore> Job<'_, S, O> {
+    /// Applies the batches of the plan that the cluster does not have yet.
+    async fn apply_batches(&mut self) -> SqlResult<()> {
+        let begin = Request::BeginRestore(self.point.clone());
+        let mut expected: Option<Bytes> = call(self.session, &begin).await?;
+        let applied: Option<BatchNumber> = expected.clone().map(protocol::decode).transpose()?;
+        let total = self.plan.last.object;
+        for object in applied.map_or(1, |applied| applied.object)..=total {
+            let segment: Segment =
+                self.backup.read(self.store, &archive::data_file(object)).await?;
+            for (index, batch) in (0..).zip(segment.batches) {
+                let number = BatchNumber { object, index };
+                let is_abandoned = self.plan.abandoned.contains(&number);
+                if Some(number) <= applied
+                    || number > self.plan.last
+                    || is_abandoned
+                    || batch.changes.is_empty()
+                {
+                    continue;
+                }
+                let (point, position) = (self.point.clone(), protocol::encode(&number));
+                let expected = expected.replace(position.clone());
+                let apply = Apply { point, expected, position, changes: batch.changes };
+                call::<bool>(self.session, &Request::Apply(apply)).await?;
+                self.failures.reset();
+            }
+            self.session.report(Progress::Restored { done: object, total });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,299 @@
+//! Applies another cluster's [stream](super::stream) to this one.
+//!
+//! Batches are applied in ordinary distributed transactions, below the level of SQL: no trigger
+//! fires and no constraint is checked, because the stream has the source's results. Each transaction
+//! also compares and replaces one *progress row*, so a batch takes effect exactly once, even if two
+//! appliers run or the outcome of a commit is unknown.
+
+use basalt_backup::protocol::invalid_message;
+use basalt_base::codec::Reader;
+use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire};
+use basalt_catalog::ddl::import::diverged;
+use basalt_exec::key_encoding;
+use basalt_plan::{TableAccess, layout_of};
+use basalt_session::{BarrierState, Interrupt, Transaction};
+use basalt_shard::transactions::transaction_lost;
+use basalt_types::byte_arena::ByteArena;
+use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::{Datum, RowLayout, RowRef, RowWrite};
+use bytes::Bytes;
+
+use super::stream::{Message, Row, Rows};
+use crate::ddl::owners::Owners;
+use crate::ddl::ring_view::RingView;
+use crate::ddl::{self, backfill};
+use crate::errors::outcome_unknown;
+use crate::query::distributed::fetch::RemoteExecutor;
+use crate::query::distributed::row_cache::RemoteRowCache;
+use crate::rpc::message::{Lookup, LookupKind, ResponseKind, ShardRequest, WaitingSession};
+use crate::state::InstanceHandle;
+use crate::txn::{self, large_commit::entry_batch_len};
+use crate::wait;
+
+/// The applier has no session, and waits for locks until it is interrupted.
+const WAITER: WaitingSession = WaitingSession { pid: 0, timeout_ms: None };
+/// The number of rows that are converted between checks of the time slice.
+const ROWS_PER_STEP: usize = 1_000;
+
+/// One transaction of a restore or of a subscription to a cluster. It must end with
+/// [`Applier::commit`] or [`Applier::roll_back`].
+pub struct Applier<'a> {
+    instance: &'a InstanceHandle,
+    interrupt: &'a Interrupt,
+    /// The restore or subscription on whose behalf the progress row is written.
+    owner: &'a str,
+    transaction: Transaction,
+    /// The writes that have not been sent yet, in the order of the stream.
+    pending: Vec<RowWrite>,
+}
+
+impl<'a> Applier<'a> {
+    pub fn begin(instance: &'a InstanceHandle, interrupt: &'a Interrupt, owner: &'a str) -> Self {
+        let state = &mut *instance.borrow_mut();
+        let id = state.transactions.begin(state.instance_id());
+        let transaction = Transaction::begin(id, state.now.wall.since_2000());
+        Applier { instance, interrupt, owner, transaction, pending: Vec::new() }
+    }
+
+    fn owners(&self) -> Owners<'_> {
+        Owners {
+            instance: self.instance,
+            transaction: &self.transaction,
+            interrupt: self.interrupt,
+        }
+    }
+
+    /// Returns the table `id` as the transaction sees it.
+    fn table(&self, id: TableId) -> SqlResult<Option<TableRef>> {
+        let state = self.instance.borrow();
+        let ring = RingView::new(state.ring.as_ref(), Some(&self.transaction))?;
+        Ok(ring.catalog.databases.table(id).filter(|table| table.has_storage()).cloned())
+    }
+
+    /// Returns the position that the owner's last transaction has recorded, if any. This transaction
+    /// commits only if that is still current. The instance must have caught up with the ring.
+    pub async fn position(&self) -> SqlResult<Option<Bytes>> {
+        let Some(table) = self.table(TableId::IMPORT_PROGRESS)? else { return Ok(None) };
+        let RowWrite { bucket, key, .. } = self.progress_row(&table, &[])?;
+        let group = self.instance.borrow().bucket_map.owner(bucket);
+        let kind = LookupKind::Key { bucket, key: key.to_vec() };
+        let lookups = vec![Lookup { table: table.id, version: table.version, kind }];
+        self.transaction.begin_statement();
+        self.transaction.next_attempt();
+        let (transaction, columns) = (self.transaction.progress(group), Default::default());
+        let request = ShardRequest::Read { transaction, waiter: WAITER, columns, lookups };
+        self.transaction.record_request(group);
+        let ResponseKind::LookupResults(found) = self.owners().send(group, request).await? else {
+            return Err(SqlError::internal("unexpected response type"));
+        };
+        self.transaction.record_response(group);
+        self.transaction.next_statement();
+        let Some(row) = found.first().and_then(|found| found.rows.first()) else { return Ok(None) };
+        Ok(match &RowRef::new(&layout_of(&table), row)?.datums()?[..] {
+            [_, Datum::Text(owner), Datum::Bytea(position)] if **owner == *self.owner => {
+                Some(Bytes::copy_from_slice(position))
+            }
+            _ => None,
+        })
+    }
+
+    /// Fails with `40001` unless the recorded position is `expected`.
+    pub async fn expect(&self, expected: Option<&Bytes>) -> SqlResult<()> {
+        if self.position().await?.as_ref() == expected {
+            return Ok(());
+        }
+        let message = "another session has applied changes of the same source";
+        Err(SqlError::new(SqlState::SerializationFailure, message))
+    }
+
+    fn progress_row(&self, table: &TableDef, position: &[u8]) -> SqlResult<RowWrite> {
+        let values = [Datum::Int4(0), Datum::text(self.owner), Datum::Bytea(position.into())];
+        let mut row = Vec::new();
+        layout_of(table).encode(&values, &mut row)?;
+        let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
+        let key = key_encoding::primary_key(table, &values)?.into();
+        Ok(RowWrite { table: table.id, bucket, key, row: Some(row.into()) })
+    }
+
+    /// Applies the messages of a batch, except the transactions with stamps above `until`.
+    ///
+    /// # Errors
+    /// `55000` if this cluster's schema has diverged from the source's, `08P01` or `XX001` for invalid
+    /// messages, or any error of a write or a schema change.
+    pub async fn apply(&mut self, changes: Bytes, until: Timestamp) -> SqlResult<()> {
+        let mut r = Reader::new(changes, "replication stream");
+        while r.remaining() > 0 {
+            match Message::read(&mut r).map_err(invalid_message)? {
+                Message::Transaction(stamp) if stamp > until => break,
+                Message::Transaction(_) => {}
+                Message::Catalog(request) => {
+                    self.flush().await?;
+                    Box::pin(ddl::statement::import(self.owners(), request)).await?;
+                }
+                Message::Rows(rows) => self.add_rows(rows).await?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn add_rows(&mut self, rows: Rows) -> SqlResult<()> {
+        let table = self.table(rows.table)?.ok_or_else(|| diverged("the set of tables"))?;
+        if !rows.shape.fits(&table) {
+            return Err(diverged(&format!("table \"{}\"", table.name)));
+        }
+        let (layout, mut arena) = (layout_of(&table), ByteArena::default());
+        let converter = Converter { table: &table, layout: &layout, source: &rows };
+        let mut writes = Vec::with_capacity(rows.rows.len());
+        for step in rows.rows.chunks(ROWS_PER_STEP) {
+            self.instance.borrow().charge_rows(step.len());
+            wait::yield_if_slice_spent(self.instance).await;
+            for row in step {
+                writes.push(converter.convert(row, &mut arena)?);
+            }
+        }
+        // A sequence can be filled with several values in turn.
+        match self.private_storage(table.id).filter(|_| rows.is_fill && table.sequence().is_none())
+        {
+            Some(storage) => self.fill(table.id, storage, writes).await,
+            None => {
+                self.pending.append(&mut writes);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns the ID of the storage that this transaction has created for `table`, if any.
+    fn private_storage(&self, table: TableId) -> Option<TableId> {
+        let relation = *self.transaction.draft.borrow().as_ref()?.relations().get(&table)?;
+        (relation.is_new || relation.storage != table).then_some(relation.storage)
+    }
+
+    /// Stores the rows of a rewrite, which unlike buffered writes need not fit in memory.
+    async fn fill(
+        &mut self,
+        table: TableId,
+        storage: TableId,
+        mut writes: Vec<RowWrite>,
+    ) -> SqlResult<()> {
+        self.owners().install([table]).await?;
+        writes.iter_mut().for_each(|write| write.table = storage);
+        writes.sort_by(|a, b| (a.bucket, &a.key).cmp(&(b.bucket, &b.key)));
+        while !writes.is_empty() {
+            let count = entry_batch_len(&writes, self.instance.borrow().config.limits.page_rows);
+            self.transaction.next_attempt();
+            backfill::fill(self.owners(), writes.drain(..count.min(writes.len())).collect())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the last pending write of each key to its owner, as one statement.
+    pub async fn flush(&mut self) -> SqlResult<()> {
+        let mut writes = std::mem::take(&mut self.pending);
+        if writes.is_empty() {
+            return Ok(());
+        }
+        wait::next_turn(self.instance).await;
+        writes.reverse();
+        writes.sort_by(|a, b| (a.table, a.bucket, &a.key).cmp(&(b.table, b.bucket, &b.key)));
+        writes.dedup_by(|a, b| (a.table, a.bucket, &a.key) == (b.table, b.bucket, &b.key));
+        let Applier { instance, interrupt, ref transaction, .. } = *self;
+        if transaction.has_draft() {
+            let tables = writes.chunk_by(|a, b| a.table == b.table).map(|run| run[0].table);
+            self.owners().install(Vec::from_iter(tables)).await?;
+        }
+        transaction.begin_statement();
+        transaction.next_attempt();
+        let cache = RemoteRowCache::new(&instance.borrow(), transaction);
+        let access = &TableAccess::default();
+        let executor = RemoteExecutor { instance, transaction, access, waiter: WAITER, interrupt };
+        executor.buffer_writes(&cache, writes).await?;
+        transaction.next_statement();
+        Ok(())
+    }
+
+    /// Records `position`, commits, and waits until that is durable.
+    ///
+    /// # Errors
+    /// `08007` if the outcome is unknown. After any other error, the transaction is rolled back.
+    pub async fn commit(mut self, position: &[u8]) -> SqlResult<()> {
+        let recorded = async {
+            let table =
+                self.table(TableId::IMPORT_PROGRESS)?.ok_or_else(|| diverged("the catalog"))?;
+            self.pending.push(self.progress_row(&table, position)?);
+            self.flush().await
+        };
+        if let Err(error) = recorded.await {
+            self.roll_back();
+            return Err(error);
+        }
+        let Applier { instance, interrupt, ref transaction, .. } = self;
+        if transaction.has_draft() {
+            return Box::pin(ddl::commit::commit(instance, transaction, interrupt, None)).await;
+        }
+        let outcome = Box::pin(txn::commit::commit(instance, transaction, interrupt)).await;
+        let spawner = instance.borrow().spawner.clone();
+        let barrier = match &outcome.barrier {
+            Some(barrier) => barrier.resolved(&spawner).await,
+            None => BarrierState::Open,
+        };
+        match barrier {
+            BarrierState::Open => outcome.result.map(drop),
+            BarrierState::Aborted => Err(transaction_lost()),
+            _ => Err(outcome_unknown()),
+        }
+    }
+
+    pub fn roll_back(self) {
+        match self.transaction.has_draft() {
+            true => ddl::commit::roll_back(self.instance, &self.transaction),
+            false => txn::commit::roll_back(self.instance, &self.transaction),
+        }
+    }
+}
+
+/// Turns the source's rows of one table into writes of this cluster.
+struct Converter<'a> {
+    table: &'a TableDef,
+    layout: &'a RowLayout,
+    source: &'a Rows,
+}
+
+impl Converter<'_> {
+    fn convert(&self, row: &Row, arena: &mut ByteArena) -> SqlResult<RowWrite> {
+        key_encoding::check_length(&row.key)?;
+        let (table, bucket, key) = (self.table.id, self.bucket(row)?, row.key.clone());
+        if row.is_delete {
+            return Ok(RowWrite { table, bucket, key, row: None });
+        }
+        // Storage relies on being able to read the indexed columns.
+        let values = RowRef::new(self.layout, &row.values)?;
+        for key in self.table.indexes.iter().flat_map(|index| &index.columns) {
+            values.datum(key.column.into())?;
+        }
+        let version = (self.table.version.0 as u16).to_le_bytes();
+        let row = arena.concat([&version, &row.values[version.len()..]]);
+        Ok(RowWrite { table, bucket, key, row: Some(row) })
+    }
+
+    fn bucket(&self, row: &Row) -> SqlResult<BucketId> {
+        let (source, own) = (self.source.buckets, self.table.buckets());
+        if self.table.is_global() {
+            return Ok(BucketId::GLOBAL);
+        }
+        let keeps_number =
+            source.count() == own.count() || basalt_runtime::canary!(RestoreKeepsBuckets);
+        if let Some(number) =
+            source.number(row.bucket).filter(|number| keeps_number && *number <= own.count())
+        {
+            return Ok(own.id(number));
+        }
+        let (values, columns) =
+            (RowRef::new(self.layout, &row.values)?, self.table.distribution_columns());
+        let key: Vec<Datum> =
+            columns.iter().map(|at| values.datum(usize::from(*at))).collect::<SqlResult<_>>()?;
+        key_encoding::bucket(self.table, |column| {
+            &key[columns.iter().position(|at| *at == column).expect("the column is in the key")]
+        })
+    }
+}

@@ -1,0 +1,417 @@
+//! Tests of backups and restores, which run the real jobs between two clusters.
+
+use basalt_backup::archive::{self, Backup};
+use basalt_backup::backup::{Mode, Options, back_up};
+use basalt_backup::environment::{Progress, Session, run_blocking};
+use basalt_backup::protocol::{self, Request as BackupRequest, RestorePoint, STATEMENT};
+use basalt_backup::restore::{self, restore};
+use basalt_base::{SqlError, SqlResult, SqlState, Timestamp};
+use basalt_pgwire::Format;
+use basalt_pgwire::client::{self, BindRequest, Client, ClientEvent, Login, Reply};
+use bytes::BytesMut;
+
+use super::distributed::replica_sets;
+use super::*;
+
+type Store = BTreeMap<String, Bytes>;
+
+/// Objects of every kind, in addition to the table `account`.
+const SCHEMA: &str = "
+    create type mood as enum ('low', 'high');
+    create role reader login; create schema app; grant usage on schema app to reader;
+    create table app.person (id serial primary key, email text unique, mood mood, account int references account);
+    create index on app.person (lower(email));
+    create table app.country (code text primary key) distributed globally;
+    create table app.event (id int primary key, note text) using vinyl;
+    create table app.log (line text);
+    create function app.note() returns trigger language plpgsql as
+        $$ begin insert into app.log values (new.email); return new; end $$;
+    create trigger note after insert on app.person for each row execute function app.note();
+    insert into app.person (email, mood, account) select 'p' || g, 'high', g from generate_series(1, 50) g;
+    insert into app.country values ('de'), ('fr');
+    insert into app.event select g, repeat('x', 40) from generate_series(1, 300) g;
+    create materialized view app.total as select sum(balance) from account;
+    create view app.happy as select email from app.person where mood = 'high';
+    grant select on app.happy to reader; comment on table app.log is 'lines'";
+
+/// A cluster with a superuser's session on its first instance.
+struct Cluster {
+    world: World,
+    client: Client,
+    conn: ConnId,
+    /// Statements of which one runs before each request of a job.
+    load: Vec<String>,
+    /// The state after each of those statements, with its stamp.
+    history: Vec<(Timestamp, String)>,
+    /// The number of requests after which the response is lost and the job is killed.
+    requests_left: usize,
+}
+
+impl Cluster {
+    fn new(world: World) -> Cluster {
+        let client = Client::new(Login { user: "admin", database: "", password: None, nonce: "" });
+        let (load, history) = Default::default();
+        let mut cluster =
+            Cluster { world, client, conn: ConnId(100), load, history, requests_left: usize::MAX };
+        cluster.connect("admin", "basalt");
+        cluster
+    }
+
+    /// Returns an empty cluster of `sets` replica sets that share `buckets` buckets.
+    fn empty(sets: usize, buckets: u16) -> Cluster {
+        let mut world = World::new();
+        for _ in 0..sets {
+            world.add_with(|config| config.limits.buckets = buckets);
+            world.run(Duration::from_secs(1));
+        }
+        Cluster::new(world)
+    }
+
+    fn connect(&mut self, user: &str, database: &str) {
+        self.conn.0 += 1;
+        self.client = Client::new(Login { user, database, password: None, nonce: "" });
+        let accepted =
+            Event::Accepted { conn: self.conn, kind: ConnKind::Admin, remote: "x".into() };
+        self.world.push(0, 0, NodeInput::Event(Box::new(accepted)));
+        self.exchange(|out| {
+            client::startup_packet(out, 0, &[("user", user), ("database", database)])
+        })
+        .unwrap();
+    }
+
+    fn exchange(&mut self, write: impl FnOnce(&mut BytesMut)) -> SqlResult<Reply> {
+        let mut out = BytesMut::new();
+        write(&mut out);
+        self.world.send(0, self.conn, out.to_vec());
+        for _ in 0..60_000 {
+            self.world.run(Duration::from_millis(1));
+            let (output, _) = self.world.nodes[0].output.remove(&self.conn).unwrap_or_default();
+            self.client.receive(output.into(), &mut out).unwrap();
+            match self.client.event() {
+                Some(
+                    ClientEvent::Reply(Reply { error: Some(error), .. })
+                    | ClientEvent::Closed(error),
+                ) => {
+                    return Err(SqlError::from(&error));
+                }
+                Some(ClientEvent::Reply(reply)) => return Ok(reply),
+                Some(ClientEvent::Ready) => return Ok(Reply::default()),
+                None => {}
+            }
+        }
+        panic!("there is no response");
+    }
+
+    /// Runs `sql`, and returns all values of its results, or the SQLSTATE.
+    fn sql(&mut self, sql: &str) -> String {
+        let text = |value: &Option<Bytes>| {
+            String::from_utf8_lossy(value.as_deref().unwrap_or(b"null")).into_owned()
+        };
+        match self.exchange(|out| client::query(out, sql)) {
+            Ok(reply) => reply.rows().flatten().map(text).collect::<Vec<_>>().join(" "),
+            Err(error) => error.state.code().to_owned(),
+        }
+    }
+
+    fn run(&mut self, sql: &str) {
+        self.exchange(|out| client::query(out, sql))
+            .unwrap_or_else(|error| panic!("{sql}: {error}"));
+    }
+
+    /// Returns the relations, each with a digest of its rows if it has any.
+    fn dump(&mut self) -> String {
+        let relations = "from pg_class where oid >= 16384 and relpersistence <> 't' \
+                         and relnamespace::regnamespace::text in ('public', 'app')";
+        let mut dump =
+            self.sql(&format!("select oid, relname, relkind, relacl {relations} order by 1"));
+        let tables = self.sql(&format!(
+            "select oid::regclass {relations} and relkind in ('r', 'm', 'v') order by oid"
+        ));
+        for table in tables.split_whitespace() {
+            let rows = self.sql(&format!(
+                "select count(*), md5(string_agg(t::text, '' order by t::text)) from {table} t"
+            ));
+            assert!(rows.contains(' '), "{table}: {rows}");
+            dump += &format!("\n{table}: {rows}");
+        }
+        dump
+    }
+
+    /// Records the current state in the history.
+    fn remember(&mut self) {
+        let dump = self.dump();
+        let stamp = archive::parse_time(&self.sql("select clock_timestamp()")).unwrap();
+        self.history.push((stamp, dump));
+    }
+
+    fn back_up(&mut self, store: &mut Store, mode: Mode) -> SqlResult<Backup> {
+        run_blocking(back_up(self, store, Options { mode, starts_over: false }))
+    }
+
+    fn restore(&mut self, store: &mut Store, until: Option<Timestamp>) -> SqlResult<RestorePoint> {
+        run_blocking(restore(self, store, &restore::Options { backup: None, until }))
+    }
+
+    fn slots(&self) -> usize {
+        self.world.state(0, |state| state.ring.as_ref().unwrap().state.slots.by_name.len())
+    }
+}
+
+impl Session for Cluster {
+    async fn execute(&mut self, request: Bytes) -> SqlResult<Bytes> {
+        if let Some(sql) = self.load.pop() {
+            self.run(&sql);
+        }
+        let (parameters, parameter_format, result_format) =
+            (vec![Some(request)], Format::Binary, Format::Binary);
+        let reply = self.exchange(|out| {
+            client::parse(out, "", STATEMENT, &[]);
+            client::bind(
+                out,
+                BindRequest { parameters, parameter_format, result_format, ..Default::default() },
+            );
+            client::execute(out, "", 0);
+            client::sync(out);
+        })?;
+        self.requests_left =
+            self.requests_left.checked_sub(1).ok_or_else(|| SqlError::internal("killed"))?;
+        Ok(reply.rows().flatten().flatten().next().unwrap().clone())
+    }
+
+    async fn sleep(&mut self, time: Duration) {
+        self.world.run(time);
+    }
+
+    fn report(&mut self, progress: Progress<'_>) {
+        eprintln!("{progress:?}");
+    }
+}
+
+/// Returns a cluster of `sets` replica sets with [`SCHEMA`].
+fn source(sets: usize) -> Cluster {
+    let mut source = Cluster::new(replica_sets(sets));
+    source.run(SCHEMA);
+    source
+}
+
+/// Adds a table that takes several batches to copy.
+fn add_large_table(cluster: &mut Cluster) {
+    cluster.run("create table large (id int primary key, code int unique, filler text)");
+    cluster.run("insert into large select g, g, repeat('x', 8000) from generate_series(1, 500) g");
+}
+
+#[test]
+fn restore_reproduces_a_cluster_in_another_topology() {
+    let (mut source, mut store) = (source(3), Store::new());
+    source.run("create database other");
+    source.connect("admin", "other");
+    source.run("create table t as select 7 as n");
+    source.connect("admin", "basalt");
+    source.run("create temp table scratch as select 1");
+    source.back_up(&mut store, Mode::Full).unwrap();
+    assert_eq!(source.slots(), 0);
+    let mut target = Cluster::empty(2, 61);
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
+    for (sql, expected) in [
+        ("select balance from account where id = 617", "100"),
+        ("select id from app.person where email = 'p7'", "7"),
+        ("select id from app.person where lower(email) = 'p8'", "8"),
+        ("insert into app.person (email) values ('p7')", "23505"),
+        ("delete from account where id = 7", "23503"),
+        ("insert into app.person (email) values ('new') returning id > 50", "t"),
+        ("select count(*) from app.log", "51"),
+        ("select obj_description('app.log'::regclass)", "lines"),
+        ("select count(*) from pg_class where relname = 'scratch'", "0"),
+        ("create table later (id int); insert into later values (1) returning id", "1"),
+        ("set role reader; select count(*) from app.happy", "50"),
+        ("select * from app.person", "42501"),
+    ] {
+        assert_eq!(target.sql(sql), expected, "{sql}");
+    }
+    target.connect("admin", "other");
+    assert_eq!(target.sql("table t"), "7");
+    assert_eq!(target.restore(&mut store, None).unwrap_err().message, "the cluster is not empty");
+    target.world.run(Duration::from_secs(2));
+    target.world.check_stores();
+}
+
+#[test]
+fn every_point_of_an_incremental_backup_can_be_restored() {
+    let (mut source, mut store) = (source(2), Store::new());
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    for sql in [
+        "update account set balance = balance + id % 3 - 1; delete from app.event where id % 2 = 0",
+        "alter table account add column note text default 'n'; update account set note = 'x' where id < 9",
+        "insert into app.event values (2, '2'); alter table app.event alter note type int using length(note)",
+        "truncate app.country; insert into app.country values ('it'); create unique index on app.event (note, id)",
+        "create table app.copy as select * from account; alter table app.copy add primary key (id)",
+        "refresh materialized view app.total; alter table app.copy distributed globally",
+        "drop table app.person cascade; drop table app.event",
+    ] {
+        source.run(sql);
+        source.remember();
+    }
+    let backup = source.back_up(&mut store, Mode::Incremental).unwrap();
+    for (stamp, dump) in source.history {
+        let mut target = Cluster::empty(1, 7);
+        target.restore(&mut store, Some(stamp)).unwrap();
+        assert_eq!(target.dump(), dump, "as of {}", archive::format_stamp(stamp));
+    }
+    for outside in [backup.earliest.unwrap().0 - 1, backup.latest().unwrap().0 + 1] {
+        let refused =
+            Cluster::empty(1, 7).restore(&mut store, Some(Timestamp(outside))).unwrap_err();
+        assert!(refused.message.starts_with("no backup covers"), "{refused}");
+    }
+}
+
+#[test]
+fn copy_is_consistent_while_rows_and_definitions_change() {
+    let (mut source, mut store) = (source(2), Store::new());
+    add_large_table(&mut source);
+    let changes = [
+        "update large set code = -code where id % 7 = 0",
+        "delete from large where id % 11 = 0",
+        "alter table large add column extra int default 5",
+        "update large set code = code + 1000 where id % 5 = 0",
+        "truncate app.event",
+        "create index on large (extra)",
+        "alter table large drop column extra",
+    ];
+    source.load = ["select"; 3].iter().chain(&changes).rev().map(|sql| (*sql).to_owned()).collect();
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    assert!(source.load.is_empty());
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let mut target = Cluster::empty(2, 10);
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
+    assert_eq!(target.sql("select id from large where code = -7"), "7");
+    assert_eq!(target.sql("insert into large values (1007, 7) returning code"), "7");
+}
+
+#[test]
+fn killed_jobs_resume() {
+    let (mut source, mut store) = (source(2), Store::new());
+    add_large_table(&mut source);
+    let mut target = Cluster::empty(2, 10);
+    let resume = |cluster: &mut Cluster, job: &mut dyn FnMut(&mut Cluster) -> SqlResult<()>| {
+        for requests in 0.. {
+            cluster.requests_left = requests;
+            match job(cluster) {
+                Err(error) if error.message == "killed" => {}
+                done => return done,
+            }
+        }
+        unreachable!()
+    };
+    resume(&mut source, &mut |source| source.back_up(&mut store, Mode::Incremental).map(drop))
+        .unwrap();
+    source.run("update large set filler = repeat('y', 8000)");
+    resume(&mut source, &mut |source| source.back_up(&mut store, Mode::Incremental).map(drop))
+        .unwrap();
+    assert_eq!((run_blocking(archive::list(&mut store)).unwrap().len(), source.slots()), (1, 1));
+    let mut was_closed = false;
+    let restored = resume(&mut target, &mut |target| {
+        if target.sql("select pg_is_in_recovery()") == "t" {
+            was_closed |= target.sql("select count(*) from account") == "57P03";
+            assert_eq!(target.sql("create table early (id int)"), "57P03");
+        }
+        target.restore(&mut store, None).map(drop)
+    });
+    // The last attempt may have been killed after it had finished.
+    assert!(
+        restored.is_ok()
+            || restored.is_err_and(|error| error.message == "the cluster is not empty")
+    );
+    assert!(was_closed);
+    assert_eq!(target.dump(), source.dump());
+}
+
+#[test]
+fn damaged_backup_is_refused_before_anything_is_written() {
+    let (mut source, mut intact) = (source(1), Store::new());
+    source.back_up(&mut intact, Mode::Full).unwrap();
+    let mut target = Cluster::empty(1, 7);
+    for (name, object) in intact.iter().filter(|(name, _)| !name.ends_with("closed")) {
+        let mut flipped = object.to_vec();
+        *flipped.last_mut().unwrap() ^= 1;
+        let other = intact.iter().find(|(other, _)| *other != name).unwrap().1.clone();
+        for damage in
+            [None, Some(flipped.into()), Some(object.slice(..object.len() / 2)), Some(other)]
+        {
+            let mut store = intact.clone();
+            store.remove(name);
+            store.extend(damage.map(|damage| (name.clone(), damage)));
+            let refused = target.restore(&mut store, None).unwrap_err();
+            let is_incomplete = !store.contains_key(name) && name.ends_with("complete");
+            let state = if is_incomplete {
+                SqlState::ObjectNotInPrerequisiteState
+            } else {
+                SqlState::DataCorrupted
+            };
+            assert_eq!(refused.state, state, "{name}: {refused}");
+        }
+    }
+    assert_eq!(target.sql("select pg_is_in_recovery()"), "f");
+    target.restore(&mut intact, None).unwrap();
+}
+
+#[test]
+fn new_backup_replaces_one_whose_slot_exceeded_the_limit() {
+    let (mut source, mut store) = (source(1), Store::new());
+    source.run("alter system set max_slot_wal_keep_size = 1");
+    let first = source.back_up(&mut store, Mode::Incremental).unwrap();
+    add_large_table(&mut source);
+    source.run("select pg_sleep(1)");
+    source.run("update large set code = -code where id = 1");
+    source.run("select pg_sleep(2)");
+    let second = source.back_up(&mut store, Mode::Incremental).unwrap();
+    assert_ne!(first.id, second.id);
+    assert_eq!(source.slots(), 1);
+    let mut target = Cluster::empty(1, 7);
+    target.restore(&mut store, None).unwrap();
+    assert_eq!(target.dump(), source.dump());
+}
+
+#[test]
+fn starting_over_leaves_no_gap_and_pruning_keeps_the_newest() {
+    let (mut source, mut store) = (source(1), Store::new());
+    source.back_up(&mut store, Mode::Incremental).unwrap();
+    let options = Options { mode: Mode::Incremental, starts_over: true };
+    let open = run_blocking(back_up(&mut source, &mut store, options)).unwrap();
+    let newest = source.back_up(&mut store, Mode::Full).unwrap();
+    let backups = run_blocking(archive::list(&mut store)).unwrap();
+    assert!(backups[0].is_closed && backups[0].latest() >= backups[1].earliest);
+    assert_eq!(source.slots(), 1);
+    assert!(archive::expired(&backups, 3).is_empty());
+    for expired in archive::expired(&backups, 1) {
+        run_blocking(expired.delete(&mut store)).unwrap();
+    }
+    let left = run_blocking(archive::list(&mut store)).unwrap().into_iter().map(|backup| backup.id);
+    assert_eq!(Vec::from_iter(left), [open.id, newest.id]);
+}
+
+#[test]
+fn invalid_and_unauthorized_requests_are_refused() {
+    let mut cluster = source(1);
+    let state =
+        |cluster: &mut Cluster, request| run_blocking(cluster.execute(request)).unwrap_err().state;
+    assert_eq!(state(&mut cluster, Bytes::new()), SqlState::ProtocolViolation);
+    assert_eq!(
+        state(&mut cluster, vec![protocol::VERSION, 99].into()),
+        SqlState::ProtocolViolation
+    );
+    assert_eq!(state(&mut cluster, vec![99, 0].into()), SqlState::FeatureNotSupported);
+    let point = RestorePoint { backup: "b".into(), until: Timestamp::MAX };
+    let (position, changes) = Default::default();
+    let apply = protocol::Apply { point: point.clone(), expected: None, position, changes };
+    for request in [BackupRequest::BeginRestore(point), BackupRequest::Apply(apply)] {
+        assert_eq!(state(&mut cluster, request.encode()), SqlState::ObjectNotInPrerequisiteState);
+    }
+    cluster.run("set role reader");
+    assert_eq!(
+        state(&mut cluster, BackupRequest::Describe.encode()),
+        SqlState::InsufficientPrivilege
+    );
+}

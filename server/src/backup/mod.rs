@@ -1,0 +1,150 @@
+//! `basalt backup` and `basalt restore`, which run the jobs of `basalt-backup` on real connections
+//! and object stores.
+
+mod session;
+mod store;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use basalt_core::backup::archive::{self, Backup, format_stamp};
+use basalt_core::backup::backup::{Mode, Options, back_up};
+use basalt_core::backup::environment::run_blocking;
+use basalt_core::backup::restore;
+use basalt_core::base::{SqlError, SqlResult, Timestamp};
+use basalt_core::cluster::feed_position::Position;
+use basalt_core::types::lsn;
+
+use crate::arguments::{BackupArguments, BackupCommand, RestoreArguments};
+use crate::print_stdout;
+use crate::shell::text_table;
+use session::ClusterSession;
+use store::Store;
+
+/// Runs `basalt backup` or one of its subcommands.
+pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
+    match arguments.command {
+        Some(BackupCommand::List { from }) => list(&mut Store::open(&from.location)?),
+        Some(BackupCommand::Verify { from, backup }) => {
+            verify(&mut Store::open(&from.location)?, backup)
+        }
+        Some(BackupCommand::Prune { from, keep }) => {
+            prune(&mut Store::open(&from.location)?, keep.into())
+        }
+        None => create(&arguments),
+    }
+    .map(|()| ExitCode::SUCCESS)
+}
+
+/// Runs `basalt restore`.
+pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
+    let until = match (&arguments.time, &arguments.stamp) {
+        (Some(time), _) => Some(archive::parse_time(time).map_err(with_hint)?),
+        (_, Some(text)) => Some(Position(lsn::parse(text).map_err(with_hint)?).confirmed_stamp()),
+        (None, None) => None,
+    };
+    let mut store = Store::open(&arguments.from.location)?;
+    let mut session = ClusterSession::open(&arguments.cluster.connect, "basalt restore")?;
+    let options = restore::Options { backup: arguments.backup, until };
+    let point = complete(restore::restore(&mut session, &mut store, &options))?;
+    print_stdout(&format!(
+        "Restored backup {} as of {}\n",
+        point.backup,
+        format_stamp(point.until)
+    ));
+    Ok(ExitCode::SUCCESS)
+}
+
+fn create(arguments: &BackupArguments) -> Result<()> {
+    let mode = match (arguments.continuous, arguments.incremental) {
+        (true, _) => Mode::Continuous(Duration::from_secs(arguments.interval.unwrap_or(1))),
+        (_, true) => Mode::Incremental,
+        _ => Mode::Full,
+    };
+    let mut session = ClusterSession::open(&arguments.cluster.connect, "basalt backup")?;
+    let mut store = Store::create(arguments.to.as_deref().context("--to is required")?)?;
+    let backup =
+        complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
+    print_stdout(&format!("Backup {} {}\n", backup.id, coverage(&backup)));
+    Ok(())
+}
+
+/// Describes the times as of which `backup` can restore its cluster.
+fn coverage(backup: &Backup) -> String {
+    match backup.earliest.zip(backup.latest()) {
+        Some((first, last)) if first == last => format!("has the state at {}", format_stamp(last)),
+        Some((first, last)) => format!("covers {} to {}", format_stamp(first), format_stamp(last)),
+        None => "is incomplete".to_owned(),
+    }
+}
+
+fn list(store: &mut Store) -> Result<()> {
+    let row = |backup: &Backup| {
+        let state = match backup {
+            Backup { damage: Some(_), .. } => "damaged",
+            Backup { earliest: None, .. } => "incomplete",
+            Backup { is_closed: true, .. } => "closed",
+            _ => "open",
+        };
+        let time = |stamp: Option<Timestamp>| stamp.map(format_stamp).unwrap_or_default();
+        let size = format!("{:.1} MB", backup.bytes as f64 / f64::from(1 << 20));
+        let (id, cluster) = (backup.id.clone(), backup.origin.cluster_name.clone());
+        vec![id, cluster, state.to_owned(), time(backup.earliest), time(backup.latest()), size]
+    };
+    let rows = complete(archive::list(store))?.iter().map(row).collect();
+    print_stdout(&text_table(&["backup", "cluster", "state", "earliest", "latest", "size"], rows));
+    Ok(())
+}
+
+fn verify(store: &mut Store, id: Option<String>) -> Result<()> {
+    let mut backups = complete(archive::list(store))?;
+    backups.retain(|backup| id.as_ref().is_none_or(|id| *id == backup.id));
+    let mut damaged = 0;
+    for backup in &backups {
+        let checked = match (&backup.damage, backup.latest()) {
+            (Some(damage), _) => Err(with_hint(damage.clone())),
+            (None, Some(latest)) => complete(backup.verify(store, latest)).map(drop),
+            (None, None) => Ok(()),
+        };
+        damaged += usize::from(checked.is_err());
+        print_stdout(&match checked {
+            Ok(()) if backup.earliest.is_none() => format!("Backup {} is incomplete\n", backup.id),
+            Ok(()) => format!("Backup {} is intact and {}\n", backup.id, coverage(backup)),
+            Err(error) => format!("Backup {} cannot be restored: {error}\n", backup.id),
+        });
+    }
+    ensure!(damaged == 0, "{damaged} of {} backups failed verification", backups.len());
+    if backups.iter().all(|backup| backup.earliest.is_none()) {
+        bail!(
+            "there is no complete backup{} at this location",
+            id.map(|id| format!(" \"{id}\"")).unwrap_or_default()
+        );
+    }
+    Ok(())
+}
+
+fn prune(store: &mut Store, keep: usize) -> Result<()> {
+    let backups = complete(archive::list(store))?;
+    let expired = archive::expired(&backups, keep);
+    for backup in &expired {
+        complete(backup.delete(store))?;
+        print_stdout(&format!("Deleted backup {}\n", backup.id));
+    }
+    print_stdout(&format!("Backups left: {}\n", backups.len() - expired.len()));
+    Ok(())
+}
+
+fn complete<T>(job: impl Future<Output = SqlResult<T>>) -> Result<T> {
+    run_blocking(job).map_err(with_hint)
+}
+
+/// Converts `error` to one line, together with its detail and hint.
+fn with_hint(error: SqlError) -> anyhow::Error {
+    let more: Vec<&str> =
+        error.fields.detail.iter().chain(&error.fields.hint).map(String::as_str).collect();
+    match more.is_empty() {
+        true => anyhow!("{}", error.message),
+        false => anyhow!("{}. {}", error.message, more.join(" ")),
+    }
+}

@@ -1,0 +1,127 @@
+//! Directories and S3 buckets, through the crate `object_store`.
+
+use std::os::unix::fs::DirBuilderExt;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use basalt_core::backup::environment::ObjectStore;
+use basalt_core::base::{SqlError, SqlResult, SqlState};
+use bytes::Bytes;
+use object_store::aws::AmazonS3Builder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{Error, ListResult, ObjectStoreExt, PutMode, RetryConfig};
+use tokio::runtime::Runtime;
+
+/// How long one request to S3 is repeated before the job sees an error.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The location of a set of backups.
+pub struct Store {
+    objects: Box<dyn object_store::ObjectStore>,
+    /// The folder of the backups within `objects`.
+    prefix: Path,
+    runtime: Runtime,
+}
+
+/// Returns the directory that `location` names, or `None` if it is a URL of another kind.
+fn directory(location: &str) -> Option<&str> {
+    location.strip_prefix("file://").or((!location.contains("://")).then_some(location))
+}
+
+impl Store {
+    /// Opens `location` as [`Store::open`] does, after creating it if it is a missing directory. Only
+    /// the owner can read that, because backups have all data and the password hashes.
+    pub fn create(location: &str) -> Result<Store> {
+        if let Some(path) = directory(location) {
+            let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            created.with_context(|| format!("cannot create directory {path}"))?;
+        }
+        Store::open(location)
+    }
+
+    /// Opens a directory, or `s3://BUCKET[/PREFIX]` with the settings in the `AWS_` variables.
+    pub fn open(location: &str) -> Result<Store> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        if let Some(path) = directory(location) {
+            let is_directory =
+                std::fs::metadata(path).with_context(|| format!("cannot open {path}"))?.is_dir();
+            anyhow::ensure!(is_directory, "{path} is not a directory");
+            let files = LocalFileSystem::new_with_prefix(path)?
+                .with_fsync(true)
+                .with_automatic_cleanup(true);
+            return Ok(Store { objects: Box::new(files), prefix: Path::default(), runtime });
+        }
+        // The URL is not quoted, because it may have credentials.
+        let Some(path) = location.strip_prefix("s3://").filter(|path| !path.contains(['@', '?']))
+        else {
+            bail!("the location of backups must be a directory or s3://BUCKET[/PREFIX]");
+        };
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        #[expect(
+            deprecated,
+            reason = "the provider with post-quantum key exchange is slow to build"
+        )]
+        let provider = rustls::crypto::ring::default_provider();
+        // This fails only if a provider is already installed.
+        drop(provider.install_default());
+        let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build()?;
+        Ok(Store { objects: Box::new(s3), prefix: Path::parse(prefix)?, runtime })
+    }
+
+    fn path(&self, name: &str) -> Path {
+        Path::from_iter(self.prefix.parts().chain(Path::from(name).parts()))
+    }
+
+    fn list(&self, folder: &str) -> SqlResult<ListResult> {
+        self.runtime
+            .block_on(self.objects.list_with_delimiter(Some(&self.path(folder))))
+            .map_err(failed)
+    }
+}
+
+fn failed(error: Error) -> SqlError {
+    SqlError::new(SqlState::IoError, crate::format_error_chain(&error.into()))
+}
+
+impl ObjectStore for Store {
+    async fn create(&mut self, name: &str, contents: Bytes) -> SqlResult<bool> {
+        let path = self.path(name);
+        match self.runtime.block_on(self.objects.put_opts(
+            &path,
+            contents.into(),
+            PutMode::Create.into(),
+        )) {
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            created => created.map(|_| true).map_err(failed),
+        }
+    }
+
+    async fn get(&mut self, name: &str) -> SqlResult<Option<Bytes>> {
+        let path = self.path(name);
+        match self.runtime.block_on(async { self.objects.get(&path).await?.bytes().await }) {
+            Err(Error::NotFound { .. }) => Ok(None),
+            contents => contents.map(Some).map_err(failed),
+        }
+    }
+
+    async fn folders(&mut self) -> SqlResult<Vec<String>> {
+        let folders = self.list("")?.common_prefixes;
+        Ok(folders.iter().filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    async fn files(&mut self, folder: &str) -> SqlResult<Vec<(String, u64)>> {
+        let files = self.list(folder)?.objects.into_iter();
+        Ok(files
+            .filter_map(|file| Some((file.location.filename()?.to_owned(), file.size)))
+            .collect())
+    }
+
+    async fn delete(&mut self, name: &str) -> SqlResult<()> {
+        match self.runtime.block_on(self.objects.delete(&self.path(name))) {
+            Err(Error::NotFound { .. }) => Ok(()),
+            deleted => deleted.map_err(failed),
+        }
+    }
+}
