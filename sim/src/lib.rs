@@ -17,6 +17,7 @@
 //! A running simulation never reads a real clock, a file or unseeded randomness, except that it
 //! loads the files of a [`plugin`] under test.
 
+mod backup_client;
 pub mod basalt;
 pub mod check;
 pub mod clock;
@@ -24,6 +25,7 @@ pub mod determinism;
 pub mod disk;
 pub mod failure_report;
 pub mod faults;
+mod light_cluster;
 pub mod mutants;
 pub mod network;
 pub mod node;

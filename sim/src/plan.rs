@@ -86,8 +86,9 @@ pub const CLIENT_TIMEOUT_MS: &str = "client_timeout_ms";
 /// start, its stores and disks are verified often, and its clients stop when the faults heal.
 pub const DENSE: &str = "dense";
 
-/// The [`Plan::limits`] keys for the number of model subscribers, for schema changes beside them, and
-/// for a subscription of one database to another.
+/// The [`Plan::limits`] keys for backups, for the number of model subscribers, for schema changes
+/// beside them, and for a subscription of one database to another.
+pub const FEED_BACKUP: &str = "feed_backup";
 pub const FEED_READERS: &str = "feed_readers";
 pub const FEED_SCHEMA_CHANGES: &str = "feed_schema_changes";
 pub const FEED_SUBSCRIPTION: &str = "feed_subscription";

@@ -7,8 +7,9 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    COLD_SPILL_BYTES, ENTRY_ROWS, FEED_SUBSCRIPTION, FLUSH_BYTES, FOLLOWER_READS, GLOBAL_TABLES,
-    IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES, SPREADS_ITEMS,
+    COLD_SPILL_BYTES, ENTRY_ROWS, FEED_BACKUP, FEED_SUBSCRIPTION, FLUSH_BYTES, FOLLOWER_READS,
+    GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES,
+    SPREADS_ITEMS,
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
@@ -65,6 +66,16 @@ const fn ordinary(scenario: &'static str, accepts: fn(&Plan) -> bool) -> Aim {
 
 /// Each aim, with the names of the bugs that it exposes.
 pub(super) const AIMS: &[(Aim, &[&str])] = &[
+    // Backups.
+    (
+        ordinary("feed", |plan| plan.limits.contains_key(FEED_BACKUP)),
+        &[
+            "BackupConfirmsEarly",
+            "BackupEndsWithCopy",
+            "BackupIgnoresChecksum",
+            "RestoreKeepsBuckets",
+        ],
+    ),
     // A plugin.
     (ordinary("plugin", |plan| plan.faults.is_empty()), &["JobOutlivesService"]),
     (ordinary("plugin", |plan| plan.topology.has_several_sets()), &["CommitAfterConflict"]),

@@ -8,7 +8,9 @@ use basalt_core::runtime::Rng;
 
 use super::{Capabilities, plugin_plan};
 use crate::faults::FaultKind;
-use crate::plan::{FEED_READERS, FEED_SCHEMA_CHANGES, FEED_SUBSCRIPTION, FLUSH_BYTES, Fault, Plan};
+use crate::plan::{
+    FEED_BACKUP, FEED_READERS, FEED_SCHEMA_CHANGES, FEED_SUBSCRIPTION, FLUSH_BYTES, Fault, Plan,
+};
 
 const TRANSFER: &str = "UPDATE account SET version = version + 1, \
     value = value + CASE id WHEN $1 THEN -$2 ELSE $2 END WHERE id IN ($1, 1 + ($1 + $2) % 12); \
@@ -72,6 +74,7 @@ pub(super) fn plan(name: &str, seed: u64, capabilities: Capabilities) -> Plan {
     let options = [
         (FEED_READERS, Some(rng.range(1, 2))),
         (FEED_SCHEMA_CHANGES, changes_schema.then_some(1)),
+        (FEED_BACKUP, (rng.fork("backup").below(2) == 0).then_some(1)),
         (FEED_SUBSCRIPTION, has_subscription.then_some(1)),
         (FLUSH_BYTES, is_cold.then_some(256 << rng.below(5))),
     ];

@@ -60,7 +60,9 @@ impl<N: Node> World<'_, N> {
             self.add_client(0, Role::Worker, Vec::new(), 0);
             self.upstreams.insert(id, None);
         }
-        for client in crate::workload::feed::clients(self.plan, &self.root.fork("feed")) {
+        let rng = &self.root.fork("feed");
+        let backup = crate::backup_client::client(self.plan, rng);
+        for client in crate::workload::feed::clients(self.plan, rng).into_iter().chain(backup) {
             self.add_program_client(client);
         }
     }

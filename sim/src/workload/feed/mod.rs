@@ -6,7 +6,7 @@
 //! - `mirror`: a client that watches a subscription of a second database to the first.
 
 mod mirror;
-mod replica;
+pub mod replica;
 mod subscriber;
 
 use basalt_core::runtime::Rng;
@@ -37,7 +37,8 @@ pub fn clients(plan: &Plan, rng: &Rng) -> Vec<ProgramClient> {
     clients
 }
 
-fn client<F: Future<Output = Result<(), Problem>> + 'static>(
+/// Returns a client that runs `work` in the default database.
+pub fn client<F: Future<Output = Result<(), Problem>> + 'static>(
     rng: Rng,
     work: impl FnOnce(Session) -> F,
 ) -> ProgramClient {
@@ -58,17 +59,19 @@ fn client<F: Future<Output = Result<(), Problem>> + 'static>(
     })
 }
 
-fn request(session: &Session, text: &str) -> Request {
+/// Returns the request that runs `text` as a simple query.
+pub fn request(session: &Session, text: &str) -> Request {
     Request { text: text.to_owned(), purpose: Purpose::MultiStatement, ..session.setup.clone() }
 }
 
 /// Returns a query for the rows of the tables `names`, whose reply [`parse_tables`] reads.
-fn select_tables(names: &[impl AsRef<str>]) -> String {
+pub fn select_tables(names: &[impl AsRef<str>]) -> String {
     let select = |name: &str| format!("SELECT '{name}', id, version, value FROM {name}");
     names.iter().map(|name| select(name.as_ref())).collect::<Vec<_>>().join(" UNION ALL ")
 }
 
-fn parse_tables(reply: &Reply) -> Tables {
+/// Returns the rows in the reply to [`select_tables`].
+pub fn parse_tables(reply: &Reply) -> Tables {
     let mut tables = Tables::new();
     for row in reply.results.iter().flat_map(|result| &result.rows) {
         let number = |at: usize| row[at].as_ref().and_then(|text| text.parse().ok()).unwrap_or(-1);
@@ -78,7 +81,7 @@ fn parse_tables(reply: &Reply) -> Tables {
 }
 
 /// Drops the slots whose names start with `prefix`, so that the replica sets release their changes.
-async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Problem> {
+pub async fn drop_slots(session: &mut Session, prefix: &str) -> Result<(), Problem> {
     let sql = format!(
         "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots \
          WHERE slot_name LIKE '{prefix}%' AND NOT temporary"

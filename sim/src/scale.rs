@@ -2,14 +2,12 @@
 //! center.
 //!
 //! The ordinary simulator models every link and checks every turn, which limits it to about ten
-//! instances. This scenario runs the same instances on a [lighter host](cluster), and checks only
+//! instances. This scenario runs the same instances on a [lighter host](crate::light_cluster), and checks only
 //! progress and that no acknowledged write is lost.
-
-mod cluster;
 
 use basalt_core::base::TierBuckets;
 
-use cluster::{Cluster, DCS};
+use crate::light_cluster::{Cluster, DCS};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The simulated time allowed for the cluster to form, or to rebalance.
