@@ -65,6 +65,7 @@ def run(command, directory):
         "docs/collations.md",
         "docs/databases.md",
         "docs/plpgsql.md",
+        "docs/text-search.md",
     ],
 )
 def test_sql_examples_print_the_documented_output(document, tmp_path):
