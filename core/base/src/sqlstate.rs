@@ -133,6 +133,7 @@ states! {
     SerializationFailure = "40001",
     StatementCompletionUnknown = "40003",
     DeadlockDetected = "40P01",
+    WithCheckOptionViolation = "44000",
     SyntaxErrorOrAccessRuleViolation = "42000",
     SyntaxError = "42601",
     InsufficientPrivilege = "42501",

@@ -100,6 +100,13 @@ pub fn policy(message: &str) -> SqlError {
     SqlError::new(SqlState::InsufficientPrivilege, message)
 }
 
+/// Returns the error (44000) for a `row` of `table` that violates the check option of a view.
+pub fn check_option(message: &str, table: &TableDef, row: &[Datum]) -> SqlError {
+    SqlError::new(SqlState::WithCheckOptionViolation, message)
+        .with_detail(failing_row(table, row))
+        .with_quoted_values(quoted_row(table, row))
+}
+
 /// Returns the error (23505) for a new `row` that violates the unique `constraint` of `table`. The
 /// detail shows the row's values in the key `columns`.
 pub fn unique(

@@ -27,6 +27,8 @@ pub enum CheckedRow {
     ToUpdate,
     /// An existing row that `MERGE` is about to delete.
     ToDelete,
+    /// A row that has been written through a view `WITH CHECK OPTION`. A violation is error 44000.
+    Written,
 }
 
 /// The condition of a [`PolicyCheck`], over all columns of the table.

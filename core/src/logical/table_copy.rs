@@ -113,7 +113,7 @@ fn discard_partial_copy(
     let selected: Vec<String> = key.clone().map(|column| format!("t.{column}")).collect();
     let matched: Vec<String> = key.map(|column| format!("t.{column} = v.{column}")).collect();
     // A table that foreign keys reference cannot be truncated.
-    let sql = match table.constraints.referenced_by.is_empty() {
+    let sql = match table.referencing_tables().is_empty() {
         true => format!("TRUNCATE {name}"),
         false => format!(
             "DELETE FROM {name} AS t USING (SELECT {} FROM {name} AS t LIMIT {DELETED_ROWS_MAX}) AS v WHERE {}",

@@ -81,4 +81,11 @@ macro_rules! scripts {
     )*};
 }
 
-scripts!(privilege_matrix, grants, role_membership, privilege_isolation, row_security);
+scripts!(
+    privilege_matrix,
+    grants,
+    role_membership,
+    privilege_isolation,
+    row_security,
+    check_option
+);

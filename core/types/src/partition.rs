@@ -294,6 +294,18 @@ impl Wire for BoundValue {
     }
 }
 
+/// A copy of a database gives indexes new OIDs.
+impl Wire for Inherited {
+    fn write(&self, w: &mut Writer) {
+        self.oid.write(w);
+        self.from.write(w);
+    }
+    fn read(r: &mut Reader) -> CodecResult<Self> {
+        let (oid, from) = (u32::read(r)?, u32::read(r)?);
+        Ok(Inherited { oid: r.relocate(oid), from: r.relocate(from) })
+    }
+}
+
 wire_tags!(PartitionStrategy { Range = 0, List = 1, Hash = 2 });
 wire_enum!(RangeLimit { 0 = Min, 1 = Value(value), 2 = Max, });
 wire_enum!(PartitionBound {
@@ -304,5 +316,4 @@ wire_enum!(PartitionBound {
 });
 wire_struct!(PartitionKey { strategy, columns });
 wire_struct!(Partition { table, bound });
-wire_struct!(Inherited { oid, from });
 wire_struct!(Partitioning { key, partitions, ancestors, constraint, inherited, referencing_keys });

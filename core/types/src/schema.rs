@@ -1,6 +1,6 @@
 //! Table definitions, shared by the catalog, the planner and storage.
 
-use basalt_base::TierBuckets;
+use basalt_base::{SqlError, SqlResult, SqlState, TierBuckets};
 use std::sync::Arc;
 
 use basalt_base::ids::{CatalogVersion, ConstraintId, IndexId, TableId, UserId};
@@ -146,9 +146,37 @@ pub struct ViewOptions {
     pub security_barrier: Option<bool>,
     /// Whether the view reads its relations as the current user instead of as its owner.
     pub security_invoker: Option<bool>,
+    pub check_option: Option<CheckOption>,
+}
+
+/// The conditions that a row must satisfy when it is written through a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckOption {
+    /// Those of the view, and those that the options of the views under it require.
+    Local,
+    /// Those of the view and of all views under it.
+    Cascaded,
+}
+
+impl CheckOption {
+    pub fn name(self) -> &'static str {
+        match self {
+            CheckOption::Local => "local",
+            CheckOption::Cascaded => "cascaded",
+        }
+    }
 }
 
 impl ViewDef {
+    /// Fails with `0A000` if the view has a check option but is not automatically updatable.
+    pub fn validate_check_option(&self) -> SqlResult<()> {
+        if self.options.check_option.is_none() || self.base.is_some() {
+            return Ok(());
+        }
+        let message = "WITH CHECK OPTION is supported only on automatically updatable views";
+        Err(SqlError::new(SqlState::FeatureNotSupported, message))
+    }
+
     /// Wraps `query`, whose output columns are named `current_names`, so that they are named
     /// `names`. Returns it unchanged if the names already match.
     pub fn rename_columns(query: String, current_names: &[String], names: &[&str]) -> String {

@@ -9,9 +9,9 @@ use basalt_base::encode::Wire;
 use basalt_base::{wire_struct, wire_tags};
 
 use super::schema::{
-    CheckDef, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef, Identity,
-    IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef, TierRef,
-    ViewDef, ViewOptions,
+    CheckDef, CheckOption, ColumnDef, Constraints, Deferral, Distribution, Engine, ForeignKeyDef,
+    Identity, IndexColumn, IndexDef, IndexMethod, ReferentialAction, RelationKind, TableDef,
+    TierRef, ViewDef, ViewOptions,
 };
 use crate::format_settings::DateOrder;
 
@@ -227,7 +227,8 @@ impl Wire for RelationKind {
 }
 
 wire_struct!(ViewDef { query, sources, zone, date_order, base, options });
-wire_struct!(ViewOptions { security_barrier, security_invoker });
+wire_tags!(CheckOption { Local = 0, Cascaded = 1 });
+wire_struct!(ViewOptions { security_barrier, security_invoker, check_option });
 wire_struct!(TableDef {
     id,
     schema,

@@ -161,7 +161,7 @@ impl Resolver<'_> {
             TableAlteration::EnableRowSecurity(to) => table.security.is_enabled = *to,
             TableAlteration::ForceRowSecurity(to) => table.security.is_forced = *to,
             TableAlteration::SetViewOptions { options, is_reset } => {
-                super::views::set_options(table, *options, *is_reset);
+                super::views::set_options(table, *options, *is_reset)?;
             }
             TableAlteration::SetReplicaIdentity(to) => self.set_replica_identity(table, to)?,
             TableAlteration::SetPopulated(to) => return set_populated(table, *to),

@@ -154,6 +154,7 @@ impl Copier {
             column.generated.iter_mut().try_for_each(|value| self.expression(value))?;
             column.domain.iter_mut().try_for_each(|domain| self.domain(domain))?;
         }
+        table.partitioning.constraint.iter_mut().try_for_each(|bound| self.expression(bound))?;
         self.checks(&mut table.constraints.checks)
     }
 

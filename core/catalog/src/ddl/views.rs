@@ -150,11 +150,20 @@ impl Resolver<'_> {
 }
 
 /// Sets, or resets, those `options` of `view` that are not `None`.
-pub(super) fn set_options(view: &mut TableDef, options: ViewOptions, is_reset: bool) {
-    let Some(ViewDef { options: old, .. }) = view.kind.query_mut() else { return };
+pub(super) fn set_options(
+    view: &mut TableDef,
+    options: ViewOptions,
+    is_reset: bool,
+) -> SqlResult<()> {
+    let Some(def) = view.kind.query_mut() else { return Ok(()) };
+    let old = &mut def.options;
     let change = |old, new: Option<bool>| new.map_or(old, |new| (!is_reset).then_some(new));
     old.security_barrier = change(old.security_barrier, options.security_barrier);
     old.security_invoker = change(old.security_invoker, options.security_invoker);
+    if options.check_option.is_some() {
+        old.check_option = options.check_option.filter(|_| !is_reset);
+    }
+    def.validate_check_option()
 }
 
 /// Checks that `CREATE OR REPLACE VIEW` may replace the existing relation `planned` with a view

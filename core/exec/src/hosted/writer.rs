@@ -142,9 +142,9 @@ impl Writer<'_, '_> {
     }
 
     /// Checks `row` against the policies for its `version`.
-    pub fn check_policies(&self, version: CheckedRow, row: &[Datum]) -> SqlResult<()> {
+    pub fn check_policies(&self, version: CheckedRow, own: &[Datum]) -> SqlResult<()> {
         for check in self.policies.iter().filter(|check| check.row == version) {
-            let row = &self.routed.map_or_else(|| row.to_vec(), |leaf| leaf.routed_row(row));
+            let row = &self.routed.map_or_else(|| own.to_vec(), |leaf| leaf.routed_row(own));
             let holds = match &check.test {
                 PolicyTest::Condition(condition) => {
                     self.runner.in_slice(|context| condition.eval_condition(row, &context.eval))?
@@ -152,7 +152,12 @@ impl Writer<'_, '_> {
                 PolicyTest::Query(query) => self.runner.row_query(query, row)?.is_some(),
             };
             if !holds {
-                return Err(constraint_errors::policy(&check.violation));
+                return Err(match version {
+                    CheckedRow::Written => {
+                        constraint_errors::check_option(&check.violation, &self.table.table, own)
+                    }
+                    _ => constraint_errors::policy(&check.violation),
+                });
             }
         }
         Ok(())
@@ -209,6 +214,7 @@ impl Writer<'_, '_> {
 
     /// Adds a [complete](Writer::complete) change to `group` and to the pending writes.
     pub fn apply(&mut self, group: usize, change: RowChange) -> SqlResult<RowChange> {
+        change.new.iter().try_for_each(|row| self.check_policies(CheckedRow::Written, row))?;
         if !self.is_view() {
             let statement = self.runner.statement;
             statement.host.queue(statement.prepared, &self.table.table, change.clone());
@@ -263,6 +269,7 @@ impl Writer<'_, '_> {
         if let Some(existing) = self.runner.fetch(&step, &[])?.pop() {
             return Ok(Insertion::Conflict { existing, excluded: new.to_vec() });
         }
+        self.check_policies(CheckedRow::Written, &new)?;
         self.count += 1;
         self.runner.record(self.events, group, &change).map(|()| Insertion::Written(new))
     }

@@ -2,7 +2,7 @@
 //! recorded because a view is stored as text.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_types::schema::ViewOptions;
+use basalt_types::schema::{CheckOption, ViewOptions};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
@@ -43,14 +43,18 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     if is_recursive && columns.is_empty() {
         return Err(cursor.unexpected());
     }
-    let options = cursor.consume_keyword("WITH").then(|| options(cursor)).transpose()?;
-    let options = options.unwrap_or_default();
+    let options = cursor.consume_keyword("WITH").then(|| options(cursor, false)).transpose()?;
+    let mut options = options.unwrap_or_default();
     cursor.expect_keyword("AS")?;
     let start = cursor.offset();
     let query = cursor.with_sqlparser(Parser::parse_query)?;
     let text = start..cursor.offset();
-    if cursor.peek_keywords(&["WITH"]) {
-        return Err(SqlError::unsupported("WITH CHECK OPTION"));
+    if cursor.consume_keyword("WITH") {
+        let is_local = !cursor.consume_keyword("CASCADED") && cursor.consume_keyword("LOCAL");
+        cursor.expect_keyword("CHECK")?;
+        cursor.expect_keyword("OPTION")?;
+        options.check_option =
+            Some(if is_local { CheckOption::Local } else { CheckOption::Cascaded });
     }
     let stmt = CreateViewStmt {
         name,
@@ -85,9 +89,9 @@ fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     } else if cursor.consume_keywords(&["SET", "SCHEMA"]) {
         ViewChange::SetSchema(cursor.name()?)
     } else if !is_materialized && cursor.consume_keyword("SET") {
-        ViewChange::SetOptions { options: options(cursor)?, is_reset: false }
+        ViewChange::SetOptions { options: options(cursor, false)?, is_reset: false }
     } else if !is_materialized && cursor.consume_keyword("RESET") {
-        ViewChange::SetOptions { options: options(cursor)?, is_reset: true }
+        ViewChange::SetOptions { options: options(cursor, true)?, is_reset: true }
     } else {
         let command = if is_materialized { "ALTER MATERIALIZED VIEW" } else { "ALTER VIEW" };
         return Err(cursor.unsupported_clause(command));
@@ -95,8 +99,8 @@ fn alter_view(cursor: &mut Cursor<'_>) -> SqlResult<Option<Definition>> {
     Ok(Some(Definition::AlterView { name, if_exists, is_materialized, change }))
 }
 
-/// Parses `(option [= value], …)`.
-fn options(cursor: &mut Cursor<'_>) -> SqlResult<ViewOptions> {
+/// Parses `(option [= value], …)`. With `is_reset`, the values do not matter.
+fn options(cursor: &mut Cursor<'_>, is_reset: bool) -> SqlResult<ViewOptions> {
     let invalid = |message: String| SqlError::new(SqlState::InvalidParameterValue, message);
     let mut options = ViewOptions::default();
     cursor.expect_token(&Token::LParen)?;
@@ -104,7 +108,13 @@ fn options(cursor: &mut Cursor<'_>) -> SqlResult<ViewOptions> {
         let option = match name.as_str() {
             "security_barrier" => &mut options.security_barrier,
             "security_invoker" => &mut options.security_invoker,
-            "check_option" => return Err(SqlError::unsupported("WITH CHECK OPTION")),
+            "check_option" => {
+                let mut all = [CheckOption::Local, CheckOption::Cascaded].into_iter();
+                let found = all.find(|of| is_reset || value.eq_ignore_ascii_case(of.name()));
+                let message = || format!("invalid value for enum option \"{name}\": {value}");
+                options.check_option = Some(found.ok_or_else(|| invalid(message()))?);
+                continue;
+            }
             _ => return Err(invalid(format!("unrecognized parameter \"{name}\""))),
         };
         let is_on = match value.to_ascii_lowercase().as_str() {

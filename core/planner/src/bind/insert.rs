@@ -60,7 +60,8 @@ impl Binder<'_> {
             _ => &[CheckedRow::Inserted],
         };
         let secured = self.secured_target(&target);
-        let policies = secured.map_or(Ok(Vec::new()), |of| self.policy_checks(&of, rows))?;
+        let mut policies = secured.map_or(Ok(Vec::new()), |of| self.policy_checks(&of, rows))?;
+        policies.extend(self.view_checks(&target)?);
         self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let changes = dml_kinds(&table, &on_conflict);

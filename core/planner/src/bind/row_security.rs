@@ -109,7 +109,7 @@ impl Binder<'_> {
         // A referential action would otherwise share the checks of the statement's write set.
         self.needs_host |=
             target.table.constraints.foreign_keys.iter().any(|key| key.updates_rows())
-                && !target.table.constraints.referenced_by.is_empty();
+                && !target.table.referencing_tables().is_empty();
         Some(SecuredTarget { secured, is_read })
     }
 
@@ -205,7 +205,11 @@ impl Binder<'_> {
         Ok(checks)
     }
 
-    fn policy_test(&mut self, mut condition: Expr, at: &mut ExprBinder<'_>) -> PolicyTest<Logical> {
+    pub(super) fn policy_test(
+        &mut self,
+        mut condition: Expr,
+        at: &mut ExprBinder<'_>,
+    ) -> PolicyTest<Logical> {
         if at.marks.is_empty() {
             let input = Box::new(condition);
             return PolicyTest::Condition(Expr::IsTruth {
@@ -321,7 +325,7 @@ impl Binder<'_> {
 fn command_of(row: CheckedRow) -> PolicyCommand {
     match row {
         CheckedRow::Inserted => PolicyCommand::Insert,
-        CheckedRow::Updated | CheckedRow::ToUpdate => PolicyCommand::Update,
+        CheckedRow::Updated | CheckedRow::ToUpdate | CheckedRow::Written => PolicyCommand::Update,
         CheckedRow::ToDelete => PolicyCommand::Delete,
     }
 }

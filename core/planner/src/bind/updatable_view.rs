@@ -17,7 +17,10 @@ use basalt_expr::Expr;
 use basalt_parser::{Stmt, fold, is_only, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
-use basalt_types::schema::{ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef};
+use basalt_plan::row_security::{CheckedRow, PolicyCheck};
+use basalt_types::schema::{
+    CheckOption, ColumnDef, ColumnIndex, RelationKind, TableDef, TableRef, ViewDef,
+};
 use sqlparser::ast::{
     self, Distinct, Expr as AstExpr, GroupByExpr, ObjectName, Query, Select, SelectItem, SetExpr,
     TableFactor,
@@ -250,6 +253,33 @@ impl Binder<'_> {
         let (_, mut scope) = self.scan(Relation::Table(target.visible.clone()), alias)?;
         target.apply_view_order(&mut scope);
         Ok((plan, target.protect(scope)))
+    }
+
+    /// Returns the checks that `WITH CHECK OPTION` makes on the rows written through `target`,
+    /// innermost view first.
+    pub(super) fn view_checks(
+        &mut self,
+        target: &DmlTarget,
+    ) -> SqlResult<Vec<PolicyCheck<Logical>>> {
+        let (mut checks, mut is_cascaded) = (Vec::new(), false);
+        for layer in target.views.iter().rev() {
+            let Some(def) = layer.view.view() else { continue };
+            is_cascaded |= def.options.check_option == Some(CheckOption::Cascaded);
+            let is_checked = is_cascaded || def.options.check_option.is_some();
+            let Some(condition) = layer.condition.as_ref().filter(|_| is_checked) else { continue };
+            let (_, scope) =
+                self.scan(Relation::Table(layer.source.clone()), layer.alias.as_ref())?;
+            let mut at = ExprBinder::new(&scope, "WHERE");
+            at.allows_marks = true;
+            let condition =
+                self.within_view(&layer.view, def, |binder| binder.condition(condition, &mut at))?;
+            let violation =
+                format!("new row violates check option for view \"{}\"", layer.view.name);
+            let test = self.policy_test(condition, &mut at);
+            checks.insert(0, PolicyCheck { row: CheckedRow::Written, violation, test });
+            self.needs_host = true;
+        }
+        Ok(checks)
     }
 
     /// Returns the rows of a table, or of a view whose triggers change it.

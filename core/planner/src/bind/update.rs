@@ -62,6 +62,7 @@ impl Binder<'_> {
             self.restrict_target(&mut source, &secured, Some(PolicyCommand::Update))?;
             policies = self.policy_checks(&secured, &[CheckedRow::Updated])?;
         }
+        policies.extend(self.view_checks(&target)?);
         self.require_view_definition(&target)?;
         let checks = RowCheckStep::for_table(&table)?;
         let assigned = assignments.iter().map(|(column, _)| *column);

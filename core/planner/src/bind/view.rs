@@ -115,6 +115,7 @@ impl Binder<'_> {
         }
         let (base, options) = (self.updatable_base(&query), stmt.options);
         let view = ViewDef { base, options, ..self.view_def(query) };
+        view.validate_check_option()?;
         let request = CreateViewRequest {
             schema,
             name: stmt.name.name.clone(),

@@ -219,7 +219,7 @@ impl Transactions {
         let Some(open) = self.open.get_mut(&id) else { return };
         // A new child of a removed key is in another table, so only the lock can prevent it.
         let is_referenced =
-            open.writes.table(table).is_some_and(|def| !def.constraints.referenced_by.is_empty());
+            open.writes.table(table).is_some_and(|def| !def.referencing_tables().is_empty());
         self.locks.release_if(id, |LockRequest { key: (of, bucket, key), mode }| {
             let is_written =
                 || open.writes.versions(table, *bucket, key.as_slice()).next().is_some();

@@ -748,7 +748,9 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let definition =
             rights.includes(t.owner).then(|| default_display(view.ring, &view_definition(v)));
         let is_updatable = view.ring.catalog.tables.is_updatable(t);
-        row(&t.schema, &t.name, text_or_null(definition), is_updatable)
+        let mut row = row(&t.schema, &t.name, text_or_null(definition), is_updatable);
+        row[4] = text(v.options.check_option.map_or("none", |of| of.name()).to_uppercase());
+        row
     });
     own.chain(
         system_tables(view)

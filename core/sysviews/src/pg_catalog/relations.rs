@@ -378,6 +378,7 @@ fn storage_parameters(view: &VirtualTableContext<'_>, table: &TableDef) -> Datum
     if let Some(options) = table.view().map(|view| view.options) {
         parameters.extend(options.security_barrier.map(|on| format!("security_barrier={on}")));
         parameters.extend(options.security_invoker.map(|on| format!("security_invoker={on}")));
+        parameters.extend(options.check_option.map(|of| format!("check_option={}", of.name())));
     }
     match &table.distribution {
         _ if table.kind != RelationKind::Table => {}
