@@ -498,6 +498,7 @@ fn buckets_move_only_as_far_as_the_disks_allow() {
     world.disks.insert(InstanceId(2), disk(0, 40 << 20));
     world.disks.insert(InstanceId(3), disk(0, 3 << 20));
     world.ring.global_copies.extend([GroupId(2), GroupId(3)]);
+    world.move_buckets(true);
     let moves = world.plan().into_iter().filter_map(|step| match step {
         Step::MoveBuckets { to, first, last, .. } => Some((to, last - first + 1)),
         _ => None,
