@@ -12,6 +12,7 @@ use super::fiber::FiberHost;
 use crate::ddl::message::SequenceOperation;
 use crate::ddl::owners::Owners;
 use crate::errors::{self, outcome_unknown};
+use crate::logical::read_only::is_worker;
 use crate::rpc::client;
 use crate::rpc::message::{ForwardedStatement, RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
@@ -141,6 +142,10 @@ impl State {
             context.database,
             query(&format!("'{}'", name.replace('\'', "''"))),
         );
+        // A subscription may use sequences in a read-only cluster.
+        if is_worker(context) {
+            forwarded.settings.push(("session_replication_role".to_owned(), "replica".to_owned()));
+        }
         let context = self.forwarded_context(&forwarded)?;
         let prepared = self.prepare(&context, &forwarded.sql, &[])?;
         forwarded.definitions.clone_from(&prepared.access.definitions);
