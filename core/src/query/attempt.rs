@@ -63,8 +63,8 @@ pub struct StatementAttempt<'a> {
     pub conflicting_row: Option<LockKey>,
     /// The owner of the row locks that do not block this statement.
     pub lock_owner: Option<TransactionId>,
-    /// Whether the statement is likely to wait or is a batch of `COPY`, so that its writes are validated by the rows that it
-    /// has read instead of by their tables.
+    /// Whether the statement is likely to wait or is a batch of `COPY`, so that its writes are
+    /// validated by the rows that it has read instead of by their tables.
     validates_reads: bool,
 }
 

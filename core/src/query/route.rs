@@ -99,6 +99,11 @@ impl State {
         if self.needs_all_copies(&prepared.access) || lacks_sequence_values(statement) {
             return Route::Several;
         }
+        if prepared.access.has_packed_rows {
+            // So many rows rarely belong to one replica set, and a failed attempt would leave a gap in
+            // a sequence.
+            return Route::Several;
+        }
         predict()
     }
 

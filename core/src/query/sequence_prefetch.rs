@@ -54,7 +54,8 @@ impl State {
     /// route does not depend on the values.
     fn certain_nextval_calls(&self, statement: Statement<'_>) -> BTreeMap<TableId, usize> {
         let has_draft = statement.context.transaction.as_ref().is_some_and(|own| own.has_draft());
-        if has_draft || self.bucket_map.sole_owner().is_some() {
+        let is_packed = statement.prepared.access.has_packed_rows;
+        if has_draft || is_packed || self.bucket_map.sole_owner().is_some() {
             return BTreeMap::new();
         }
         let (time, slice) = (self.now.wall.since_2000(), Slice::new(self.config.limits.slice_rows));

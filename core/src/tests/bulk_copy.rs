@@ -75,6 +75,7 @@ fn rows_survive_a_round_trip_with_savepoints_and_a_restart() {
         world.expect(0, A, &[(CREATE, "CREATE"), ("create index on t (n)", "CREATE")]);
         world.expect(0, A, &[(&begin, "BEGIN")]);
         copy(&mut world, &lines(1..=2_000), &["COPY 2000"]);
+        world.expect(0, A, &[("select 'n', count(*) from t where k = id", "n2000")]);
         world.expect(0, A, &[("savepoint s", "SAVEPOINT")]);
         copy(&mut world, &lines((1_999..=3_000).rev()), &["23505", "line 1001"]);
         world.expect(0, A, &[("rollback to s", "ROLLBACK")]);
