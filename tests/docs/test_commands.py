@@ -76,7 +76,10 @@ def test_sql_examples_print_the_documented_output(document, tmp_path):
 
 
 @pytest.mark.needs("psql", "curl")
-@pytest.mark.parametrize("document", ["docs/tutorial.md", "docs/operations.md", "docs/tiers.md"])
+@pytest.mark.parametrize(
+    "document",
+    [f"docs/{name}.md" for name in ("tutorial", "operations", "tiers", "backup", "live-copy")],
+)
 def test_shell_examples_succeed(document, tmp_path):
     shell = examples(document, "sh")
     status, output = run(["bash", "-ec", "".join(source for source, _ in shell)], tmp_path)

@@ -9,6 +9,8 @@ use basalt_base::{TableId, wire_struct};
 pub struct ReplicationActivity {
     pub workers: Vec<WorkerActivity>,
     pub senders: Vec<SenderActivity>,
+    /// The size of the changes that a replica keeps for slots, or the largest of those sizes.
+    pub feed_bytes: u64,
 }
 
 /// The state of a session that streams a slot.
@@ -52,15 +54,16 @@ pub struct WorkerActivity {
 
 impl ReplicationActivity {
     pub const EMPTY: ReplicationActivity =
-        ReplicationActivity { workers: Vec::new(), senders: Vec::new() };
+        ReplicationActivity { workers: Vec::new(), senders: Vec::new(), feed_bytes: 0 };
 
     pub fn merge(&mut self, other: ReplicationActivity) {
         self.workers.extend(other.workers);
         self.senders.extend(other.senders);
+        self.feed_bytes = self.feed_bytes.max(other.feed_bytes);
     }
 }
 
-wire_struct!(ReplicationActivity { workers, senders });
+wire_struct!(ReplicationActivity { workers, senders, feed_bytes });
 wire_struct!(SenderActivity {
     pid,
     is_caught_up,

@@ -16,6 +16,7 @@ use basalt_base::{
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::not_empty;
+use basalt_runtime::Wall;
 
 use crate::catalog_history::CatalogChange;
 
@@ -53,6 +54,15 @@ pub struct Slot {
 }
 
 impl Slot {
+    /// Returns the number of seconds by which the slot is behind `now`, or 0 if it is not in service.
+    pub fn lag_seconds(&self, now: Wall) -> u64 {
+        if self.is_lost || self.confirmed == Timestamp(0) {
+            0
+        } else {
+            age_seconds(self.confirmed, now)
+        }
+    }
+
     /// Returns the lease of the session that is reading or owns the slot, if any.
     pub fn user(&self) -> Option<SlotLease> {
         self.reader.or(self.is_temporary.then_some(self.creator))
@@ -143,6 +153,11 @@ pub struct SlotRegistry {
     /// The latest stamp as of which a backup can restore the cluster, if any.
     pub last_backup: Option<Timestamp>,
     pub restore: Option<Restore>,
+}
+
+/// Returns the number of whole seconds from `stamp` to `now`.
+pub fn age_seconds(stamp: Timestamp, now: Wall) -> u64 {
+    now.0.saturating_sub(stamp.micros()) / 1_000_000
 }
 
 /// Returns the error (`42704`) for an unknown slot.

@@ -90,6 +90,11 @@ async fn read_replaced_rows(instance: InstanceHandle, wait: ColdWait) {
 }
 
 impl State {
+    /// Returns the size in bytes of the changes that this replica keeps, before compression.
+    pub fn feed_bytes(&self) -> u64 {
+        self.shard.as_ref().map_or(0, |shard| shard.feed.bytes())
+    }
+
     /// Returns the replica and the ring if this instance leads a replica set that records changes.
     fn recording_leader(&self) -> Option<(&ShardReplica, &RingState)> {
         let shard = self.shard.as_ref().filter(|shard| shard.feed.is_recording())?;

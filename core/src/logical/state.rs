@@ -41,10 +41,10 @@ pub struct Worker {
 
 impl LogicalState {
     /// Returns this instance's part of the statistics views.
-    pub fn activity(&self) -> ReplicationActivity {
+    pub fn activity(&self, feed_bytes: u64) -> ReplicationActivity {
         let workers = self.statistics.values().map(|activity| activity.borrow().clone());
         let senders = self.senders.iter().filter_map(|sender| Some(sender.upgrade()?.get()));
-        ReplicationActivity { workers: workers.collect(), senders: senders.collect() }
+        ReplicationActivity { workers: workers.collect(), senders: senders.collect(), feed_bytes }
     }
 
     /// Reports `activity` for as long as it exists.

@@ -88,7 +88,7 @@ impl State {
                 .map(|cold| (self.instance_id(), cold))
                 .into_iter()
                 .collect(),
-            replication: self.logical.activity(),
+            replication: self.logical.activity(self.feed_bytes()),
             migrations: self.migration_progress().into_iter().collect(),
             loads: [(self.instance_id(), self.monitor.collector.loads())].into(),
             routing: [(self.instance_id(), self.monitor.collector.metrics.routing)].into(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use basalt_base::{CatalogVersion, DatabaseId, GroupId, LogIndex};
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
-use basalt_cluster::admin::metrics::{GroupMetrics, Metrics, TableMetrics, render};
+use basalt_cluster::admin::metrics::{FeedMetrics, GroupMetrics, Metrics, TableMetrics, render};
 use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text};
 use basalt_cluster::governor::ObservedGroup;
 use basalt_consensus::group::Group;
@@ -167,7 +167,12 @@ impl State {
             instances = governor.instance_facts(self.now.mono);
             groups.extend(governor.group_facts());
         }
-        render(&ClusterView { ring: &ring.state, instances: &instances, groups: &groups })
+        render(&ClusterView {
+            ring: &ring.state,
+            instances: &instances,
+            groups: &groups,
+            now: self.now.wall,
+        })
     }
 
     fn metrics(&self) -> Metrics {
@@ -194,6 +199,7 @@ impl State {
             elections_won: stats.elections_won(group.id()),
         };
         if let Some(ring) = &self.ring {
+            metrics.feed = FeedMetrics::new(&ring.state.slots, self.now.wall, self.feed_bytes());
             metrics.groups.insert(GroupId::RING, group_metrics(&ring.group, ring.applied));
         }
         if let Some(shard) = &self.shard {

@@ -63,6 +63,7 @@ pub const ACTIVITY_TABLE_OIDS: &[u32] = &[
     BASALT_STAT_ROUTING,
     BASALT_STAT_DISTRIBUTION,
     BASALT_STAT_COLD_STORAGE,
+    BASALT_STAT_BACKUP,
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
@@ -79,6 +80,7 @@ pub const PG_STAT_USER_TABLES: u32 = 12_161;
 pub const BASALT_STAT_ROUTING: u32 = 15_500;
 pub const BASALT_STAT_DISTRIBUTION: u32 = 15_510;
 pub const BASALT_STAT_COLD_STORAGE: u32 = 15_570;
+pub const BASALT_STAT_BACKUP: u32 = 15_575;
 
 /// The OIDs of the tables that list the current session's own objects.
 pub const SESSION_TABLE_OIDS: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];

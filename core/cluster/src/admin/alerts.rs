@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{ClusterView, GroupRole};
 use crate::activity::{Activity, BackendState};
 use crate::parameters;
+use crate::slots::age_seconds;
 use crate::topology::{Instance, Replicaset, ReplicasetState};
 
 /// Memory usage, as a percentage of the limit, at which an instance rejects new rows.
@@ -21,6 +22,11 @@ const BUCKETS_PER_SET_MIN: usize = 30;
 const BLOCKING_SECONDS_MAX: u64 = 10;
 /// Age in seconds at which the open transaction of an idle session raises an alert.
 const IDLE_SECONDS_MAX: u64 = 600;
+/// The lag in seconds at which a replication slot that is being read raises an alert.
+const SLOT_LAG_SECONDS_MAX: u64 = 600;
+/// The age in seconds at which the last backup or an unused slot raises an alert. It allows for a
+/// daily backup.
+const BACKUP_SECONDS_MAX: u64 = 26 * 3_600;
 
 /// The severity of an alert. The most severe variant sorts first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,8 +87,36 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     }
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
+    add_slot_alerts(view, &mut alerts);
     alerts.sort();
     alerts
+}
+
+fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {
+    let slots = &view.ring.slots;
+    if let Some(restore) = &slots.restore {
+        let text = format!(
+            "the cluster is being restored from {}: its tables are unavailable",
+            restore.source
+        );
+        alerts.push(Alert::new(AlertSeverity::Outage, text));
+    }
+    for (name, slot) in &slots.by_name {
+        let limit = if slot.reader.is_some() { SLOT_LAG_SECONDS_MAX } else { BACKUP_SECONDS_MAX };
+        let problem = match slot.lag_seconds(view.now) {
+            _ if slot.is_lost => "is invalid: its consumer needs a new copy of the data".to_owned(),
+            lag if lag > limit => format!("is {} minutes behind", lag / 60),
+            _ => continue,
+        };
+        alerts.push(Alert::new(AlertSeverity::Risk, format!("replication slot {name} {problem}")));
+    }
+    let age = slots.last_backup.map(|stamp| age_seconds(stamp, view.now));
+    if let Some(age) = age.filter(|age| *age > BACKUP_SECONDS_MAX) {
+        alerts.push(Alert::new(
+            AlertSeverity::Risk,
+            format!("the last backup is {} hours old", age / 3_600),
+        ));
+    }
 }
 
 fn add_replicaset_alerts(view: &ClusterView<'_>, set: &Replicaset, alerts: &mut Vec<Alert>) {

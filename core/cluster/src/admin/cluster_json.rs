@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::ClusterView;
 use super::alerts::{self, Alert};
+use crate::slots::{Slot, age_seconds};
 use crate::topology::{Instance, Replicaset};
 
 /// Renders the cluster as one JSON object. Values that this instance does not know are `null`.
@@ -28,6 +29,8 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
             "voters": facts.map(|f| f.voters.iter().map(|id| id.0).collect::<Vec<_>>()),
         },
         "plugins": plugins_json(view),
+        "last_backup_seconds": ring.slots.last_backup.map(|stamp| age_seconds(stamp, view.now)),
+        "slots": ring.slots.by_name.iter().map(|(name, of)| slot(view, name, of)).collect::<Vec<_>>(),
         "schema": {
             "catalog_version": ring.catalog.version.0,
             "schema_version": ring.catalog.schema_version.0,
@@ -38,6 +41,16 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
         "tiers": ring.tiers.values().map(|t| tier(view, t)).collect::<Vec<_>>(),
     })
     .to_string()
+}
+
+fn slot(view: &ClusterView<'_>, name: &str, slot: &Slot) -> Value {
+    json!({
+        "name": name,
+        "plugin": slot.plugin,
+        "active": slot.user().is_some(),
+        "lost": slot.is_lost,
+        "lag_seconds": slot.lag_seconds(view.now),
+    })
 }
 
 fn tier(view: &ClusterView<'_>, tier: &Tier) -> Value {

@@ -11,9 +11,11 @@ use std::time::Duration;
 
 use basalt_base::histogram::{BOUNDS_US, Histogram};
 use basalt_base::{GroupId, SqlState};
+use basalt_runtime::Wall;
 use basalt_runtime::memory::MemoryUse;
 
 use crate::activity::{ColdStatistics, RoutingCounters};
+use crate::slots::SlotRegistry;
 
 /// The metrics of one instance. Counters increase monotonically until the process restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,6 +69,32 @@ pub struct Metrics {
     pub tables: BTreeMap<String, TableMetrics>,
     pub governor_steps: u64,
     pub migrations: MigrationMetrics,
+    pub feed: FeedMetrics,
+}
+
+/// The state of replication slots and backups. All but `bytes` describe the whole cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeedMetrics {
+    pub bytes: u64,
+    pub slots: u64,
+    pub lost_slots: u64,
+    pub lag_seconds: u64,
+    /// The Unix time as of which the newest backup restores the cluster, or 0.
+    pub last_backup_seconds: u64,
+}
+
+impl FeedMetrics {
+    /// Describes `slots` at the time `now`, on a replica that keeps `bytes` of changes.
+    pub fn new(slots: &SlotRegistry, now: Wall, bytes: u64) -> FeedMetrics {
+        let all = || slots.by_name.values();
+        FeedMetrics {
+            bytes,
+            slots: all().len() as u64,
+            lost_slots: all().filter(|slot| slot.is_lost).count() as u64,
+            lag_seconds: all().map(|slot| slot.lag_seconds(now)).max().unwrap_or(0),
+            last_backup_seconds: slots.last_backup.map_or(0, |stamp| stamp.micros() / 1_000_000),
+        }
+    }
 }
 
 /// The outbound bucket migrations that this instance has driven as a leader.
@@ -209,6 +237,22 @@ static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
     gauge("tables", "Tables in this replica set.", |m| m.tables.len() as u64),
 ];
 
+static FEED_METRICS: [UnlabeledMetric; 5] = [
+    gauge("feed_bytes", "Size of the changes kept for replication slots.", |m| m.feed.bytes),
+    gauge("replication_slots", "Replication slots in the cluster.", |m| m.feed.slots),
+    gauge("replication_slots_lost", "Replication slots that were invalidated.", |m| {
+        m.feed.lost_slots
+    }),
+    gauge("replication_slot_lag_seconds", "Lag of the slowest replication slot.", |m| {
+        m.feed.lag_seconds
+    }),
+    gauge(
+        "last_backup_timestamp_seconds",
+        "Unix time that the newest backup restores, or 0.",
+        |m| m.feed.last_backup_seconds,
+    ),
+];
+
 static COLD_METRICS: [UnlabeledMetric; 14] = [
     gauge("cold_files", "Files of cold tables.", |m| m.cold.files),
     gauge("cold_disk_bytes", "Size of the files of cold tables.", |m| m.cold.disk_bytes),
@@ -247,7 +291,7 @@ static COLD_METRICS: [UnlabeledMetric; 14] = [
 /// Renders the metrics page. The output is deterministic.
 pub fn render(metrics: &Metrics) -> String {
     let mut out = String::with_capacity(8 << 10);
-    for metric in UNLABELED_METRICS.iter().chain(&COLD_METRICS) {
+    for metric in UNLABELED_METRICS.iter().chain(&FEED_METRICS).chain(&COLD_METRICS) {
         header(&mut out, metric.name, metric.help, metric.kind);
         sample(&mut out, metric.name, "", (metric.value)(metrics));
     }

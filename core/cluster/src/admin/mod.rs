@@ -31,6 +31,7 @@ pub struct ClusterView<'a> {
     pub ring: &'a RingState,
     pub instances: &'a BTreeMap<InstanceId, ObservedInstance>,
     pub groups: &'a BTreeMap<GroupId, ObservedGroup>,
+    pub now: basalt_runtime::Wall,
 }
 
 /// The role of an instance in a Raft group.

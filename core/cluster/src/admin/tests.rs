@@ -52,7 +52,12 @@ fn sample() -> Sample {
 
 impl Sample {
     fn view(&self) -> ClusterView<'_> {
-        ClusterView { ring: &self.ring, instances: &self.instances, groups: &self.groups }
+        ClusterView {
+            ring: &self.ring,
+            instances: &self.instances,
+            groups: &self.groups,
+            now: Default::default(),
+        }
     }
 }
 
@@ -66,11 +71,21 @@ fn status_fits_on_a_screen() {
 fn status_shows_unknown_values_as_dashes() {
     let sample = sample();
     let (instances, groups) = (BTreeMap::new(), BTreeMap::new());
-    let view = ClusterView { ring: &sample.ring, instances: &instances, groups: &groups };
+    let view = ClusterView {
+        ring: &sample.ring,
+        instances: &instances,
+        groups: &groups,
+        now: Default::default(),
+    };
     let text = status_text(&view);
     assert!(text.contains("default_1_1  Online   default_1    -     -     -"), "{text}");
     let empty = RingState::new();
-    let view = ClusterView { ring: &empty, instances: &instances, groups: &groups };
+    let view = ClusterView {
+        ring: &empty,
+        instances: &instances,
+        groups: &groups,
+        now: Default::default(),
+    };
     assert_eq!(status_text(&view), "no cluster yet\n");
     assert!(cluster_json(&view).contains("\"name\":null"));
 }
@@ -133,7 +148,12 @@ fn incomplete_replica_set_alert_lists_used_failure_domains() {
     let ids = [1, 2].map(InstanceId);
     ids.iter().for_each(|id| set_online(&mut ring, *id));
     let notices = |ring: &RingState| {
-        let view = ClusterView { ring, instances: &BTreeMap::new(), groups: &BTreeMap::new() };
+        let view = ClusterView {
+            ring,
+            instances: &BTreeMap::new(),
+            groups: &BTreeMap::new(),
+            now: Default::default(),
+        };
         let all = alerts::cluster_alerts(&view).into_iter();
         all.filter(|c| c.severity.name() == "notice").map(|c| c.text).collect::<Vec<_>>()
     };
@@ -221,4 +241,35 @@ fn every_metric_is_declared_before_its_samples() {
             assert!(line.rsplit(' ').next().unwrap().parse::<f64>().is_ok(), "{line}");
         }
     }
+}
+
+#[test]
+fn slow_or_lost_slots_and_an_old_backup_raise_alerts() {
+    use basalt_base::{Timestamp, TransactionId};
+
+    use crate::slots::{Slot, SlotLease};
+
+    let mut sample = sample();
+    let creator = SlotLease { id: TransactionId { instance: InstanceId(1), number: 1 }, pid: 1 };
+    let (plugin, confirmed) = ("basalt".to_owned(), Timestamp(1));
+    let idle = Slot {
+        plugin,
+        database: 0,
+        creator,
+        is_temporary: false,
+        reader: None,
+        confirmed,
+        is_lost: false,
+    };
+    let (active, lost) =
+        (Slot { reader: Some(creator), ..idle.clone() }, Slot { is_lost: true, ..idle.clone() });
+    sample.ring.slots.by_name =
+        [("a".into(), active), ("b".into(), idle), ("c".into(), lost)].into();
+    sample.ring.slots.last_backup = Some(confirmed);
+    let at = |minutes: u64| {
+        let view = ClusterView { now: basalt_runtime::Wall(minutes * 60_000_000), ..sample.view() };
+        let texts = alerts::cluster_alerts(&view).into_iter().map(|alert| alert.text);
+        texts.filter(|text| text.contains("slot") || text.contains("backup")).count()
+    };
+    assert_eq!([at(1), at(11), at(27 * 60)], [1, 2, 4]);
 }

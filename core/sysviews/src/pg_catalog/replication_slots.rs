@@ -1,4 +1,5 @@
-//! `pg_replication_slots`, and `pg_stat_replication` for the sessions that stream them.
+//! `pg_replication_slots`, `pg_stat_replication` for the sessions that stream them, and
+//! `basalt_stat_backup`.
 
 use basalt_base::{DatabaseId, Timestamp};
 use basalt_cluster::feed_position::Position;
@@ -12,10 +13,23 @@ use super::sessions::may_see;
 use super::subscriptions::{position, time};
 use super::table;
 use crate::virtual_table::{
-    PG_STAT_REPLICATION, VirtualTable, VirtualTableContext, text, text_or_null,
+    BASALT_STAT_BACKUP, PG_STAT_REPLICATION, VirtualTable, VirtualTableContext, text, text_or_null,
 };
 
-pub(super) static TABLES: [VirtualTable; 2] = [
+pub(super) static TABLES: [VirtualTable; 3] = [
+    table(
+        BASALT_STAT_BACKUP,
+        "basalt_stat_backup",
+        &[("last_backup_time", TimestampTz), ("restoring_from", Text), ("feed_bytes", Int8)],
+        |view| {
+            let slots = &view.ring.slots;
+            vec![vec![
+                time(slots.last_backup.map_or(0, |stamp| Position::of_group(stamp).time())),
+                text_or_null(slots.restore.as_ref().map(|restore| restore.source.as_str())),
+                Datum::Int8(view.activity.replication.feed_bytes.cast_signed()),
+            ]]
+        },
+    ),
     table(
         12_257,
         "pg_replication_slots",

@@ -1,0 +1,223 @@
+"""Backups, restores and live copies between clusters of different shapes, under load."""
+
+import contextlib
+import random
+import subprocess
+import time
+import types
+import urllib.request
+
+import psycopg
+import pytest
+
+from tests.cluster.test_logical_replication import (
+    BANK,
+    DEPOSITS,
+    grow_and_kill_leaders,
+    watching_total,
+)
+from tests.cluster.test_transfers import Bank, check_total, workload
+from tests.docs.test_commands import examples
+from tests.harness.cluster import Cluster, free_ports
+from tests.harness.paths import server_binary
+from tests.harness.process import run
+from tests.harness.replication import (
+    connect,
+    connection_string,
+    make_superuser,
+    rows,
+    value,
+    wait_for,
+)
+
+CONSTRAINTS = """
+    ALTER TABLE receipt ADD FOREIGN KEY (payer) REFERENCES account;
+    CREATE TABLE note (id serial PRIMARY KEY, text text UNIQUE) USING vinyl;
+    INSERT INTO note (text) SELECT 'n' || g FROM generate_series(1, 500) g"""
+
+
+@contextlib.contextmanager
+def empty_cluster(count=1, buckets=50):
+    """Yields replica sets of one instance each, without the usual role."""
+    cluster = Cluster(count, factor=1)
+    try:
+        for node in cluster.nodes:
+            node.flags = ["--tiers", f"{{default: {{bucket_count: {buckets}}}}}"]
+            node.start()
+            node.wait_ready()
+        yield cluster
+    finally:
+        cluster.__exit__()
+
+
+def sockets(cluster):
+    return [f"--connect={node.directory / 'admin.sock'}" for node in cluster.nodes]
+
+
+def basalt(*arguments, env=None):
+    return run(server_binary(), *arguments, env=env, timeout=120)
+
+
+def open_bank(cluster):
+    cluster.wait_balanced()
+    make_superuser(cluster)
+    with connect(cluster.live()) as db:
+        db.execute(f"{BANK}; {DEPOSITS}; {CONSTRAINTS}")
+
+
+@contextlib.contextmanager
+def continuous_backup(cluster, location):
+    """Runs a continuous backup, which is restorable on entry and current on exit."""
+
+    def reaches(moment):
+        query = f"SELECT coalesce(last_backup_time >= '{moment}', false) FROM basalt_stat_backup"
+        return cluster.live().value(f"SELECT ({query})::text") == "true"
+
+    command = [server_binary(), "backup", "--continuous", "--to", location, *sockets(cluster)]
+    with subprocess.Popen(command) as process:
+        try:
+            wait_for(lambda: reaches("2020-01-01"))
+            yield
+            end = cluster.live().value("SELECT now()")
+            cluster.live().admin("UPDATE account SET balance = balance WHERE id = 1;\n")
+            wait_for(lambda: reaches(end))
+        finally:
+            process.kill()
+
+
+def check_restore(location, moment, confirmed, count=1):
+    """Restores the state at `moment`, which must have the transfers in `confirmed`."""
+    with empty_cluster(count) as target:
+        basalt("restore", "--from", location, "--time", moment, *sockets(target))
+        with connect(target.live()) as db:
+            bank = Bank()
+            bank.confirmed = confirmed
+            bank.audit(db)
+            assert value(db, "SELECT id FROM note WHERE text = 'n7'") == 7
+            with pytest.raises(psycopg.errors.UniqueViolation):
+                db.execute("INSERT INTO note (text) VALUES ('n7')")
+            with pytest.raises(psycopg.errors.ForeignKeyViolation):
+                db.execute("INSERT INTO receipt VALUES (-1, -1, -1)")
+
+
+def test_dropped_table_is_recovered_from_a_continuous_backup(tmp_path):
+    with Cluster(3, factor=1) as cluster:
+        open_bank(cluster)
+        bank = Bank()
+        with continuous_backup(cluster, tmp_path):
+            with workload(cluster, bank):
+                wait_for(lambda: len(bank.confirmed) > 20)
+                confirmed, moment = set(bank.confirmed), cluster.live().value("SELECT now()")
+                time.sleep(1)
+            cluster.live().admin("DROP TABLE note;\n")
+        assert bank.errors == []
+        assert "basalt_replication_slots 1" in cluster.live().get("/metrics")
+    assert "is intact" in basalt("backup", "verify", "--from", tmp_path)
+    check_restore(tmp_path, moment, confirmed, count=2)
+    next(tmp_path.glob("*/data-0000000002")).write_bytes(b"damaged")
+    with pytest.raises(RuntimeError, match="data-0000000002"):
+        basalt("backup", "verify", "--from", tmp_path)
+
+
+@pytest.mark.optional  # It runs nine instances.
+def test_backup_survives_rebalancing_and_crashes(tmp_path):
+    cluster = Cluster(9, 3, data_centers=3)
+    cluster.nodes, new_nodes = cluster.nodes[:6], cluster.nodes[6:]
+    with cluster:
+        open_bank(cluster)
+        bank = Bank()
+        with workload(cluster, bank), continuous_backup(cluster, tmp_path):
+            start = time.time()
+            grow_and_kill_leaders(cluster, new_nodes)
+            end, confirmed = time.time(), set(bank.confirmed)
+        assert bank.errors == []
+
+    def text(seconds):
+        return time.strftime("%F %T", time.gmtime(seconds)) + f"{seconds % 1:.6f}"[1:] + "Z"
+
+    check_restore(tmp_path, text(end), confirmed, count=2)
+    for _ in range(10):
+        check_restore(tmp_path, text(random.uniform(start, end)), set())
+    print(f"{len(confirmed)} transfers in {end - start:.0f} s")
+
+
+@pytest.mark.needs("psql")
+def test_switchover_and_back_loses_no_write():
+    switch = next(text for text, _ in examples("docs/live-copy.md", "sh") if "switch()" in text)
+    helpers = examples("docs/live-copy.md", "sh")[1][0].splitlines(keepends=True)[:2]
+    with Cluster(2, factor=1) as blue, empty_cluster(3) as green:
+        open_bank(blue)
+        both, bank = types.SimpleNamespace(nodes=blue.nodes + green.nodes), Bank()
+        with connect(blue.live()) as db:
+            db.execute("CREATE PUBLICATION live FOR ALL TABLES WITH (publish_schema = true)")
+        green.live().admin(
+            "ALTER SYSTEM SET read_only = on;\n"
+            f"CREATE SUBSCRIPTION standby CONNECTION '{connection_string(blue)}' "
+            "PUBLICATION live;\n"
+        )
+        is_ready = "SELECT (NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication))::text"
+        wait_for(lambda: green.live().value(is_ready), "true")
+
+        def transfer(db, write=bank.transfer):
+            try:
+                write(db)
+            except psycopg.errors.ReadOnlySqlTransaction:
+                time.sleep(0.02)
+
+        bank.transfer = transfer
+        with workload(both, bank), watching_total(green.live().url):
+            for old, new in [(blue, green), (green, blue), (None, None)]:
+                before = len(bank.confirmed)
+                wait_for(lambda before=before: len(bank.confirmed) > before + 20)
+                if old:
+                    started = time.monotonic()
+                    script = "".join([*helpers, switch, 'switch "$OLD" "$NEW"'])
+                    urls = {"OLD": connection_string(old), "NEW": connection_string(new)}
+                    run("bash", "-ec", script, env=urls, timeout=60)
+                    print(f"the switchover took {time.monotonic() - started:.2f} s")
+                    new.live().admin("INSERT INTO note (text) SELECT 'at ' || now();\n")
+        assert bank.errors == []
+        with connect(blue.live()) as source, connect(green.live()) as copy:
+            bank.audit(source)
+            for table in ("note", "receipt", "account"):
+                wait_for(lambda table=table: rows(copy, table), rows(source, table))
+            check_total(copy)
+
+
+@contextlib.contextmanager
+def s3_server(directory):
+    """Runs SeaweedFS with the bucket `backups`, and yields the environment for its clients."""
+    ports = dict(zip(["master", "volume", "filer", "s3"], free_ports(4), strict=True))
+    flags = [f"-{name}.port={port}" for name, port in ports.items()]
+    flags += [f"-{name}.port.grpc={port}" for name, port in zip(ports, free_ports(4), strict=True)]
+    command = ["weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={directory}", *flags]
+    endpoint = f"http://127.0.0.1:{ports['s3']}"
+
+    def create_bucket():
+        with contextlib.suppress(OSError):
+            request = urllib.request.Request(f"{endpoint}/backups", method="PUT")
+            return urllib.request.urlopen(request, timeout=5).status == 200
+
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as server:
+        try:
+            wait_for(create_bucket)
+            yield {"AWS_ENDPOINT": endpoint, "AWS_ALLOW_HTTP": "true", "AWS_SKIP_SIGNATURE": "true"}
+        finally:
+            server.kill()
+
+
+@pytest.mark.optional  # It needs SeaweedFS.
+@pytest.mark.needs("weed")
+def test_backups_in_s3(tmp_path):
+    location = "s3://backups/one/cluster"
+    with s3_server(tmp_path) as env, Cluster(1) as cluster, empty_cluster() as target:
+        open_bank(cluster)
+        for mode in ([], ["--incremental"], ["--incremental"]):
+            cluster.live().admin("INSERT INTO note (text) SELECT 'at ' || now();\n")
+            basalt("backup", "--to", location, *mode, *sockets(cluster), env=env)
+        pruned = basalt("backup", "prune", "--from", location, "--keep=1", env=env)
+        assert "Backups left: 1" in pruned
+        assert "is intact" in basalt("backup", "verify", "--from", location, env=env)
+        basalt("restore", "--from", location, *sockets(target), env=env)
+        with connect(cluster.live()) as source, connect(target.live()) as restored:
+            assert rows(restored, "note") == rows(source, "note")
