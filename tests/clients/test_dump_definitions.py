@@ -35,7 +35,9 @@ def test_definitions_survive_a_dump(replica_sets, tmp_path):
         url = f"postgresql://admin:{PASSWORD}@127.0.0.1:{cluster.nodes[-1].pg}/basalt"
         psql(url, DEFINITIONS.read_text())
         run("pg_dump", "--format=directory", "--jobs=2", "--file", tmp_path / "dump", url)
+        psql(url, "CREATE DATABASE copy TEMPLATE basalt")
         assert psql(url, CHECKS) == EXPECTED
+        assert psql(url.replace("/basalt", "/copy"), CHECKS) == EXPECTED
 
         for jobs in "1", "2":
             restore = ["--clean", "--exit-on-error", "--jobs", jobs, "--dbname", url]

@@ -1,10 +1,12 @@
 //! Tests of databases with sessions on several instances. The statements themselves are covered by
 //! `scripts/databases.txt`.
 
+use basalt_base::DatabaseId;
 use basalt_pgwire::client;
 use bytes::BytesMut;
 
 use super::distributed::replica_sets;
+use super::golden::Session;
 use super::*;
 
 /// The connection to the default database that [`replica_sets`] opens on each instance.
@@ -66,7 +68,7 @@ fn oid_of_another_database_names_nothing() {
     let mut world = with_shop();
     let oid = world.state(0, |state| {
         let databases = &state.ring.as_ref().unwrap().state.catalog.databases;
-        databases.objects(basalt_base::DatabaseId::DEFAULT).tables.iter().next().unwrap().id.0
+        databases.objects(DatabaseId::DEFAULT).tables.iter().next().unwrap().id.0
     });
     world.expect(1, ADMIN, &[(&format!("select {oid}::regclass"), "account")]);
     for (expression, expected) in [
@@ -189,6 +191,52 @@ fn copy_keeps_engines_and_distributions_and_survives_a_restart() {
         );
     }
     world.check_stores();
+}
+
+/// Returns the statements of a golden script.
+fn statements_of(script: &str) -> impl Iterator<Item = String> {
+    script.split("\n> ").skip(1).map(|case| {
+        let mut lines = case.lines();
+        let first = lines.next().into_iter();
+        Vec::from_iter(first.chain(lines.map_while(|line| line.strip_prefix(". ")))).join("\n")
+    })
+}
+
+/// A definition that stores the OID of a table or index as a plain number must relocate it.
+#[test]
+fn copy_mentions_no_relation_of_its_template() {
+    for script in [
+        include_str!("scripts/comments.txt"),
+        include_str!("scripts/exclusion.txt"),
+        include_str!("scripts/extensions.txt"),
+        include_str!("scripts/partition_ddl.txt"),
+        include_str!("scripts/publications.txt"),
+        include_str!("scripts/row_security.txt"),
+        include_str!("scripts/row_types.txt"),
+        include_str!("scripts/stored_definitions.txt"),
+        include_str!("scripts/triggers.txt"),
+    ] {
+        let mut session = Session::new();
+        for statement in statements_of(script).filter(|text| !text.starts_with("drop ")) {
+            session.run(&statement);
+        }
+        session.run("rollback; reset session authorization");
+        assert_eq!(session.run("create database copy template basalt"), "CREATE DATABASE");
+        let catalog = session.world.state(0, |s| s.ring.as_ref().unwrap().state.catalog.clone());
+        let copy = catalog.databases.by_name("copy").unwrap().id;
+        let text = format!("{:?}", catalog.databases.objects(copy));
+        let numbers = text.split(|c: char| !c.is_ascii_digit()).filter_map(|n| n.parse().ok());
+        let numbers: BTreeSet<u32> = numbers.collect();
+        for table in catalog.databases.objects(DatabaseId::DEFAULT).tables.iter() {
+            let indexes = table.indexes.iter().map(|index| index.id.0);
+            for oid in indexes.chain([table.id.0, table.primary_key_id.0]) {
+                if numbers.contains(&oid) {
+                    let at = text.find(&oid.to_string()).unwrap();
+                    panic!("an OID of {} remains: {}", table.name, &text[at - 200..at]);
+                }
+            }
+        }
+    }
 }
 
 #[test]
