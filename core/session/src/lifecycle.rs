@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use basalt_base::{SqlError, SqlState};
+use basalt_parser::identifiers::truncate_name;
 use basalt_pgwire::{ConnectionEvent, Startup, scram};
 use basalt_runtime::ConnKind;
 
@@ -39,9 +40,10 @@ pub(super) async fn run<E: Engine>(
     };
     handle.shared.logged_in();
     // The admin socket ignores the user name, so that is no default for its database.
-    let name = Some(&*login.startup.database);
-    let name = name.filter(|name| kind != ConnKind::Admin || *name != login.startup.user);
-    let opened = engine.open_database(login.credentials.id, name, &handle.shared.interrupt);
+    let is_named = kind != ConnKind::Admin || login.startup.database != login.startup.user;
+    let name = is_named.then(|| truncate_name(login.startup.database.clone()));
+    let opened =
+        engine.open_database(login.credentials.id, name.as_deref(), &handle.shared.interrupt);
     let database = match Box::pin(opened).await {
         Ok(database) => database,
         Err(error) => {

@@ -61,8 +61,13 @@ fn force(cursor: &mut Cursor<'_>) -> SqlResult<bool> {
 fn options(cursor: &mut Cursor<'_>, is_new: bool) -> SqlResult<DatabaseOptions> {
     cursor.consume_keyword("WITH");
     let (mut options, mut seen) = (DatabaseOptions::default(), BTreeSet::new());
-    let syntax_error = |message: String| Err(SqlError::new(SqlState::SyntaxError, message));
     while matches!(cursor.peek().token, Token::Word(_)) {
+        let position = cursor.unexpected().fields.position;
+        let syntax_error = |message: String| {
+            let mut error = SqlError::new(SqlState::SyntaxError, message);
+            error.fields.position = position;
+            Err(error)
+        };
         let name = match cursor.consume_keywords(&["CONNECTION", "LIMIT"]) {
             true => "connection_limit".to_owned(),
             false => cursor.name()?,

@@ -98,7 +98,8 @@ impl Binder<'_> {
 
     /// Binds the condition `text` of a policy as a filter on the rows of `table`.
     pub(super) fn policy_plan(&mut self, table: &TableRef, text: &str) -> SqlResult<Logical> {
-        let (mut scan, _) = self.scan(basalt_plan::catalog::Relation::Table(table.clone()), None)?;
+        let (mut scan, _) =
+            self.scan(basalt_plan::catalog::Relation::Table(table.clone()), None)?;
         // The plan must not depend on the table's name.
         if let Logical::Scan(scan) = &mut scan {
             scan.alias.clear();
