@@ -21,9 +21,9 @@ pub fn compare(a: &[u8], b: &[u8]) -> Ordering {
 
 /// Returns the zero-padded bytes of an inline key as two numbers that preserve their order.
 #[inline]
-fn as_numbers(bytes: &[u8; INLINE_BYTES]) -> (Option<u128>, Option<u64>) {
-    let first = bytes.first_chunk().copied().map(u128::from_be_bytes);
-    (first, bytes.last_chunk().copied().map(u64::from_be_bytes))
+fn as_numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
+    let [first @ .., a, b, c, d, e, f] = *bytes;
+    (u128::from_be_bytes(first), u64::from_be_bytes([a, b, c, d, e, f, 0, 0]))
 }
 
 /// An owned key, ordered bytewise. The struct is 24 bytes in size.
