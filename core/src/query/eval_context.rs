@@ -5,7 +5,7 @@ use basalt_exec::Slice;
 use basalt_expr::function::{Function, Volatility};
 use basalt_expr::regex::RegexCache;
 use basalt_expr::{CatalogFunctions, EvalContext};
-use basalt_types::Datum;
+use basalt_types::{Datum, lsn};
 
 use super::call_context::{CallContext, CallMode};
 
@@ -106,7 +106,8 @@ impl CatalogFunctions for CallContext<'_> {
             // Only a volatile function may wait, because others run while rows are borrowed.
             _ if function.volatility == Volatility::Volatile => self.call_volatile(function, args),
             "bucket_id" => self.with_state(|state| state.bucket_id(&self.statement, args)),
-            "txid_current" | "pg_current_xact_id" => Ok(Datum::Int8(self.transaction_number())),
+            "txid_current" => Ok(Datum::Int8(self.transaction_number())),
+            "pg_current_xact_id" => Ok(lsn::to_datum(self.transaction_number().cast_unsigned())),
             _ => self.call_session_function(function, args),
         }
     }

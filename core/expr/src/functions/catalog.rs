@@ -160,7 +160,7 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(2214, "regoperatorin", &[TEXT], SqlType::Regoperator),
     Function::catalog(2215, "regoperatorout", &[OID], SqlType::Regoperator),
     Function::catalog(2943, "txid_current", &[], INT8),
-    Function::catalog(5059, "pg_current_xact_id", &[], INT8),
+    Function::catalog(5059, "pg_current_xact_id", &[], SqlType::Xid8),
     Function::catalog(4098, "regrolein", &[TEXT], REGROLE),
     Function::catalog(4092, "regroleout", &[OID], REGROLE),
     Function::catalog(16_340, "_pico_bucket", &[TEXT], SqlType::Json),

@@ -14,6 +14,8 @@ pub(super) static ROWS: &[Function] = &[
     Function::catalog(2849, "pg_current_wal_lsn", &[], PgLsn).volatile(),
     Function::catalog(2852, "pg_current_wal_insert_lsn", &[], PgLsn).volatile(),
     Function::catalog(3330, "pg_current_wal_flush_lsn", &[], PgLsn).volatile(),
+    Function::catalog(3820, "pg_last_wal_receive_lsn", &[], PgLsn),
+    Function::catalog(3821, "pg_last_wal_replay_lsn", &[], PgLsn),
     Function::catalog(3786, "pg_create_logical_replication_slot", &[Name, Name, Bool, Bool], TextArray).volatile(),
     Function::catalog(3780, "pg_drop_replication_slot", &[Name], Void).volatile(),
     Function::catalog(3878, "pg_replication_slot_advance", &[Name, PgLsn], TextArray).volatile(),

@@ -186,6 +186,7 @@ impl RingFunctions<'_> {
                 Ok(if has_rows { Datum::Oid(*oid) } else { Datum::Null })
             }
             ("pg_last_xact_replay_timestamp", []) => Ok(Datum::Null),
+            ("pg_last_wal_receive_lsn" | "pg_last_wal_replay_lsn", []) => Ok(Datum::Null),
             ("pg_conf_load_time", []) => Ok(Datum::Timestamp(self.started)),
             ("pg_is_in_recovery", []) => Ok(Datum::Bool(self.ring.slots.restore.is_some())),
             ("pg_postmaster_start_time", []) => Ok(Datum::Timestamp(self.started)),
