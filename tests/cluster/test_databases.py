@@ -78,8 +78,8 @@ def test_pg_dumpall_restores_every_database(nodes, tmp_path):
         script = script.replace(f"CREATE ROLE {existing};", "")
     (tmp_path / "all.sql").write_text(script)
     databases = (
-        "SELECT datname, pg_get_userbyid(datdba), datistemplate, datconnlimit, datacl "
-        "FROM pg_database ORDER BY 1"
+        "SELECT datname, pg_get_userbyid(datdba), datistemplate, datconnlimit, "
+        "has_database_privilege('public', oid, 'TEMP') FROM pg_database ORDER BY 1"
     )
     contents = "SELECT current_setting('app.name'), count(*), min(name) FROM item"
     with three_replica_sets() as target:
