@@ -11,7 +11,7 @@ import sys
 import psycopg
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import USER, Cluster
 from tests.harness.optional_dependencies import install_separately
 from tests.harness.process import run
 
@@ -48,4 +48,8 @@ def test_routing(packages):
     program = pathlib.Path(__file__).with_name("picopyn_routing.py")
     with Cluster(3, factor=1) as cluster:
         cluster.wait_balanced()
-        run(sys.executable, program, env={"PYTHONPATH": packages, "URL": cluster.nodes[0].url()})
+        # The driver must see the tables of its own database, which is not the default one.
+        node = cluster.nodes[0]
+        node.admin(f"CREATE DATABASE shop OWNER {USER};")
+        url = node.url().replace("/basalt", "/shop")
+        run(sys.executable, program, env={"PYTHONPATH": packages, "URL": url})

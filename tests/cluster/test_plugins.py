@@ -145,7 +145,7 @@ def test_plugin_belongs_to_one_database(tmp_path):
             assert db.execute(reserve).fetchone() == (6,)
             assert http(node, "/billing/accounts/1", headers=CREDENTIALS)[0] == 200
             db.execute("CREATE DATABASE copy TEMPLATE shop")
-        refused(node, reserve, "3F000")
+        refused(node, reserve, "42883")
         refused(node, "ALTER PLUGIN billing 0.1.0 DISABLE", "55006")
         refused(node, "DROP DATABASE shop", "55006", "used by plugin")
         with psycopg.connect(node.url(), dbname="copy", autocommit=True) as db:
