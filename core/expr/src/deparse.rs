@@ -99,7 +99,11 @@ impl Deparser<'_> {
                 format!("ROW({})::{}", self.list(fields, expr), self.type_name(expr.ty(), -1))
             }
             Expr::Field { input, id, .. } => {
-                format!("({}).{}", self.operand(input, None), field_name(input.ty(), *id))
+                let (row, name) = (self.operand(input, None), field_name(input.ty(), *id));
+                match **input {
+                    Expr::Field { .. } => format!("{row}.{name}"),
+                    _ => format!("({row}).{name}"),
+                }
             }
             Expr::Collate { input, explicit: false, .. } => self.bare(input),
             Expr::Collate { input, ty, .. } => {

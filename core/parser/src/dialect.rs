@@ -24,7 +24,7 @@
 
 use std::any::TypeId;
 
-use sqlparser::ast::{BinaryOperator, Expr, UnaryOperator};
+use sqlparser::ast::{BinaryOperator, CastKind, DataType, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
@@ -228,7 +228,9 @@ impl Dialect for BasaltDialect {
                 // The syntax tree has no place for these operators of `hstore`.
                 let function = if name == "%%" { "hstore_to_array" } else { "hstore_to_matrix" };
                 parser.advance_token();
-                return Some(parser.parse_subexpr(other).map(|operand| call(function, operand)));
+                return Some(
+                    parser.parse_subexpr(other).map(|operand| unary_call(function.into(), operand)),
+                );
             }
             Token::PGSquareRoot => (UnaryOperator::PGSquareRoot, other),
             Token::PGCubeRoot => (UnaryOperator::PGCubeRoot, other),
@@ -250,6 +252,12 @@ impl Dialect for BasaltDialect {
         left: &Expr,
         precedence: u8,
     ) -> Option<Result<Expr, ParserError>> {
+        // sqlparser handles `COLLATE` only after a simple operand, and not after a cast.
+        if parser.parse_keyword(Keyword::COLLATE) {
+            let expr = Box::new(left.clone());
+            let name = parser.parse_object_name(false);
+            return Some(name.map(|collation| Expr::Collate { expr, collation }));
+        }
         let level = level_of_next(parser);
         if level.is_some() && trailing_level(left) == level {
             return Some(parser.expected_ref("another operator", parser.peek_token_ref()));
@@ -551,6 +559,20 @@ fn plain_operand(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             parser.advance_token();
             Some(Ok(Expr::Identifier(name)))
         }
+        // sqlparser accepts a typed literal only for the types that it has keywords for.
+        Token::Word(word)
+            if word.keyword == Keyword::NoKeyword
+                && matches!(parser.peek_nth_token_ref(1).token, Token::SingleQuotedString(_)) =>
+        {
+            let data_type = DataType::Custom(vec![word.to_ident(next.span)].into(), Vec::new());
+            parser.advance_token();
+            Some(parser.parse_value().map(|value| Expr::Cast {
+                kind: CastKind::DoubleColon,
+                expr: Box::new(Expr::Value(value)),
+                data_type,
+                format: None,
+            }))
+        }
         _ => None,
     }
 }
@@ -585,14 +607,14 @@ fn next_is_exists(parser: &Parser) -> bool {
 }
 
 /// Builds the call `name(argument)`.
-fn call(name: &str, argument: Expr) -> Expr {
+pub fn unary_call(name: sqlparser::ast::Ident, argument: Expr) -> Expr {
     use sqlparser::ast::{
-        Function, FunctionArg, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
+        Function, FunctionArg, FunctionArgumentList, FunctionArguments, ObjectName,
     };
     let args = vec![FunctionArg::Unnamed(argument.into())];
     let list = FunctionArgumentList { duplicate_treatment: None, args, clauses: Vec::new() };
     Expr::Function(Function {
-        name: ObjectName::from(vec![Ident::new(name)]),
+        name: ObjectName::from(vec![name]),
         uses_odbc_syntax: false,
         parameters: FunctionArguments::None,
         args: FunctionArguments::List(list),

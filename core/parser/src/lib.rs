@@ -79,6 +79,7 @@ pub use ast::*;
 pub use cache::parse_cached;
 pub use create_table_like::{LikeClause, LikeOptions};
 pub use database_ast::{DatabaseChange, DatabaseOptions, DatabaseStmt};
+pub use dialect::unary_call;
 pub use error::offset_error_position;
 pub use forward_option::ForwardMode;
 pub use identifiers::{fold, object_name};

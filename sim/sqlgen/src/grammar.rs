@@ -37,7 +37,7 @@ const TOTAL: &[(&str, &[&str])] = &[
         "{bool} is unknown", "{text} like 'a%'", "{text} like '%b'", "{text} ilike {text} || '%'", "{text} ~ '^a'", "{int4} = any ({int4[]})", "{int4} < all ({int4[]})",
         "{jsonb} ? 'a'", "{jsonb} @> {jsonb}", "{int4[]} @> {int4[]}", "{int4[]} && {int4[]}", "{int4} = {int8}", "{int2} < {int4}",
         "{int4} = {numeric}", "{int8} > {float8}", "{date} <= {timestamp}", "starts_with({text}, {text})",
-        "{text} < {text} collate \"en-x-icu\"", "{text} >= {text} collate \"C\"", "{text} = {text} collate nocase", "{int4range} @> {int4}",
+        "{text} < {text} collate \"en-x-icu\"", "{text} >= {text} collate \"C\"", "{text} = {text} collate nocase", "{int4range} @> {int4} % 100",
         "{int4range} && {int4multirange}", "{int4multirange} @> {int4range}", "{pair} = any ({pair[]})", "{point} ~= {point}",
         "{tsvector} @@ {tsquery}", "{tsvector} @@ 'a'", "{int4[]} <@ '{1,2}'", "{jsonb} ?| '{a,b}'", "{text} like '%abc%'", "{text} % 'abc'",
         "{text}::citext = {text}::citext", "hstore('a', {text}) @> hstore({text}, 'b')"]),

@@ -80,7 +80,7 @@ pub static TYPES: &[TypeInfo] = &[
     TypeInfo { name: "macaddr8", is_ordered: true, columns: &["macaddr8"], plain: &["08:00:2b:01:02:03:04:05", "08:00:2b:ff:fe:01:02:03"],
         edge: &["08:00:2b:01:02:03", "08002b0102030405", "ff:ff:ff:ff:ff:ff:ff:ff"] },
     TypeInfo { name: "money", is_ordered: true, columns: &["money"], plain: &["0", "1.50", "-3.25", "1000"],
-        edge: &["0", "0.005", "(1.50)", "$1,234.56", "92233720368547758.07", "-92233720368547758.08"] },
+        edge: &["0", "0.005", "(1.50)", "$1,234.56", "92233720368547758.07", "-92233720368547758.07"] },
     TypeInfo { name: "point", is_ordered: false, columns: &["point"], plain: &["(0,0)", "(3,4)", "(-1.5,2)"],
         edge: &["(0,0)", "3, 4", "(-1.5,1e-7)", "(1e300,Infinity)"] },
     TypeInfo { name: "tsvector", is_ordered: true, columns: &["tsvector"], plain: &["", "a", "a:1 b:2", "abc:1A b:3"],

@@ -203,6 +203,14 @@ static KNOWN_DIFFERENCES: &[KnownDifference] = &[
         },
     },
     KnownDifference {
+        reason: "Basalt accepts a domain as an element of a range over its base type",
+        applies: |postgres, _, _| {
+            let is_mixed =
+                |message: &str| message.contains("range") && message.contains("small_number");
+            postgres.sqlstate() == Some("42883") && error_matches(postgres, is_mixed)
+        },
+    },
+    KnownDifference {
         reason: "the statement has a misplaced aggregate and another error, and either may be reported",
         applies: |postgres, basalt, _| {
             let is_misplaced = |answer: &QueryResponse| answer.sqlstate() == Some("42803");

@@ -7,7 +7,7 @@ use basalt_types::point::Point;
 use basalt_types::{Datum, SqlType};
 
 use super::{bytes, float, integer};
-use crate::cast::float_overflow;
+use crate::cast::{float_overflow, float_underflow};
 use crate::function::{Function, row};
 use crate::operator::TypeOperators;
 
@@ -35,13 +35,10 @@ pub(crate) static ROWS: &[Function] = &[
         1 => Datum::Float8(point(a, 0)?.y),
         _ => Datum::Null,
     })),
-    row(1441, "point_add", &[POINT, POINT], POINT, |a, _| compute(a, |p, q| Point { x: p.x + q.x, y: p.y + q.y })),
-    row(1442, "point_sub", &[POINT, POINT], POINT, |a, _| compute(a, |p, q| Point { x: p.x - q.x, y: p.y - q.y })),
+    row(1441, "point_add", &[POINT, POINT], POINT, |a, _| compute(a, |p, q| Ok(Point { x: sum(p.x, q.x)?, y: sum(p.y, q.y)? }))),
+    row(1442, "point_sub", &[POINT, POINT], POINT, |a, _| compute(a, |p, q| Ok(Point { x: sum(p.x, -q.x)?, y: sum(p.y, -q.y)? }))),
     row(1443, "point_mul", &[POINT, POINT], POINT, |a, _| compute(a, multiply)),
-    row(1444, "point_div", &[POINT, POINT], POINT, |a, _| match point(a, 1)? {
-        q if q.x == 0.0 && q.y == 0.0 => Err(division_by_zero()),
-        _ => compute(a, divide),
-    }),
+    row(1444, "point_div", &[POINT, POINT], POINT, |a, _| compute(a, divide)),
     row(991, "point_distance", &[POINT, POINT], FLOAT8, |a, _| Ok(Datum::Float8(distance(point(a, 0)?, point(a, 1)?)))),
     row(135, "point_eq", &[POINT, POINT], BOOL, |a, _| test(a, is_same)),
     row(988, "point_ne", &[POINT, POINT], BOOL, |a, _| test(a, |p, q| !is_same(p, q))),
@@ -61,23 +58,45 @@ fn test(args: &[Datum], holds: fn(Point, Point) -> bool) -> SqlResult<Datum> {
     Ok(Datum::Bool(holds(point(args, 0)?, point(args, 1)?)))
 }
 
-fn compute(args: &[Datum], op: fn(Point, Point) -> Point) -> SqlResult<Datum> {
-    let is_finite = |p: Point| p.x.is_finite() && p.y.is_finite();
-    let (p, q) = (point(args, 0)?, point(args, 1)?);
-    let result = op(p, q);
-    if is_finite(p) && is_finite(q) && !is_finite(result) {
+fn compute(args: &[Datum], op: fn(Point, Point) -> SqlResult<Point>) -> SqlResult<Datum> {
+    Ok(op(point(args, 0)?, point(args, 1)?)?.to_datum())
+}
+
+fn multiply(p: Point, q: Point) -> SqlResult<Point> {
+    let x = sum(product(p.x, q.x)?, -product(p.y, q.y)?)?;
+    Ok(Point { x, y: sum(product(p.x, q.y)?, product(p.y, q.x)?)? })
+}
+
+fn divide(p: Point, q: Point) -> SqlResult<Point> {
+    let norm = sum(product(q.x, q.x)?, product(q.y, q.y)?)?;
+    let scaled = multiply(p, Point { x: q.x, y: -q.y })?;
+    Ok(Point { x: quotient(scaled.x, norm)?, y: quotient(scaled.y, norm)? })
+}
+
+fn sum(a: f64, b: f64) -> SqlResult<f64> {
+    checked(a + b, a.is_infinite() || b.is_infinite(), true)
+}
+
+fn product(a: f64, b: f64) -> SqlResult<f64> {
+    checked(a * b, a.is_infinite() || b.is_infinite(), a == 0.0 || b == 0.0)
+}
+
+fn quotient(a: f64, b: f64) -> SqlResult<f64> {
+    if b == 0.0 && !a.is_nan() {
+        return Err(division_by_zero());
+    }
+    checked(a / b, a.is_infinite(), a == 0.0 || b.is_infinite())
+}
+
+/// Fails with 22003 if `result` is infinite or zero although its operands do not explain that.
+fn checked(result: f64, may_be_infinite: bool, may_be_zero: bool) -> SqlResult<f64> {
+    if result.is_infinite() && !may_be_infinite {
         return Err(float_overflow());
     }
-    Ok(result.to_datum())
-}
-
-fn multiply(p: Point, q: Point) -> Point {
-    Point { x: p.x * q.x - p.y * q.y, y: p.x * q.y + p.y * q.x }
-}
-
-fn divide(p: Point, q: Point) -> Point {
-    let norm = q.x * q.x + q.y * q.y;
-    Point { x: (p.x * q.x + p.y * q.y) / norm, y: (p.y * q.x - p.x * q.y) / norm }
+    if result == 0.0 && !may_be_zero {
+        return Err(float_underflow());
+    }
+    Ok(result)
 }
 
 /// Returns the distance. Dividing by the longer side avoids an overflow, and rounds as PostgreSQL

@@ -7,6 +7,7 @@ use basalt_expr::Expr;
 use basalt_expr::overload::is_unsupported;
 use basalt_parser::fold;
 use basalt_types::{Datum, SqlType};
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{self, DuplicateTreatment, FunctionArg, FunctionArgExpr, FunctionArguments};
 
 /// The parameter names of the built-in functions that accept named arguments, as in PostgreSQL's
@@ -92,12 +93,8 @@ impl<'q> Arguments<'q> {
             }
             // As a function argument, `t.*` means the whole-row reference `t`.
             (FunctionArgExpr::QualifiedWildcard(name), None) if self.names.is_empty() => {
-                let parts: Vec<ast::Ident> =
-                    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-                self.exprs.push(Cow::Owned(match <[ast::Ident; 1]>::try_from(parts) {
-                    Ok([table]) => ast::Expr::Identifier(table),
-                    Err(parts) => ast::Expr::CompoundIdentifier(parts),
-                }));
+                let row = ast::Expr::QualifiedWildcard(name.clone(), AttachedToken::empty());
+                self.exprs.push(Cow::Owned(row));
             }
             (FunctionArgExpr::Expr(expr), Some(name)) if fold(name) == "variadic" => {
                 self.exprs.push(Cow::Borrowed(expr));

@@ -234,6 +234,9 @@ impl Binder<'_> {
                 {
                     return value;
                 }
+                if let Some(value) = self.computed_field(table, name, at)? {
+                    return Ok(value);
+                }
                 let error = match is_system_column(&fold(name)) && is_stored(entry, at.scope) {
                     true => system_column(&fold(name)),
                     false => no_column(Some(&table_name), name).0,

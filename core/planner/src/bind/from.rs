@@ -372,8 +372,10 @@ impl Binder<'_> {
                 let bound =
                     self.inside_from_item(&item, |binder| binder.view_query(table, view))?;
                 let (plan, mut scope) = self.aliased(bound, &table.name, alias)?;
-                let relation_id = scope_table(&relation, alias).relation;
-                scope.tables.iter_mut().for_each(|table| table.relation = relation_id);
+                let own = scope_table(&relation, alias);
+                for table in &mut scope.tables {
+                    (table.relation, table.row_type) = (own.relation, own.row_type);
+                }
                 self.protect_columns(&mut scope, id);
                 return Ok((plan, scope));
             }
@@ -913,10 +915,11 @@ fn scope_table(relation: &Relation, alias: Option<&TableAlias>) -> ScopeTable {
     };
     let name = alias.map_or_else(|| relation.name().to_owned(), |alias| fold(&alias.name));
     let schema = alias.is_none().then(|| schema.clone());
+    let row_type = Some(relation.id());
     // Column aliases hide the relation's own column names.
     let relation = alias.is_none_or(|alias| alias.columns.is_empty()).then_some(relation.id());
     let (first, count) = (0, 0);
-    ScopeTable { name, schema, first, count, relation, key, ..ScopeTable::default() }
+    ScopeTable { name, schema, first, count, relation, row_type, key, ..ScopeTable::default() }
 }
 
 /// Returns all columns of a relation, including hidden ones, as scope columns.

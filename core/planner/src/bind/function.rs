@@ -496,11 +496,7 @@ impl Binder<'_> {
                 let fields = self.exprs(parts, at)?;
                 self.exprs.record(fields)
             }
-            E::QualifiedWildcard(name, _) => {
-                let parts: Vec<ast::Ident> =
-                    name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-                self.column_or_variable(&parts, at)
-            }
+            E::QualifiedWildcard(name, _) => self.starred_row(name, at),
             E::Wildcard(_) => {
                 Err(SqlError::new(SqlState::SyntaxError, "syntax error at or near \"*\""))
             }

@@ -479,6 +479,7 @@ pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     let entry = ScopeTable {
         name: name.to_owned(),
         schema: (name == table.name).then(|| table.schema.clone()),
+        row_type: Some(table.id),
         key,
         ..ScopeTable::default()
     };

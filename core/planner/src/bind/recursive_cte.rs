@@ -139,6 +139,18 @@ impl Binder<'_> {
         }
         for (at, column) in first.columns.iter().enumerate() {
             let overall = overload::common_type("UNION", &[column.ty, next.columns[at].ty])?;
+            if overall != column.ty && overall.uncollated() == column.ty.uncollated() {
+                let [own, overall] = [column.ty, overall].map(|ty| {
+                    ty.collation().map_or("default".into(), |of| of.def().name.to_string())
+                });
+                let message = format!(
+                    "recursive query \"{name}\" column {} has collation \"{own}\" in non-recursive term but collation \"{overall}\" overall",
+                    at + 1
+                );
+                return Err(SqlError::new(SqlState::CollationMismatch, message).with_hint(
+                    "Use the COLLATE clause to set the collation of the non-recursive term.",
+                ));
+            }
             if overall != column.ty {
                 let (ty, overall) = (column.ty.info().sql_name, overall.info().sql_name);
                 let message = format!(

@@ -2,11 +2,12 @@
 
 use std::borrow::Cow;
 
-use basalt_base::SqlResult;
+use basalt_base::{SqlResult, SqlState};
 use basalt_expr::Expr;
 use basalt_expr::tree::CaseArm;
-use basalt_parser::object_name;
+use basalt_parser::{fold, object_name, unary_call};
 use sqlparser::ast;
+use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::tokenizer::Span;
 
 use super::expr::column_ref;
@@ -87,6 +88,42 @@ impl Binder<'_> {
         self.assemble_row(row, values).map(Some)
     }
 
+    /// Binds `table.*` as a single value. Unlike the bare name, it cannot refer to a column.
+    pub(super) fn starred_row(
+        &mut self,
+        name: &ast::ObjectName,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Expr> {
+        let parts: Vec<ast::Ident> =
+            name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+        if let [.., table] = parts.as_slice()
+            && let Some(row) = self.whole_row(&fold(table), table.span, at)?
+        {
+            return Ok(row);
+        }
+        self.column_or_variable(&parts, at)
+    }
+
+    /// Binds `table.name` as the call `name(table.*)` if there is such a user-defined function
+    /// (PostgreSQL manual, "Using Composite Types in Queries"). Stored definitions are left out,
+    /// because their text has no place for the function's schema.
+    pub(super) fn computed_field(
+        &mut self,
+        table: &ast::Ident,
+        name: &ast::Ident,
+        at: &mut ExprBinder<'_>,
+    ) -> SqlResult<Option<Expr>> {
+        let function = object_name(&vec![name.clone()].into())?;
+        if self.edits.is_some() || self.sql_functions(&function).is_empty() {
+            return Ok(None);
+        }
+        let row = ast::Expr::QualifiedWildcard(vec![table.clone()].into(), AttachedToken::empty());
+        match self.expr(&unary_call(name.clone(), row), at) {
+            Err(error) if error.state == SqlState::UndefinedFunction => Ok(None),
+            bound => bound.map(Some),
+        }
+    }
+
     /// Builds a whole-row value from the `values` of [`WholeRow::columns`].
     fn assemble_row(&mut self, row: WholeRow, mut values: Vec<Expr>) -> SqlResult<Expr> {
         // A whole-row reference to a scalar function in `FROM` is the function's value.
@@ -94,7 +131,7 @@ impl Binder<'_> {
             return Ok(values.swap_remove(0));
         }
         let witnesses = values.split_off(row.fields.len());
-        let relation = row.table.relation.and_then(|id| self.context.catalog.table(id));
+        let relation = row.table.row_type.and_then(|id| self.context.catalog.table(id));
         let named = relation.map(|table| (table.row_type(), table.version)).filter(|(ty, _)| {
             let types = ty.def().fields.iter().map(|field| field.ty);
             types.eq(values.iter().map(Expr::ty)) && ty.def().check_size().is_ok()

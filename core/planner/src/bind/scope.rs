@@ -34,6 +34,8 @@ pub struct ScopeTable {
     pub count: usize,
     /// The id of the underlying relation. `None` if there is none or its columns have been renamed.
     pub relation: Option<TableId>,
+    /// The relation whose row type a whole-row reference has, regardless of column aliases.
+    pub row_type: Option<TableId>,
     /// The scope indexes of the primary key columns. Empty if there is no primary key.
     pub key: Vec<usize>,
     /// Whether this is a scalar function such as `unnest(a) AS x`, where a whole-row reference `x`

@@ -872,6 +872,9 @@ fn type_name(ty: &ast::DataType) -> Option<(String, bool)> {
         (Err(_), ast::DataType::Custom(name, _)) => {
             return object_name(name).ok().map(|name| (name.name, false));
         }
+        (Err(_), ast::DataType::Array(ast::ArrayElemTypeDef::SquareBracket(element, _))) => {
+            return type_name(element);
+        }
         _ => return None,
     };
     // A cast to an array type is named after the element type.

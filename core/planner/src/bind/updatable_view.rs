@@ -113,7 +113,7 @@ impl DmlTarget {
         scope.star = self.order.iter().map(|column| usize::from(*column)).collect();
         if let Some(table) = scope.tables.first_mut() {
             table.star_order.clone_from(&scope.star);
-            table.relation = None;
+            (table.relation, table.row_type) = (None, None);
         }
     }
 }

@@ -431,7 +431,10 @@ struct ColumnRow<'a> {
 
 /// Returns the schema of a user-defined type, or `None` for a built-in type.
 pub(super) fn type_schema<'a>(view: &VirtualTableContext<'a>, ty: SqlType) -> Option<&'a str> {
-    view.ring.catalog.types.by_oid(ty.info().oid).map(|def| def.schema.as_str())
+    let (catalog, oid) = (&view.ring.catalog, ty.info().oid);
+    let relation = || catalog.by_id(basalt_base::TableId(ty.uncollated().definition_oid()?));
+    let own = catalog.types.by_oid(oid).map(|def| def.schema.as_str());
+    own.or_else(|| Some(relation()?.schema.as_str()))
 }
 
 /// Returns a column's default expression with OIDs replaced by names. Returns `None` for
@@ -480,7 +483,7 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
     ];
     if let Some(def) = c.ty.collation().map(|collation| collation.def()) {
         let schema = super::collations::schema(&view.ring.catalog, def.oid);
-        row.resize(22, Datum::Null);
+        row.resize(19, Datum::Null);
         row.extend([text(view.database()), text(schema), text(&*def.name)]);
     }
     row.resize(25, Datum::Null);

@@ -35,7 +35,11 @@ pub(super) fn language_tag(locale: &str) -> String {
     let locale = locale.to_ascii_lowercase();
     let (name, keywords) = locale.split_once('@').unwrap_or((&locale, ""));
     let mut tag = match name.split('.').next() {
-        None | Some("" | "root") => "und".to_owned(),
+        // ICU uses the root rules for these, and for a word that is too long for a language code.
+        None | Some("" | "root" | "c") => "und".to_owned(),
+        Some(name) if name.len() > 3 && name.bytes().all(|b| b.is_ascii_lowercase()) => {
+            "und".to_owned()
+        }
         Some(name) => name.replace('_', "-"),
     };
     for (at, word) in keywords.split([';', '=']).filter(|word| !word.is_empty()).enumerate() {

@@ -17,14 +17,15 @@ const RELATIONS: &str = "pg_class c join pg_namespace n on n.oid = c.relnamespac
 
 /// The queries that give the same results on Basalt and PostgreSQL. `{relations}` stands for
 /// [`RELATIONS`]. The first query must list the qualified name and the kind of each relation.
-const PORTABLE: [&str; 10] = [
+const PORTABLE: [&str; 11] = [
     "select n.nspname || '.' || c.relname as relation, c.relkind, \
      substring(pg_get_userbyid(c.relowner)::text from '^app_.*') as owner, \
      obj_description(c.oid, 'pg_class') from {relations}",
     "select c.relname, a.attname, format_type(a.atttypid, a.atttypmod), a.attnotnull, a.atthasdef, \
-     a.attidentity, a.attgenerated, col_description(c.oid, a.attnum) from {relations} \
-     join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'v', 'm') and a.attnum > 0 \
-     and a.attrelid >= 16384 and not a.attisdropped order by c.relname, a.attnum",
+     a.attidentity, a.attgenerated, col_description(c.oid, a.attnum), \
+     a.attcollation > 951 as has_icu_collation from {relations} \
+     join pg_attribute a on a.attrelid = c.oid where c.relkind in ('r', 'v', 'm', 'c') \
+     and a.attnum > 0 and a.attrelid >= 16384 and not a.attisdropped order by c.relname, a.attnum",
     "select k.conname, k.contype, k.convalidated, k.condeferred, k.confupdtype, k.confdeltype, \
      nullif(k.conrelid, 0)::regclass::text, nullif(k.confrelid, 0)::regclass::text as parent \
      from pg_constraint k join pg_namespace n on n.oid = k.connamespace \
@@ -36,6 +37,9 @@ const PORTABLE: [&str; 10] = [
      order by e.enumsortorder) from pg_enum e where e.enumtypid = t.oid) from pg_type t \
      join pg_namespace n on n.oid = t.typnamespace where starts_with(n.nspname, 'app_') \
      and t.oid >= 16384 and t.typtype in ('e', 'd')",
+    "select k.collname from pg_collation k \
+     join pg_namespace n on n.oid = k.collnamespace and k.oid >= 16384 \
+     where starts_with(n.nspname, 'app_')",
     "select p.proname, p.provolatile, p.prosrc from pg_proc p \
      join pg_namespace n on n.oid = p.pronamespace and p.oid >= 16384 \
      where starts_with(n.nspname, 'app_')",

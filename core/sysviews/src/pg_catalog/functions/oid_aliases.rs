@@ -11,6 +11,7 @@ use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::namespaces;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_expr::function;
+use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
@@ -73,7 +74,8 @@ impl RingFunctions<'_> {
         match kind {
             "class" => self.find_relation(text),
             "type" => find_type(text).or_else(|error| {
-                self.find_user_type(text).or_else(|| self.find_extension_type(text)).ok_or(error)
+                let found = self.find_user_type(text).or_else(|| self.find_extension_type(text));
+                found.or_else(|| self.find_row_type(text)).ok_or(error)
             }),
             "proc" => {
                 find_function(text).or_else(|error| self.find_user_function(text).ok_or(error))
@@ -211,13 +213,24 @@ impl RingFunctions<'_> {
         Some(if is_array { def.array_oid() } else { def.oid() })
     }
 
+    /// Resolves the name of a table or view, optionally followed by `[]`, to the OID of its row
+    /// type or of the array type.
+    fn find_row_type(&self, text: &str) -> Option<u32> {
+        let element = text.trim().strip_suffix("[]");
+        let oid = self.find_relation(element.unwrap_or(text)).ok()?;
+        self.ring.catalog.by_id(basalt_base::TableId(oid))?;
+        Some(if element.is_some() { oid + ROW_ARRAY_OID_OFFSET } else { oid })
+    }
+
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
     /// is not visible in the search path.
     pub(super) fn type_display_name(&self, oid: u32) -> Option<String> {
         let Some(def) = self.ring.catalog.types.by_oid(oid) else {
             // The row type of a relation has the relation's OID.
-            self.ring.catalog.by_id(basalt_base::TableId(oid))?;
-            return self.relation_display_name(oid);
+            let element = oid.checked_sub(ROW_ARRAY_OID_OFFSET);
+            let table = self.ring.catalog.by_id(basalt_base::TableId(element.unwrap_or(oid)))?;
+            let name = self.relation_display_name(table.id.0)?;
+            return Some(if element.is_some() { format!("{name}[]") } else { name });
         };
         let name = match self.type_is_visible(oid) {
             Datum::Bool(true) => quote_identifier(def.name()),
@@ -231,7 +244,13 @@ impl RingFunctions<'_> {
     pub(super) fn type_is_visible(&self, oid: u32) -> Datum {
         let types = &self.ring.catalog.types;
         let Some(def) = types.by_oid(oid) else {
-            return SqlType::from_oid(oid).map_or(Datum::Null, |_| Datum::Bool(true));
+            if SqlType::from_oid(oid).is_some() {
+                return Datum::Bool(true);
+            }
+            let table = self.ring.catalog.by_id(basalt_base::TableId(oid % ROW_ARRAY_OID_OFFSET));
+            return table.map_or(Datum::Null, |table| {
+                Datum::Bool(self.resolve_unqualified(&table.name) == Some(table.id.0))
+            });
         };
         let found = self.effective_search_path().find_map(|schema| types.get(schema, def.name()));
         Datum::Bool(found.is_some_and(|found| found.oid() == def.oid()))
