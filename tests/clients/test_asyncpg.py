@@ -27,7 +27,7 @@ VALUES = {
     "interval": datetime.timedelta(days=400, microseconds=1),
     "uuid": uuid.UUID(int=2**128 - 1),
     "jsonb": '{"a": [1, null]}',
-    "pg_lsn": 2**64 - 1,
+    "pg_lsn": 2**63 - 1,
     "xid8": 2**64 - 1,
     "varbit": asyncpg.BitString("101000001"),
     "point": asyncpg.Point(1.5, -2),

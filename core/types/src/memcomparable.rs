@@ -882,8 +882,8 @@ mod tests {
             (SqlType::Varbit, "00000001", "0107800001"),
             (SqlType::Money, "-0.01", "017fffffffffffffff0001"),
             (row(&[SqlType::Bool; 3]), "(,t,)", "0101000102"),
-            (collated(SqlType::Text, "sv", true), "Aä", "ICU1"),
-            (collated(SqlType::Text, "und-u-ks-level2", false), "Aä", "ICU2"),
+            (collated(SqlType::Text, "sv", true), "Aä", "012b5e7f03010601dc05000141c3a40001"),
+            (collated(SqlType::Text, "und-u-ks-level2", false), "Aä", "012b2b0144960001"),
         ] {
             let value = text_format::parse(ty, -1, text).unwrap();
             let bytes = key(ty, &value, KeyOrder::ASCENDING);
