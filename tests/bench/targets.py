@@ -4,9 +4,12 @@
     tests/python -m tests.bench.targets [--baseline OLD_BINARY] [--rows 1000000] [--rounds 3]
 
 The first table gives elapsed times on one instance, with rows of about 110 bytes. The second gives
-the CPU time of all server processes per operation. Servers are measured one at a time, in
-alternating rounds, and start each round empty. Each figure is the median over the rounds, and each
-ratio is the median of the ratios within a round. Needs pgbench, postgres, initdb and psql on PATH.
+the server's CPU time for the bulk work until it is idle again, which depends less on other load.
+The third gives the CPU time of all server processes per operation.
+
+Servers are measured one at a time, in alternating rounds, and start each round empty. Each figure
+is the median over the rounds, and each ratio is the median of the ratios within a round. Needs
+pgbench, postgres, initdb and psql on PATH.
 """
 
 import argparse
@@ -83,15 +86,21 @@ def measure_one_server(server, args, data):
         ("UPDATE", "UPDATE t SET n = n + 1"),
         ("DELETE", "DELETE FROM t"),
     ]:
-        yield name, server.milliseconds(statement)
-        # Keeps garbage collection out of the next measurement.
-        wait_until_idle(pids)
-    yield INITIALIZE, initialize(url, args.rows)
-    wait_until_idle(pids)
+        yield from measure_bulk(name, pids, server.milliseconds, statement)
+    yield from measure_bulk(INITIALIZE, pids, initialize, url, args.rows)
     yield "TPC-B, one client", pgbench(url, 1, args.transactions // 10)[1]
     clients, _, script = CASES["pipelined"]
     yield "pipelined read", cpu_microseconds(pids, url, clients, args.transactions, script) / DEPTH
     yield "TPC-B, 32 clients", cpu_microseconds(pids, url, 32, args.transactions // 2)
+
+
+def measure_bulk(name, pids, work, *arguments):
+    """Yields the duration that `work` returns, and the CPU time of the processes `pids`, in ms."""
+    wait_until_idle(pids)
+    before = sum(map(cpu_seconds, pids))
+    yield name, work(*arguments)
+    wait_until_idle(pids)
+    yield f"{name}, CPU", (sum(map(cpu_seconds, pids)) - before) * 1000
 
 
 def wait_until_idle(pids):
@@ -114,7 +123,8 @@ def measure_clusters(binary, args):
         yield "replicated update", cpu_microseconds(pids, url, clients, updates, script)
     with Cluster(3, factor=1, binary=binary) as cluster:
         cluster.wait_balanced()
-        yield SHARDED, initialize(cluster.live().url(), args.rows)
+        pids = [node.process.pid for node in cluster.nodes]
+        yield from measure_bulk(SHARDED, pids, initialize, cluster.live().url(), args.rows)
 
 
 def measure(binary, args, data):
@@ -141,7 +151,9 @@ def print_table(title, targets, results, reference):
 def format_ratio(values, references, target):
     if not references:
         return ""
-    ratio = statistics.median(a / b for a, b in zip(values, references))
+    ratio = statistics.median(a / max(b, 1e-9) for a, b in zip(values, references))
+    if target is None:
+        return f"{ratio:.2f}"
     return f"{ratio:.2f} (target {target}: {'met' if ratio <= target else 'missed'})"
 
 
@@ -165,12 +177,15 @@ def main():
                 for work, value in measure(binary, args, data.name).items():
                     results[name][work].append(value)
     print_table("Elapsed time, ms", TIME_TARGETS, results, "postgres")
+    bulk = {f"{work}, CPU": None for work in TIME_TARGETS if not work.startswith("TPC-B")}
+    print_table("Server CPU, ms", bulk, results, "postgres")
     print_table("Server CPU, µs", CPU_TARGETS, results, "baseline")
     print()
     for name in list(binaries)[1:]:
-        three, one = results[name][SHARDED], results[name][INITIALIZE]
-        ratio = format_ratio(three, one, SHARDED_TARGET)
-        print(f"{SHARDED}, {name}: {statistics.median(three):.0f} ms, ratio to one set {ratio}")
+        for unit, target in [("", SHARDED_TARGET), (", CPU", None)]:
+            three, one = results[name][SHARDED + unit], results[name][INITIALIZE + unit]
+            ratio = format_ratio(three, one, target)
+            print(f"{name}, {SHARDED}{unit}: {statistics.median(three):.0f} ms, to one set {ratio}")
 
 
 if __name__ == "__main__":
