@@ -1,0 +1,122 @@
+"""Fails if the server needs many more instructions for a common workload than it used to.
+
+Callgrind counts the instructions of the release build, so the result does not depend on the load of
+the machine. After an intended change, record the new counts with `--update`.
+"""
+
+import json
+import os
+import pathlib
+import platform
+import re
+import shlex
+
+import psycopg
+import pytest
+
+from tests.harness.cluster import Cluster
+from tests.harness.process import run
+
+RECORDED = pathlib.Path(__file__).with_name("instructions.json")
+# Leaves room for other compilers and C libraries, and for timers that fire during a workload.
+TOLERANCE = 1.3
+ROWS = 20_000
+STATEMENTS = 300
+
+
+def copy_from(db):
+    with db.cursor().copy("COPY t FROM STDIN") as copy:
+        copy.write("".join(f"{id}\t{id % 1000}\t{'x' * 100}\n" for id in range(ROWS)))
+    return ROWS
+
+
+def copy_to(db):
+    with db.cursor().copy("COPY t TO STDOUT") as copy:
+        return sum(1 for _ in copy)
+
+
+def bulk(statement):
+    def workload(db):
+        assert db.execute(statement).rowcount in (ROWS, -1)
+        return ROWS
+
+    return workload
+
+
+def keyed(*statements):
+    def workload(db):
+        with db.pipeline() as pipeline:
+            for k in range(STATEMENTS):
+                for statement in statements:
+                    db.execute(statement, {"id": k * 37} if "%" in statement else None)
+                pipeline.sync()
+        return STATEMENTS
+
+    return workload
+
+
+SELECT = "SELECT n FROM t WHERE id = %(id)s"
+UPDATE = "UPDATE t SET n = n + 1 WHERE id = %(id)s"
+
+# Each workload returns its number of rows or transactions.
+WORKLOADS = {
+    "COPY FROM": copy_from,
+    "COPY TO": copy_to,
+    "INSERT ... SELECT": bulk("INSERT INTO u SELECT * FROM t"),
+    "CREATE INDEX": bulk("CREATE INDEX ON u (n)"),
+    "point read": keyed(SELECT),
+    "point update": keyed(UPDATE),
+    "transaction": keyed("BEGIN", UPDATE, SELECT, "COMMIT"),
+    "UPDATE": bulk("UPDATE t SET n = n + 1"),
+    "DELETE": bulk("DELETE FROM t"),
+}
+
+
+def under_callgrind(binary, directory):
+    """Returns a script that runs the server under Callgrind, on one core so that it never spins."""
+    core, script = min(os.sched_getaffinity(0)), directory / "counted"
+    options = f"-q --tool=callgrind --instr-atstart=no --callgrind-out-file={directory}/counts"
+    # The server reads the allocator's statistics on a timer, so they are left out.
+    options += " --toggle-collect=_rjem_mallctl --collect-atstart=yes"
+    script.write_text(
+        "#!/bin/sh\n"
+        f'[ "$1" = run ] && counter="taskset -c {core} valgrind {options}"\n'
+        f'exec $counter {shlex.quote(str(binary))} "$@"\n'
+    )
+    script.chmod(0o755)
+    return script
+
+
+def all_instructions(dump):
+    return int(re.search(r"^totals: (\d+)", dump.read_text(), re.M)[1])
+
+
+def session_instructions(dump):
+    """Omits the event loop, whose timers would dominate short statements on a busy machine."""
+    report = run("callgrind_annotate", "--inclusive=yes", "--auto=no", "--threshold=100", dump)
+    count = re.search(r"^ *([\d,]+) .*basalt_session::lifecycle::run::", report, re.M)[1]
+    return int(count.replace(",", ""))
+
+
+@pytest.mark.needs("valgrind", "vgdb", "callgrind_annotate", "taskset")
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="the counts are for x86-64")
+def test_instruction_counts(request, tmp_path):
+    cluster, counts = Cluster(1), {}
+    (node,) = cluster.nodes
+    node.binary = under_callgrind(node.binary, tmp_path)
+    with cluster, psycopg.connect(node.url(), autocommit=True, prepare_threshold=0) as db:
+        for table in "tu":
+            db.execute(f"CREATE TABLE {table} (id int PRIMARY KEY, n int, pad text)")
+        run("vgdb", f"--pid={node.process.pid}", "instrumentation", "on")
+        for number, (name, workload) in enumerate(WORKLOADS.items(), 1):
+            operations = workload(db)
+            run("vgdb", f"--pid={node.process.pid}", "dump")
+            dump = tmp_path / f"counts.{number}"
+            count = session_instructions if operations == STATEMENTS else all_instructions
+            counts[name] = count(dump) // operations
+        node.kill()
+    if request.config.getoption("update"):
+        RECORDED.write_text(json.dumps(counts, indent=2) + "\n")
+    recorded = json.loads(RECORDED.read_text())
+    grown = [name for name, count in counts.items() if count > TOLERANCE * recorded[name]]
+    assert not grown, {name: f"{recorded[name]} -> {counts[name]}" for name in grown}
