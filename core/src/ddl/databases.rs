@@ -85,7 +85,6 @@ pub async fn vacate(
         if sessions.is_empty() && silent.is_empty() || basalt_runtime::canary!(DropUsedDatabase) {
             return Ok(());
         } else if !sessions.is_empty() && now >= wait_end {
-            basalt_runtime::sometimes!("schema: a database is in use");
             return Err(in_use(request, sessions.len()));
         } else if now >= deadline.max(wait_end) {
             let names = broadcast::instance_names(instance, &silent).join(", ");
