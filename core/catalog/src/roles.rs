@@ -28,6 +28,7 @@ const READ_ALL_SETTINGS: UserId = UserId(3_374);
 pub const READ_ALL_STATS: UserId = UserId(3_375);
 const STAT_SCAN_TABLES: UserId = UserId(3_377);
 pub const SIGNAL_BACKEND: UserId = UserId(4_200);
+pub const CHECKPOINT: UserId = UserId(4_544);
 pub const CREATE_TABLES: UserId = UserId(9_001);
 pub const ALTER_TABLES: UserId = UserId(9_002);
 pub const DROP_TABLES: UserId = UserId(9_003);
@@ -49,7 +50,7 @@ const PREDEFINED: [(UserId, &str); 18] = [
     (UserId(4_570), "pg_write_server_files"),
     (UserId(4_571), "pg_execute_server_program"),
     (SIGNAL_BACKEND, "pg_signal_backend"),
-    (UserId(4_544), "pg_checkpoint"),
+    (CHECKPOINT, "pg_checkpoint"),
     (CREATE_TABLES, "pg_create_tables"),
     (ALTER_TABLES, "pg_alter_tables"),
     (DROP_TABLES, "pg_drop_tables"),

@@ -50,7 +50,8 @@ impl AccessStmt {
     pub fn tag(&self) -> &'static str {
         match self {
             AccessStmt::CreateRole { .. } => "CREATE ROLE",
-            AccessStmt::AlterRole { .. } => "ALTER ROLE",
+            AccessStmt::AlterRole { .. }
+            | AccessStmt::Membership(MembershipStmt { is_alter_group: true, .. }) => "ALTER ROLE",
             AccessStmt::SessionDefault(stmt) => stmt.tag,
             AccessStmt::DropRole { .. } => "DROP ROLE",
             AccessStmt::Membership(MembershipStmt { action, is_shorthand: false, .. }) => {
@@ -122,6 +123,8 @@ pub struct MembershipStmt {
     pub granted_by: Option<RoleName>,
     /// Whether the statement was written in Picodata's syntax, such as `GRANT READ TABLE TO r`.
     pub is_shorthand: bool,
+    /// Whether the statement was written as `ALTER GROUP`.
+    pub is_alter_group: bool,
 }
 
 /// The part of a `GRANT` or `REVOKE` of privileges that does not name objects.

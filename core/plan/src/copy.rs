@@ -27,7 +27,10 @@ pub struct CopyIn {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyColumn {
     pub name: String,
+    /// The type as which the input is parsed.
     pub ty: SqlType,
+    /// The column's type, if the input is an object name that must be looked up in the catalog.
+    pub named_type: Option<SqlType>,
     pub typmod: i32,
     /// `FORCE_NOT_NULL`: the null string is read as ordinary text.
     pub force_not_null: bool,

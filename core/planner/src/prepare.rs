@@ -121,7 +121,7 @@ fn plan_statement(
             });
         }
         Stmt::Session(stmt) => {
-            binder.require_table_locks(stmt)?;
+            binder.require_for_session(stmt)?;
             return Ok(without_rows(Plan::Session(stmt.clone()), &mut binder.access));
         }
         Stmt::Access(stmt) => {

@@ -1,4 +1,4 @@
-//! Tests that the header line of `COPY` uses the encoding of the data.
+//! Tests the names in `COPY` data: those of the header line, and those of `regclass` values.
 
 use super::distributed::replica_sets;
 use super::*;
@@ -28,4 +28,18 @@ fn header_is_converted_in_both_directions() {
         world.run(Duration::from_secs(1));
         assert!(world.received(0, CONN, "COPY 1"), "{:?}", world.response(0, CONN));
     }
+}
+
+#[test]
+fn object_names_are_looked_up() {
+    const ROWS: &[u8] = b"public.t\t{int,text}\n\\N\t\\N\n";
+    let mut world = replica_sets(3);
+
+    let create = "create table t (relation regclass, types regtype[])";
+    world.expect(0, CONN, &[(create, "CREATE TABLE"), ("copy t from stdin", "G")]);
+    let length = (4 + ROWS.len() as u32).to_be_bytes();
+    world.send(0, CONN, [b"d", &length[..], ROWS, b"c\0\0\0\x04"].concat());
+    world.run(Duration::from_secs(1));
+    let query = "select types from t where relation = 't'::regclass";
+    world.expect(0, CONN, &[(query, "{integer,text}")]);
 }

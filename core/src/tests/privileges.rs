@@ -148,7 +148,16 @@ fn lock_table_needs_the_privilege_of_its_mode() {
     world.expect(0, ADMIN, &[("grant insert on t to ann", "GRANT")]);
     world.expect(0, ANN, &[(&lock("row exclusive"), "LOCK TABLE"), (&lock("share"), "42501")]);
     world.expect(0, ADMIN, &[("grant delete on t to ann", "GRANT")]);
+    world.expect(0, ADMIN, &[("revoke select on t from ann", "REVOKE")]);
     world.expect(0, ANN, &[(&lock("access exclusive"), "LOCK TABLE")]);
+}
+
+#[test]
+fn checkpoint_needs_its_predefined_role() {
+    let mut world = with_ann(&[("checkpoint", "CHECKPOINT")]);
+    world.expect(0, ANN, &[("checkpoint", "42501")]);
+    world.expect(0, ADMIN, &[("grant pg_checkpoint to ann", "GRANT ROLE")]);
+    world.expect(0, ANN, &[("checkpoint", "CHECKPOINT")]);
 }
 
 #[test]

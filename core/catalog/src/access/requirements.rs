@@ -18,7 +18,7 @@ use super::acl::Securable;
 use super::errors::denied;
 use super::rights::{Access, Rights, denial_message};
 use crate::catalog::Catalog;
-use crate::roles::READ_ALL_DATA;
+use crate::roles::{CHECKPOINT, READ_ALL_DATA};
 
 /// A condition that a role must meet for a statement to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +39,8 @@ pub enum Requirement {
     /// constraints with the rights of the user whose statement triggered it, so that user must be
     /// the owner, or the owner must be a superuser.
     TrustOwner(TableId),
+    /// The privileges of `pg_checkpoint`.
+    Checkpoint,
 }
 
 /// A requirement, and the role that must meet it.
@@ -80,7 +82,12 @@ impl Catalog {
                 Requirement::InternalFunction(name) if !rights.is_superuser() => {
                     return Err(denied(format!("permission denied for function {name}")));
                 }
-                Requirement::InternalFunction(_) => {}
+                Requirement::Checkpoint if !rights.includes(CHECKPOINT) => {
+                    let message =
+                        "must be superuser or have privileges of pg_checkpoint to do CHECKPOINT";
+                    return Err(denied(message.to_owned()));
+                }
+                Requirement::InternalFunction(_) | Requirement::Checkpoint => {}
                 Requirement::TrustOwner(id) => self.check_trusts_owner(role, id)?,
             }
         }

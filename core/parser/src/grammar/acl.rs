@@ -96,7 +96,14 @@ pub fn parse(cursor: &mut Cursor<'_>) -> SqlResult<Option<AccessStmt>> {
 impl Recipients {
     fn membership(self, roles: Vec<String>, is_shorthand: bool) -> AccessStmt {
         let Recipients { action, grantees: members, granted_by } = self;
-        AccessStmt::Membership(MembershipStmt { action, roles, members, granted_by, is_shorthand })
+        AccessStmt::Membership(MembershipStmt {
+            action,
+            roles,
+            members,
+            granted_by,
+            is_shorthand,
+            is_alter_group: false,
+        })
     }
 }
 

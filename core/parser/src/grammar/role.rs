@@ -85,6 +85,7 @@ fn alter_group(cursor: &mut Cursor<'_>) -> SqlResult<AccessStmt> {
         members: roles(cursor)?,
         granted_by: None,
         is_shorthand: false,
+        is_alter_group: true,
     }))
 }
 

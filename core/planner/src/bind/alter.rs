@@ -540,7 +540,7 @@ impl Binder<'_> {
         rename: Option<&str>,
     ) -> SqlResult<Ddl> {
         let (tag, catalog) = ("ALTER INDEX", self.context.catalog);
-        let found = self.existing_index(name, if_exists)?;
+        let found = self.existing_index(name, false)?;
         let found = found.and_then(|ObjectName { schema, name }| {
             Some((catalog.index(&schema, &name)?.0, schema, name))
         });

@@ -8,8 +8,8 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::copy::{
     Copy, CopyColumn, CopyFormat, CopyHeader, CopyIn, CopyKind, CopyOut, ForceQuote,
 };
-use basalt_types::quote_identifier;
 use basalt_types::schema::TableRef;
+use basalt_types::{SqlType, quote_identifier};
 
 use super::insert::target_scope;
 use super::trigger::has_instead_trigger;
@@ -117,10 +117,13 @@ impl Binder<'_> {
         let is_forced = |forced: &Option<Vec<String>>, name: &String| {
             forced.as_ref().is_some_and(|forced| forced.contains(name))
         };
+        let is_binary = options.format().kind == CopyKind::Binary;
+        let is_name = |ty: SqlType| !is_binary && ty.element().unwrap_or(ty).is_oid_alias();
         let columns =
             table.columns.iter().filter(|column| !column.hidden).map(|column| CopyColumn {
                 name: column.name.clone(),
-                ty: column.ty,
+                ty: if is_name(column.ty) { SqlType::Text } else { column.ty },
+                named_type: is_name(column.ty).then_some(column.ty),
                 typmod: column.typmod,
                 force_not_null: is_forced(&options.force_not_null, &column.name),
                 force_null: is_forced(&options.force_null, &column.name),

@@ -18,7 +18,7 @@ use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{SessionStmt, Stmt, object_name};
+use basalt_parser::{Maintenance, SessionStmt, Stmt, object_name};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
@@ -228,9 +228,12 @@ impl Binder<'_> {
         Ok(bound)
     }
 
-    /// Records the requirements of `LOCK TABLE`, and the tables to lock as the statement's reads.
-    /// Does nothing for other statements.
-    pub fn require_table_locks(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
+    /// Records the requirements of `CHECKPOINT` and `LOCK TABLE`, and the tables to lock as the
+    /// statement's reads. Does nothing for other statements.
+    pub fn require_for_session(&mut self, stmt: &SessionStmt) -> SqlResult<()> {
+        if matches!(stmt, SessionStmt::Maintenance(Maintenance::Checkpoint)) {
+            self.require(Requirement::Checkpoint);
+        }
         let SessionStmt::Lock { tables, mode, .. } = stmt else { return Ok(()) };
         let any = match mode.as_str() {
             "ACCESS SHARE" => Privileges::SELECT,

@@ -55,7 +55,7 @@ impl Interpreter<'_> {
     fn convert(&mut self, value: &Value, to: SqlType) -> SqlResult<Datum> {
         let (from, datum) = (value.ty(), value.to_datum());
         step_budget::check_size(&datum)?;
-        if to.is_oid_alias() {
+        if to.element().unwrap_or(to).is_oid_alias() {
             // A cast to a type such as `regclass` needs the catalog, so it runs as a query.
             let prepared =
                 self.host.prepare(&format!("SELECT $1::{}", to.info().sql_name), &[from])?;

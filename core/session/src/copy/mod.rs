@@ -445,7 +445,7 @@ impl CopyLoader<'_> {
             rows_max: 1 << fit.ilog2(),
             received: 0,
             inserted: 0,
-            may_pack: true,
+            may_pack: copy.columns.iter().all(|column| column.named_type.is_none()),
             pending: Vec::new(),
             pending_rows: 0,
             pending_bytes: 0,
@@ -488,8 +488,12 @@ impl CopyLoader<'_> {
         let names = names.join(", ");
         let row = |row: usize| {
             let first = row * columns.len() + 1;
-            let params: Vec<String> =
-                (first..first + columns.len()).map(|number| format!("${number}")).collect();
+            let params =
+                columns.iter().zip(first..).map(|(column, number)| match column.named_type {
+                    Some(ty) => format!("${number}::{}", ty.info().sql_name),
+                    None => format!("${number}"),
+                });
+            let params: Vec<String> = params.collect();
             format!("({})", params.join(", "))
         };
         let values: Vec<String> = (0..rows).map(row).collect();
