@@ -15,6 +15,7 @@ pytestmark = pytest.mark.optional
 SCHEMA = """
     CREATE TABLE author (id serial PRIMARY KEY, name text NOT NULL UNIQUE);
     CREATE TABLE book (id serial PRIMARY KEY, author_id int REFERENCES author, title text);
+    CREATE INDEX ON book (author_id);
     CREATE VIEW titles AS SELECT title FROM book;
     CREATE FUNCTION greet(who text DEFAULT 'you') RETURNS text LANGUAGE sql AS $$ SELECT who $$;
     INSERT INTO author (name) VALUES ('Jane')"""

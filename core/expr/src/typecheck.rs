@@ -287,7 +287,12 @@ impl ExprBuilder {
             Err(args) => args,
         };
         let types: Vec<SqlType> = args.iter().map(Expr::ty).collect();
+        // A type name applied to an untyped literal is a cast, even if a function has that name.
+        let is_cast = matches!(args[..], [Expr::Constant { ty: SqlType::Unknown, .. }]);
         let function = match overload::resolve_function(name, &types, self.installed) {
+            Ok(function) if is_cast && function.result.info().name == name => {
+                return self.coerce(args[0].clone(), function.result, -1, CastContext::Explicit);
+            }
             Ok(function) => self.note_use(function),
             Err(error) => return self.function_style_cast(name, args, error),
         };

@@ -17,6 +17,9 @@ const taskList = {
   record: ({ n }) => void done.push(n),
   fail: () => Promise.reject(new Error("expected")),
 };
-await runOnce({ ...options, concurrency: 3, taskList });
+// A run can end while the named queue is still locked for the job that finished last.
+for (let run = 0; run < 10 && done.length < 11; run++) {
+  await runOnce({ ...options, concurrency: 3, taskList });
+}
 await utils.release();
 assert.deepEqual(done.sort((a, b) => a - b), [...Array(11).keys()]);

@@ -99,7 +99,7 @@ static ROWS: &[(&str, RowsFn)] = rows! {
     "pg_catalog.pg_range": ranges,
     "pg_catalog.pg_shdescription": shared_descriptions,
     "pg_catalog.pg_stat_archiver": |_| vec![vec![("archived_count", Datum::Int8(0)), ("failed_count", Datum::Int8(0))]],
-    "pg_catalog.pg_stat_bgwriter": |_| vec![Vec::new()],
+
     "pg_catalog.pg_stat_wal": |_| vec![Vec::new()],
     "pg_catalog.pg_stat_ssl": connections,
     "pg_catalog.pg_stat_all_indexes": indexes,
@@ -136,6 +136,7 @@ static FULL_ROWS: &[(&str, RowsFn)] = &[
     ("pg_catalog.pg_ts_template", extensions::templates),
     ("pg_catalog.pg_operator", super::operators::operators),
     ("pg_catalog.pg_shadow", server_objects::shadow),
+    ("pg_catalog.pg_stat_bgwriter", background_writer),
     ("information_schema.administrable_role_authorizations", privilege_views::administrable_roles),
     ("information_schema.applicable_roles", privilege_views::applicable_roles),
     ("information_schema.enabled_roles", privilege_views::enabled_roles),
@@ -550,4 +551,12 @@ fn view_table_usage(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
         }
     }
     rows
+}
+
+/// Returns the row of `pg_stat_bgwriter`. There are no shared buffers, so its counters are zero.
+fn background_writer(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+    let mut row = vec![Datum::Int8(0); 10];
+    row[2..4].fill(Datum::Float8(0.0));
+    row.push(Datum::Timestamp(0));
+    vec![row]
 }
