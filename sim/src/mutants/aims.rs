@@ -92,12 +92,15 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         ordinary("feed", |plan| !plan.limits.contains_key(FEED_SUBSCRIPTION)),
         &["ConfirmSentPosition"],
     ),
-    (ordinary("feed", |plan| plan.limits.contains_key(FEED_SUBSCRIPTION)), &["ApplyCopiedChanges"]),
+    (
+        ordinary("feed", |plan| plan.limits.contains_key(FEED_SUBSCRIPTION)),
+        &["ApplyCopiedChanges", "ConfirmBeforeCommit"],
+    ),
     (
         ordinary("feed", |plan| {
             plan.limits.contains_key(FEED_SUBSCRIPTION) && count(plan, StepPowerLoss) > 1
         }),
-        &["ProgressAfterCommit", "ConfirmBeforeCommit"],
+        &["ProgressAfterCommit"],
     ),
     // Partitions and exclusion constraints.
     (

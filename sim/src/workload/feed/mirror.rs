@@ -129,7 +129,10 @@ impl Operator {
             match self.last_error().await? {
                 error if error.contains(CONFLICT) => break,
                 error if self.may_lose_slot && error.contains(SLOT_LOST) => return Ok(()),
-                _ => self.session.back_off(&mut retries, "to report a conflict").await?,
+                error => {
+                    let missed = || Problem::Feed(format!("the mirror missed a conflict. {error}"));
+                    self.session.back_off(&mut retries, "").await.map_err(|_| missed())?;
+                }
             }
         }
         self.execute("DELETE FROM observation WHERE id = 0 AND value = 2").await?;
