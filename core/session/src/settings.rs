@@ -690,7 +690,9 @@ fn split_values(setting: &Setting, text: &str) -> Vec<String> {
 }
 
 fn is_custom(name: &str) -> bool {
-    name.contains('.') && !name.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("plpgsql."))
+    name.split_once('.').is_some_and(|(prefix, _)| {
+        !["plpgsql", "pg_trgm"].iter().any(|known| known.eq_ignore_ascii_case(prefix))
+    })
 }
 
 fn unknown(name: &str) -> SqlError {

@@ -35,7 +35,8 @@ BEGIN
     FOR target, substitute IN EXECUTE $2 LOOP
         result := coalesce(ts_rewrite(result, target, substitute), result);
     END LOOP;
-    RETURN result;
+    -- A rewrite that changes nothing puts the operands into PostgreSQL's order.
+    RETURN ts_rewrite(result, 'a <9999> a', 'a <9999> a');
 END";
 
 static ROUTINES: LazyLock<[Arc<FunctionDef>; 5]> = LazyLock::new(|| {

@@ -163,7 +163,6 @@ fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
 fn access_method(method: IndexMethod) -> u32 {
     match method {
         IndexMethod::Tree => BTREE,
-        IndexMethod::Inverted(inverted) if inverted.is_gist => GIST,
         IndexMethod::Inverted(_) => GIN,
     }
 }
@@ -233,8 +232,9 @@ fn is_by_value(ty: SqlType) -> bool {
 }
 
 impl IndexInfo<'_> {
-    /// Returns whether the index was declared `USING gist`, as that of an exclusion constraint can be.
+    /// Returns whether the index was declared `USING gist`.
     fn is_gist(&self) -> bool {
         self.exclusion.is_some_and(|exclusion| exclusion.kind == ExclusionKind::Gist)
+            || matches!(self.method, IndexMethod::Inverted(inverted) if inverted.is_gist)
     }
 }

@@ -131,6 +131,14 @@ pub(super) fn inverted_name(oid: u32) -> Option<String> {
     InvertedClass::all().find(|class| class.oid() == oid).map(InvertedClass::name)
 }
 
+/// Returns the name of the operator class with this OID, and that of its access method.
+pub(super) fn name_and_method(oid: u32) -> Option<(String, &'static str)> {
+    match InvertedClass::all().find(|class| class.oid() == oid) {
+        Some(class) => Some((class.name(), if class.is_gist { "gist" } else { "gin" })),
+        None => BTREE_CLASSES.iter().find(|of| of.0 == oid).map(|of| (of.1.to_owned(), "btree")),
+    }
+}
+
 fn inverted_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<InvertedClass> {
     let IndexMethod::Inverted(inverted) = method else { return None };
     Some(InvertedClass { class: inverted.classes().nth(at)?, is_gist: inverted.is_gist, ty })

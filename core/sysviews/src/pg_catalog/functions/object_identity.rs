@@ -7,7 +7,7 @@ use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::{RingFunctions, text_or_null};
 use crate::pg_catalog::relations::{default_oid, rule_oid};
-use crate::pg_catalog::{schemas, triggers, visible_indexes};
+use crate::pg_catalog::{operator_classes, schemas, triggers, visible_indexes};
 use crate::virtual_table;
 
 /// The ways to name one object.
@@ -114,6 +114,11 @@ impl RingFunctions<'_> {
                     |view| Some(self.relation_identity(view.id.0)?.member("rule", "_RETURN")),
                 )
             }
+            "pg_opclass" => operator_classes::name_and_method(oid).map(|(name, method)| {
+                let description = format!("operator class {name} for access method {method}");
+                let qualified = format!("{name} USING {method}");
+                Identity { description, kind: "operator class", qualified, ..Identity::default() }
+            }),
             "pg_attrdef" => tables.find_map(|table| self.default_identity(table, oid)),
             _ => {
                 return Err(SqlError::unsupported(format_args!(
