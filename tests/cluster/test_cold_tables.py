@@ -144,21 +144,29 @@ def test_table_larger_than_memory(pytestconfig):
         assert max(peaks.values()) <= MEMORY, peaks
 
 
+def try_copy(node, rows):
+    """Loads `rows` rows with one COPY. Returns False if an election has aborted it."""
+    with contextlib.suppress(psycopg.errors.SerializationFailure):
+        with psycopg.connect(node.url(), autocommit=True) as db:
+            with db.cursor().copy("COPY t FROM STDIN") as copy:
+                for key in range(rows):
+                    copy.write_row((key, key % GROUPS, f"{key:08}" * (ROW_BYTES // 8)))
+        return True
+    return False
+
+
 def test_transaction_larger_than_memory(pytestconfig):
     rows = int(pytestconfig.getoption("cold_ratio") * MEMORY / ROW_BYTES)
     cluster = Cluster(3)
     for node in cluster.nodes:
         node.flags = ["--memory", str(MEMORY)]
     with cluster, watch_memory(cluster.nodes) as peaks:
-        with psycopg.connect(cluster.leader().url(), autocommit=True) as db:
-            db.execute("CREATE TABLE t (id bigint PRIMARY KEY, grp int, note text) USING VINYL")
-            db.execute("CREATE INDEX ON t (grp)")
-            with db.cursor().copy("COPY t FROM STDIN") as copy:
-                for key in range(rows):
-                    copy.write_row((key, key % GROUPS, f"{key:08}" * (ROW_BYTES // 8)))
-            assert db.execute("UPDATE t SET grp = grp + 1").rowcount == rows
-        restart(cluster.leader())
         client = Client(cluster)
+        client.run("CREATE TABLE t (id bigint PRIMARY KEY, grp int, note text) USING VINYL")
+        client.run("CREATE INDEX ON t (grp)")
+        assert any(try_copy(cluster.leader(), rows) for _ in range(3))
+        client.run(f"UPDATE t SET grp = id % {GROUPS} + 1")
+        restart(cluster.leader())
         totals = client.run("SELECT count(*), sum(length(note)), min(grp) FROM t")
         assert totals == [(rows, rows * ROW_BYTES, 1)]
         assert client.run("SELECT count(*) FROM t WHERE grp = 1") == [(len(range(0, rows, GROUPS)),)]

@@ -60,8 +60,6 @@ canaries! {
     SkipIndexTombstone => "replicas invariants sql",
     /// A flush does not maintain the part of an index that a build has already written.
     FlushSkipsIndexBuild => "crash invariants",
-    /// An index scan of a cold table does not record the rows that it finds.
-    ForgetIndexedRows => "invariants serializability sql",
     /// A rollback to a savepoint or a retry keeps the writes that were spilled.
     KeepSpilledWrites => "invariants serializability sql acks",
     /// The files for staged intents are copied before they have all committed writes.

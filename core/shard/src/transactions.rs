@@ -389,7 +389,9 @@ impl OpenTransaction {
         let last = self.last.min(done);
         let position = LogIndex(write_position(last + 1, 0).0 - 1);
         self.writes.undo_above(position, usize::MAX);
-        self.writes.undo_spilled_above(position);
+        if !basalt_runtime::canary!(KeepSpilledWrites) {
+            self.writes.undo_spilled_above(position);
+        }
         self.spill.note_change();
         self.write_bytes = self.writes.writes().map(|write| size_of_write(&write)).sum();
         self.deferred_checks.retain(|(statement, _)| *statement <= last);

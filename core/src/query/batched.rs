@@ -11,7 +11,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{LogIndex, SqlResult, SqlState};
+use basalt_base::{LogIndex, SqlError, SqlResult, SqlState};
 use basalt_exec::{CommandTag, RowSink};
 use basalt_plan::batched::BatchedPlan;
 use basalt_plan::{Plan, Prepared};
@@ -32,10 +32,9 @@ const BATCH_ROWS_MAX: usize = 512;
 /// The number of rows that a part has affected, and the log index that its result depends on.
 pub type PartResult = (SqlResult<u64>, Option<LogIndex>);
 
-/// Returns the parts of the statement of `call` if it should run again after it has had `outcome`.
-pub fn plan_after(call: &Call<'_>, outcome: &Outcome) -> Option<BatchedPlan> {
-    outcome.result.as_ref().err().filter(|error| error.state == SqlState::OutOfMemory)?;
-    plan(call)
+/// Returns the parts of the statement of `call` if it should run again after `error`.
+pub fn plan_after(call: &Call<'_>, error: &SqlError) -> Option<BatchedPlan> {
+    (error.state == SqlState::OutOfMemory).then(|| plan(call))?
 }
 
 /// Returns the parts of the statement of `call` if the simulator has chosen to divide it needlessly.

@@ -416,7 +416,10 @@ fn try_execute_on_leader(
             Poll::Pending => return FastPathResult::MustWait,
         },
     };
-    if matches!(&local_result.0, Err(error) if error.is_bucket_not_owned()) {
+    let needs_other_path = |error: &SqlError| {
+        error.is_bucket_not_owned() || batched::plan_after(call, error).is_some()
+    };
+    if local_result.0.as_ref().is_err_and(needs_other_path) {
         rows.restart();
         return FastPathResult::MustWait;
     }
@@ -449,7 +452,7 @@ async fn execute_any_size(
         }
     }
     let outcome = execute(instance, call, rows).await;
-    match batched::plan_after(call, &outcome) {
+    match outcome.result.as_ref().err().and_then(|error| batched::plan_after(call, error)) {
         Some(plan) => Box::pin(batched::run(instance, call, plan, rows, &run_part)).await,
         None => outcome,
     }

@@ -188,7 +188,8 @@ fn write_waits_for_the_memory_that_a_flush_has_freed() {
         let mut state = world.nodes[0].instance.as_ref().unwrap().state.borrow_mut();
         state.memory_sample.resident = resident;
     };
-    set_resident(world, world.state(0, |s| s.config.limits.memory));
+    change_limits(world, |limits| limits.memory = 1 << 30);
+    set_resident(world, 2 << 30);
     world.query(0, OTHER, "insert into t values (-1, 0, 'late')");
     world.run(Duration::from_millis(200));
     assert_eq!(world.response(0, OTHER), None);

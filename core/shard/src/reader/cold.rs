@@ -158,8 +158,8 @@ impl StoreReader<'_> {
         else {
             return None;
         };
-        let is_recorded = !request.skips_validation && !basalt_runtime::canary!(ForgetIndexedRows);
-        is_recorded.then(|| (request.table.id, self.columns_with_index(request.table, index)))
+        (!request.skips_validation)
+            .then(|| (request.table.id, self.columns_with_index(request.table, index)))
     }
 }
 

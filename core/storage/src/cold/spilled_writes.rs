@@ -91,8 +91,7 @@ pub(super) fn decode_key(encoded: &[u8]) -> (BucketId, Vec<u8>) {
 fn valid_write(positions: &[(LogIndex, LogIndex)], entry: Entry<'_>) -> Option<SpilledRow> {
     let (rest, position) = entry.key.split_last_chunk()?;
     let (_, highest) = positions.get(!u32::from_be_bytes(*rest.last_chunk()?) as usize)?;
-    let is_valid =
-        !u64::from_be_bytes(*position) <= highest.0 || basalt_runtime::canary!(KeepSpilledWrites);
+    let is_valid = !u64::from_be_bytes(*position) <= highest.0;
     // A row is never empty, so an empty value is a delete. A tombstone would be compacted away.
     is_valid.then(|| entry.value.filter(|row| !row.is_empty()).map(Bytes::copy_from_slice))
 }
