@@ -248,18 +248,14 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         hot("hot-calm", Inserts, |plan| has_small_files(plan) && flushes_often(plan, "inserted")),
         &["RemoveRetainedFile"],
     ),
-    (hot("hot-calm", Bulk, |plan| is_one_set(plan) && spills(plan, "bulk")), &["StageBeforeFlush"]),
     (
-        hot("hot-failover", Bulk, |plan| spills(plan, "bulk")),
-        &["KeepAbortedStaging", "KeepSpilledWrites"],
+        hot("hot-calm", Bulk, |plan| is_one_set(plan) && spills(plan, "bulk")),
+        &["StageBeforeFlush", "KeepSpilledWrites"],
     ),
+    (hot("hot-failover", Bulk, |plan| spills(plan, "bulk")), &["KeepAbortedStaging"]),
     (
         hot("hot-moves", Bulk, |plan| only_migrates(plan) && spills(plan, "bulk")),
         &["CatchUpOmitsStaged"],
-    ),
-    (
-        hot("hot-calm", Items, |plan| is_one_set(plan) && flushes_often(plan, "items")),
-        &["ForgetIndexedRows"],
     ),
     // Exported snapshots and notifications.
     (hot("hot-calm", Exports, |plan| is_alone(plan) && is_plain(plan)), &["ImportNewestSnapshot"]),

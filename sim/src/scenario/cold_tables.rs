@@ -17,6 +17,8 @@ const PERIOD: u64 = 5;
 const SMALL_TABLE_ROWS: u64 = 700;
 /// The maximum number of flushes that loading the other rows of the largest table causes.
 const FLUSHES_MAX: u64 = 32;
+/// The largest flush threshold of a dense plan whose transactions spill.
+const DENSE_FLUSH_BYTES_MAX: u64 = 1 << 10;
 
 /// Chooses the engines of the tables of `plan`, if its seed selects that.
 pub(super) fn add_to(plan: &mut Plan) {
@@ -47,9 +49,14 @@ pub(super) fn add_to(plan: &mut Plan) {
 }
 
 /// Makes the large transactions of every second plan spill about as often as tables are flushed.
-fn add_spills(plan: &mut Plan, flush_bytes: u64) {
+/// The transactions of a dense plan are short, so its tables must be flushed often.
+fn add_spills(plan: &mut Plan, mut flush_bytes: u64) {
     let rng = &mut Rng::from_u64(plan.seed).fork(&format!("plan/{}/spill", plan.scenario));
     if rng.below(2) == 0 {
+        if plan.scenario.starts_with("hot-") {
+            flush_bytes = flush_bytes.min(DENSE_FLUSH_BYTES_MAX);
+            plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
+        }
         plan.limits.insert(COLD_SPILL_BYTES.to_owned(), flush_bytes << rng.below(2));
     }
 }
