@@ -1,6 +1,6 @@
 //! Tests of partitioned tables, exclusion constraints and deferrable keys.
 
-use basalt_base::golden::check_rows;
+use basalt_base::golden::check;
 
 use super::cold_faults::cold_paths;
 use super::distributed::{one_account_per_set, replica_sets};
@@ -13,11 +13,11 @@ const B: ConnId = ConnId(2);
 const LEVELS: [&str; 2] =
     ["begin isolation level serializable", "begin isolation level read committed"];
 
-/// Runs a golden script on one replica set and on three.
+/// Runs a golden script on one replica set and on three. The order of its notices must match too.
 fn check_script(name: &str, script: &str) {
     for mut session in [Session::new(), Session::in_world(replica_sets(3))] {
         session.run("drop table if exists account");
-        check_rows(name, script, |statement| session.run(statement));
+        check(name, script, |statement| session.run(statement));
     }
 }
 

@@ -181,20 +181,21 @@ impl<'r, 'a> Writer<'r, 'a> {
         };
         let (to, own) = self.placed(partitions, new)?;
         let (mut own, mut target) = (Some(own), self.leaf(partitions, to));
-        let inserted = match target.fire_before(None, &mut own)? {
-            Some(inserts) => {
-                let change = target.complete(None, own, CheckedRow::Updated)?;
-                target.apply(inserts, change)?.new
-            }
+        let insert = match target.fire_before(None, &mut own)? {
+            Some(inserts) => Some((inserts, target.complete(None, own, CheckedRow::Updated)?)),
             None => None,
         };
         basalt_runtime::sometimes!("statement: an update moves a row to another partition");
+        let inserted = insert.as_ref().and_then(|(_, change)| change.new.clone());
         let moved =
             inserted.as_ref().map(|row| leaves[from].own_row(&leaves[to].routed_row(row)).into());
         let mut source = self.leaf(partitions, from);
         let change = source.complete(Some(&old), None, CheckedRow::Updated)?;
         if !basalt_runtime::canary!(MovedRowStays) {
             source.apply(deletes, RowChange { moved, ..change })?;
+        }
+        if let Some((inserts, change)) = insert {
+            self.leaf(partitions, to).apply(inserts, change)?;
         }
         Ok(inserted)
     }
