@@ -1,0 +1,157 @@
+"""The cost of backups, restores and the initial copy to a second cluster, beside PostgreSQL.
+
+    cargo build --profile dist -p basalt-server
+    tests/python -m tests.bench.backup [--rows 1000000]
+
+CPU times include both the server and the command. The rows have about 110 bytes and a primary key.
+"""
+
+import argparse
+import contextlib
+import re
+import resource
+import shutil
+import subprocess
+import time
+
+from tests.bench.servers import BINARY, QUIET, Basalt, Postgres, running
+from tests.harness.process import run
+
+TABLE = "CREATE TABLE t (id bigint PRIMARY KEY, n bigint, a text, b text)"
+ROWS = "INSERT INTO t SELECT g, 0, md5(g::text), repeat(md5((-g)::text), 2) FROM generate_series"
+
+
+class Publisher(Postgres):
+    def resume(self):
+        with (self.directory / "pg/postgresql.conf").open("a") as settings:
+            settings.write("wal_level = logical\n")
+        super().resume()
+
+
+@contextlib.contextmanager
+def new_basalt(directory, name):
+    """Yields an instance that has no objects."""
+    server = Basalt(name, directory)
+    server.resume()
+    try:
+        while subprocess.run([BINARY, "admin", socket(server), "-c", "SELECT"], **QUIET).returncode:
+            time.sleep(0.1)
+        yield server
+    finally:
+        server.stop()
+        shutil.rmtree(directory / name)
+
+
+def socket(server):
+    return server.directory / server.name / "admin.sock"
+
+
+def admin(server, sql):
+    return run(BINARY, "admin", socket(server), "--csv", "-c", sql).split()[-1]
+
+
+def cpu(server, *command):
+    """Runs a command, and returns the CPU seconds that it and `server` have used."""
+
+    def used():
+        children = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return server.cpu_seconds() + children.ru_utime + children.ru_stime
+
+    before = used()
+    run(*command)
+    time.sleep(0.2)
+    return used() - before
+
+
+def report(work, unit, postgres, basalt):
+    print(f"{work:34} {postgres:10.2f} {basalt:10.2f} {unit:12} {basalt / postgres:6.2f}x")
+
+
+def size(directory):
+    return sum(file.stat().st_size for file in directory.rglob("*") if file.is_file())
+
+
+def backup_and_restore(postgres, basalt, rows):
+    directory, per_row = basalt.directory, 1e6 / rows
+    base, backups, dump = directory / "base", directory / "backups", directory / "dump"
+    options = ["--format=tar", "--compress=lz4", "--checkpoint=fast"]
+    theirs = cpu(postgres, "pg_basebackup", "-d", postgres.url(), "-D", base, *options)
+    ours = cpu(basalt, BINARY, "backup", "--connect", socket(basalt), "--to", backups)
+    report("backup", "CPU us/row", theirs * per_row, ours * per_row)
+    report("backup", "bytes/row", size(base) / rows, size(backups) / rows)
+    run("pg_dump", "--format=custom", "--compress=0", "--file", dump, postgres.url())
+    postgres.psql("CREATE DATABASE restored")
+    theirs = cpu(postgres, "pg_restore", "-d", f"{postgres.url()}?dbname=restored", dump)
+    with new_basalt(directory, "restored") as target:
+        ours = cpu(target, BINARY, "restore", "--connect", socket(target), "--from", backups)
+        assert admin(target, "SELECT count(*) FROM t") == str(rows)
+    report("restore", "CPU us/row", theirs * per_row, ours * per_row)
+
+
+def seconds_until(is_done):
+    started = time.monotonic()
+    while not is_done():
+        time.sleep(0.05)
+    return time.monotonic() - started
+
+
+def initial_copy(postgres, basalt):
+    postgres.psql("CREATE PUBLICATION p FOR ALL TABLES; CREATE DATABASE copy")
+    postgres.psql("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
+    psql = ["psql", "-XAt", f"{postgres.url()}?dbname=copy", "-c"]
+    subscribe = "CREATE SUBSCRIPTION s CONNECTION '{}' PUBLICATION p"
+    run(*psql, TABLE, "-c", subscribe.format(postgres.url()) + " WITH (create_slot = false)")
+    is_copied = "SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel"
+    theirs = seconds_until(lambda: run(*psql, is_copied) == "t\n")
+    run(*psql, "DROP SUBSCRIPTION s")
+    admin(basalt, "CREATE PUBLICATION p FOR ALL TABLES WITH (publish_schema = true); SELECT 1")
+    with new_basalt(basalt.directory, "copy") as copy:
+        admin(copy, subscribe.format(basalt.url()))
+        is_copied = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication)"
+        ours = seconds_until(lambda: admin(copy, is_copied) == "t")
+        admin(copy, "DROP SUBSCRIPTION s")
+    report("initial copy", "seconds", theirs, ours)
+
+
+def updates(basalt, rows):
+    """Returns the rate of single-row updates, and the server's CPU microseconds for each."""
+    script = basalt.directory / "update.sql"
+    script.write_text(f"\\set k random(1, {rows})\nUPDATE t SET n = n + 1 WHERE id = :k\n")
+    before = basalt.cpu_seconds()
+    output = run("pgbench", "-n", "-M", "prepared", "-c", "32", "-T", "4", "-f", script, basalt.url())
+    count = int(re.search(r"processed: (\d+)", output)[1])
+    return count / 4, (basalt.cpu_seconds() - before) * 1e6 / count
+
+
+def effect_on_clients(basalt, rows):
+    rate, cost = updates(basalt, rows)
+    location = basalt.directory / "continuous"
+    command = [BINARY, "backup", "--continuous", "--connect", socket(basalt), "--to", location]
+    with subprocess.Popen(command, **QUIET) as backup:
+        try:
+            during, _ = updates(basalt, rows)
+            seconds_until(lambda: any(location.glob("*/complete")))
+            _, with_slot = updates(basalt, rows)
+        finally:
+            backup.kill()
+    print(f"throughput in the first 4 s of a backup: {during / rate:.2f}x of {rate:.0f} per second")
+    print(f"CPU per update with a continuous backup: {with_slot / cost:.2f}x of {cost:.1f} us")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", type=int, default=1_000_000)
+    rows = parser.parse_args().rows
+    with running(Publisher, Basalt) as (postgres, basalt):
+        admin(basalt, "ALTER ROLE bench SUPERUSER")
+        for server in (postgres, basalt):
+            server.psql(f"{TABLE}; {ROWS}(1, {rows}) g")
+        postgres.psql("VACUUM FREEZE; CHECKPOINT")
+        print(f"{'':34} {'PostgreSQL':>10} {'Basalt':>10}")
+        backup_and_restore(postgres, basalt, rows)
+        initial_copy(postgres, basalt)
+        effect_on_clients(basalt, rows)
+
+
+if __name__ == "__main__":
+    main()
