@@ -260,6 +260,10 @@ impl Backup {
         if self.objects > 0 {
             self.last = self.read::<Segment>(store, &data_file(self.objects)).await?.last;
         }
+        let has_ended = self.is_closed && self.last.as_ref().is_some_and(|last| last.is_consistent);
+        if has_ended && !has(COMPLETE) {
+            return Err(damaged(&self.name(COMPLETE), "is missing"));
+        }
         match (1..=self.objects).find(|number| !numbers.contains(number)) {
             Some(missing) => Err(damaged(&self.name(&data_file(missing)), "is missing")),
             None => Ok(()),
@@ -300,7 +304,7 @@ impl Backup {
         Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message))
     }
 
-    /// Deletes the backup. If that is interrupted, the rest is an incomplete backup.
+    /// Deletes the backup. If that is interrupted, the rest cannot be restored.
     pub async fn delete(&self, store: &mut impl ObjectStore) -> SqlResult<()> {
         let data = (1..=self.objects).rev().map(data_file);
         for file in

@@ -101,8 +101,7 @@ fn choose(mut backups: Vec<Backup>, options: &Options) -> SqlResult<Backup> {
     if backups.is_empty() {
         return Err(refused(format!("there is no {subject} at this location")));
     }
-    backups
-        .retain(|backup| backup.earliest.is_some() || backup.damage.is_some() && !backup.is_closed);
+    backups.retain(|backup| backup.earliest.is_some() || backup.damage.is_some());
     if backups.is_empty() {
         return Err(refused(format!("there is no complete {subject} at this location")));
     }

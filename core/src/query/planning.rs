@@ -2,6 +2,7 @@
 //! catalog.
 
 use crate::ddl::ring_view::RingView;
+use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::replication_request::ReplicationRequest;
 use basalt_cluster::draft::is_draft_version;
 use std::cell::RefCell;
@@ -101,7 +102,7 @@ impl State {
                 plan
             }
         };
-        if ring.slots.restore.is_some() && !is_allowed_during_restore(&plan) {
+        if ring.slots.restore.is_some() && !is_allowed_during_restore(&plan, &ring.catalog) {
             ring.slots.check_not_restoring()?;
         }
         Ok(plan)
@@ -241,13 +242,13 @@ impl State {
 }
 
 /// Returns whether `prepared` may run while the tables are incomplete.
-fn is_allowed_during_restore(prepared: &Prepared) -> bool {
+fn is_allowed_during_restore(prepared: &Prepared, catalog: &Catalog) -> bool {
     match &prepared.plan {
         Plan::AlterSystem(_) => true,
         Plan::Ddl(ddl, _) => matches!(ddl.replication(), Some(ReplicationRequest::Subscription(_))),
         plan => {
             basalt_session::write_command(plan).is_none()
-                && prepared.access.tables().next().is_none()
+                && prepared.access.tables().all(|table| catalog.by_id(table).is_none())
                 && !prepared.access.uses_sequences
         }
     }

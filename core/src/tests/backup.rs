@@ -247,6 +247,8 @@ fn every_point_of_an_incremental_backup_can_be_restored() {
         "truncate app.country; insert into app.country values ('it'); create unique index on app.event (note, id)",
         "create table app.copy as select * from account; alter table app.copy add primary key (id)",
         "refresh materialized view app.total; alter table app.copy distributed globally",
+        "create type pair as (a int); create table app.pairs as select row(1)::pair",
+        "alter type pair add attribute b int",
         "drop table app.person cascade; drop table app.event",
     ] {
         source.run(sql);
@@ -315,6 +317,7 @@ fn killed_jobs_resume() {
     let restored = resume(&mut target, &mut |target| {
         if target.sql("select pg_is_in_recovery()") == "t" {
             was_closed |= target.sql("select count(*) from account") == "57P03";
+            assert_eq!(target.sql("select count(restoring_from) from basalt_stat_backup"), "1");
             assert_eq!(target.sql("create table early (id int)"), "57P03");
         }
         target.restore(&mut store, None).map(drop)
@@ -344,13 +347,7 @@ fn damaged_backup_is_refused_before_anything_is_written() {
             store.remove(name);
             store.extend(damage.map(|damage| (name.clone(), damage)));
             let refused = target.restore(&mut store, None).unwrap_err();
-            let is_incomplete = !store.contains_key(name) && name.ends_with("complete");
-            let state = if is_incomplete {
-                SqlState::ObjectNotInPrerequisiteState
-            } else {
-                SqlState::DataCorrupted
-            };
-            assert_eq!(refused.state, state, "{name}: {refused}");
+            assert_eq!(refused.state, SqlState::DataCorrupted, "{name}: {refused}");
         }
     }
     assert_eq!(target.sql("select pg_is_in_recovery()"), "f");

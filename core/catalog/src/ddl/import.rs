@@ -104,9 +104,7 @@ impl Catalog {
         catalog.next_oid = 0;
         let moved = catalog.change_tables(|table| Ok(redefined(table, table.version, Some(&tier))));
         moved.expect("the change cannot fail");
-        let mut w = Writer::new();
-        catalog.write(&mut w);
-        xxh3_64(w.as_slice())
+        xxh3_64(&encoded(&catalog))
     }
 
     /// Returns whether this is the catalog of a new cluster, apart from subscriptions to clusters and
@@ -157,6 +155,12 @@ fn redefined(table: &TableDef, version: CatalogVersion, tier: Option<&TierRef>) 
     };
     table.global_indexes = table.global_indexes.iter().filter_map(derive).collect();
     table
+}
+
+fn encoded(value: &impl Wire) -> Vec<u8> {
+    let mut w = Writer::new();
+    value.write(&mut w);
+    w.into_vec()
 }
 
 fn tier_of(table: &TableDef) -> Option<&TierRef> {
@@ -234,11 +238,12 @@ impl Resolver<'_> {
             }
             (None, None) => None,
         };
+        // Equality would ignore the fields and labels of the columns' types.
         let unchanged = kept.map(|kept| (kept, redefined(table, kept.version, tier.as_ref())));
         let keeps_indexes =
             table.index_tables().all(|hidden| !request.replaced.contains(&hidden.id));
         Ok(match unchanged {
-            Some((kept, same)) if **kept == same && keeps_indexes => same,
+            Some((kept, same)) if encoded(kept) == encoded(&same) && keeps_indexes => same,
             _ => redefined(table, self.version, tier.as_ref()),
         })
     }
