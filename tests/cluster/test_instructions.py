@@ -1,6 +1,6 @@
 """Fails if the server needs many more instructions for a common workload than it used to.
 
-Callgrind counts the instructions of the release build, so the result does not depend on the load of
+Callgrind counts the instructions of the development build, so the result does not depend on the load of
 the machine. After an intended change, record the new counts with `--update`.
 """
 
@@ -15,6 +15,7 @@ import psycopg
 import pytest
 
 from tests.harness.cluster import Cluster
+from tests.harness.paths import server_binary
 from tests.harness.process import run
 
 RECORDED = pathlib.Path(__file__).with_name("instructions.json")
@@ -101,7 +102,7 @@ def session_instructions(dump):
 @pytest.mark.needs("valgrind", "vgdb", "callgrind_annotate", "taskset")
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the counts are for x86-64")
 def test_instruction_counts(request, tmp_path):
-    cluster, counts = Cluster(1), {}
+    cluster, counts = Cluster(1, binary=server_binary("debug")), {}
     (node,) = cluster.nodes
     node.binary = under_callgrind(node.binary, tmp_path)
     with cluster, psycopg.connect(node.url(), autocommit=True, prepare_threshold=0) as db:
