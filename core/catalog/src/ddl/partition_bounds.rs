@@ -103,7 +103,7 @@ pub fn hash_condition(
 
 /// Casts a `char(n)` to `text`, so that equal values have equal hashes.
 pub fn without_padding(value: Expr) -> Expr {
-    match value.ty() {
+    match value.ty().uncollated() {
         SqlType::Bpchar => {
             Expr::Cast { input: Box::new(value), ty: SqlType::Text, typmod: -1, explicit: true }
         }

@@ -318,6 +318,13 @@ fn check_same_columns(parent: &TableDef, table: &TableDef) -> SqlResult<()> {
             Some(own) if type_of(&own) != type_of(wanted) => {
                 format!("child table \"{}\" has different type for column \"{name}\"", table.name)
             }
+            Some(own) if own.ty.collation_oid() != wanted.ty.collation_oid() => {
+                let message = format!(
+                    "child table \"{}\" has different collation for column \"{name}\"",
+                    table.name
+                );
+                return Err(SqlError::new(SqlState::CollationMismatch, message));
+            }
             Some(own) if own.nullable && !wanted.nullable => {
                 format!("column \"{name}\" in child table must be marked NOT NULL")
             }

@@ -51,6 +51,7 @@ pub fn is_partition_hashable(ty: SqlType) -> bool {
         Bool, Bpchar, Bytea, Date, Enum, Float4, Float8, Int2, Int4, Int8, Name, Numeric, Oid,
         Text, Time, Timestamp, TimestampTz, Uuid, Varchar,
     };
+    let ty = ty.equality_type();
     matches!(ty, Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Numeric | Oid | Enum(_))
         || matches!(ty, Text | Varchar | Bpchar | Name | Bytea | Uuid)
         || matches!(ty, Date | Time | Timestamp | TimestampTz)
