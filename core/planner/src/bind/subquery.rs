@@ -555,7 +555,10 @@ impl PendingMark {
             == (other.ty, other.is_call_argument)
             && (&self.kind, &self.guard) == (&other.kind, &other.guard)
             && values(self) == values(other);
-        if !has_same_inputs || self.subquery.is_volatile() {
+        if !has_same_inputs
+            || self.subquery.is_volatile()
+            || values(self).iter().any(Expr::is_volatile)
+        {
             return false;
         }
         let mut subquery = other.subquery.clone();
