@@ -75,7 +75,12 @@ impl Resolver<'_> {
             );
             return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message));
         }
-        if !self.catalog.tables.is_valid_index(parent, index.0) {
+        // A new partition copies a key to its own tree before the catalog has its copy of the index.
+        let children = parent.constraints.referenced_by.iter();
+        let children = children.filter_map(|id| self.catalog.tables.get(*id));
+        let is_in_use =
+            children.flat_map(|of| &of.constraints.foreign_keys).any(|key| key.index == index);
+        if !is_in_use && !self.catalog.tables.is_valid_index(parent, index.0) {
             let message = format!(
                 "there is no unique constraint matching given keys for referenced table \"{}\"",
                 parent.name

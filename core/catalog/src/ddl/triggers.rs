@@ -85,6 +85,15 @@ impl Resolver<'_> {
                 );
                 return Err(SqlError::new(SqlState::DuplicateObject, message));
             }
+            Ok(at)
+                if table.partitioning.source_of(table.constraints.triggers[at].oid).is_some() =>
+            {
+                let message = format!(
+                    "trigger \"{}\" for relation \"{}\" is an internal or a child trigger",
+                    def.name, table.name
+                );
+                return Err(SqlError::new(SqlState::DuplicateObject, message));
+            }
             Ok(at) => table.constraints.triggers.remove(at).oid,
             Err(_) => self.allocate_oid(),
         };
