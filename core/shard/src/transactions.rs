@@ -52,6 +52,7 @@ mod locking;
 mod read_committed;
 mod shared_snapshot;
 mod spill;
+mod spill_state;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -74,7 +75,7 @@ use super::row_locks::{LockKey, RowLocks};
 use crate::replica::{ShardReplica, TURN_BYTES, TURN_ROWS};
 use crate::table_locks::TableLocks;
 use crate::txn::ReadSet;
-pub use spill::{SpillLimits, SpillTask};
+pub use spill_state::{SpillLimits, SpillTask};
 
 /// A transaction is aborted if more than this many row writes follow its snapshot.
 const SNAPSHOT_LAG_MAX: usize = 1_000_000;
@@ -198,7 +199,7 @@ struct OpenTransaction {
     writes: Store,
     /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
-    spill: spill::SpillState,
+    spill: spill_state::SpillState,
     /// The foreign key checks deferred until commit, each with the number of the statement that
     /// caused it.
     deferred_checks: Vec<(u64, DeferredFkCheck)>,
@@ -280,7 +281,7 @@ impl OpenTransaction {
             bucket_changes: shard.ledger.changes(),
             writes: Store::with_work(shard.store.work()),
             write_bytes: 0,
-            spill: spill::SpillState::default(),
+            spill: spill_state::SpillState::default(),
             deferred_checks: Vec::new(),
             constraint_modes: Vec::new(),
             last: 0,
@@ -1100,7 +1101,7 @@ impl Transactions {
             return Err(conflict("a table that it used was changed"));
         }
         open.check_copies(shard)?;
-        open.spill.check_unlocked_tables(shard)?;
+        open.check_unlocked_tables(shard)?;
         let reads =
             [&open.reads, &open.latest.reads].into_iter().map(|reads| (reads, open.snapshot_ts));
         if shard.conflicting_prepared(Some(progress.id), reads).is_some() {

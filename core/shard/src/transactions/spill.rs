@@ -8,17 +8,16 @@
 //! transaction has written to their table since, much like a serializable one.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use basalt_base::{SqlError, SqlResult, TableId, Timestamp, TransactionId};
+use basalt_base::{SqlResult, TableId, Timestamp, TransactionId};
 use basalt_exec::constraint_locks::UNIQUE_VALUES;
 use basalt_plan::RowLock;
 use basalt_storage::Store;
 use basalt_storage::cold::{Spill, SpillWork};
 use basalt_storage::lsm::FileSpace;
-use basalt_types::RowWrite;
 
+use super::spill_state::{SpillLimits, SpillTask};
 use super::{LOCK_BYTES, OpenTransaction, Transactions, conflict};
 use crate::replica::ShardReplica;
 use crate::row_locks::LockRequest;
@@ -28,82 +27,21 @@ const WRITE_OVERHEAD_BYTES: u64 = 128;
 /// A transaction that has too many locks spills at the usual size divided by this number.
 const LOCKED_SPILL_DIVISOR: u64 = 4;
 
-/// The sizes, in bytes, at which a transaction frees memory.
-#[derive(Clone, Copy, Debug)]
-pub struct SpillLimits {
-    /// The size of the buffered writes to cold tables at which they are spilled.
-    pub writes: u64,
-    /// The size of the locks at which those on spilled rows are released.
-    pub locks: u64,
-}
-
-/// The handle of the task that works on one transaction's spilled writes.
-#[derive(Debug)]
-pub struct SpillTask {
-    id: TransactionId,
-    /// Whether the write buffer has changed since the current piece of work began.
-    is_outdated: Cell<bool>,
-    /// The error with which the task has ended, if any.
-    pub error: RefCell<Option<SqlError>>,
-}
-
-impl SpillTask {
-    /// Returns whether the current [`Spill`] must be abandoned, because the write buffer has changed.
-    pub fn is_outdated(&self) -> bool {
-        self.is_outdated.get()
-    }
-}
-
-/// The spilling of one transaction.
-#[derive(Debug, Default)]
-pub(super) struct SpillState {
-    /// The number of writes to each cold table since it was last spilled.
-    writes: BTreeMap<TableId, u64>,
-    task: Weak<SpillTask>,
-    /// Whether the transaction is committing, and so must not leave a table partly spilled.
-    is_final: bool,
-    /// The tables with released locks. Each has a timestamp after which it must not have been written,
-    /// and the number of bucket ownership changes at that time.
-    unlocked: BTreeMap<TableId, (Timestamp, u64)>,
-}
-
-impl SpillState {
-    /// Makes the running task start over, because the write buffer has changed.
-    pub fn note_change(&self) {
-        self.task.upgrade().inspect(|task| task.is_outdated.set(true));
-    }
-
-    /// Counts `writes`, which were just buffered. `store` has their tables.
-    pub fn note_writes(&mut self, store: &Store, writes: &[RowWrite]) {
-        for write in writes.iter().filter(|write| store.is_cold(write.table)) {
-            *self.writes.entry(write.table).or_default() += 1;
-        }
-        self.note_change();
-    }
-
-    /// Forgets the writes to `table`, which have been discarded.
-    pub fn forget_table(&mut self, table: TableId) {
-        self.writes.remove(&table);
-        self.unlocked.remove(&table);
-        self.note_change();
-    }
-
+impl OpenTransaction {
     /// Checks that releasing locks has not let another transaction change a written row. Fails with
     /// SQLSTATE `40001` otherwise.
-    pub fn check_unlocked_tables(&self, shard: &ShardReplica) -> SqlResult<()> {
+    pub(super) fn check_unlocked_tables(&self, shard: &ShardReplica) -> SqlResult<()> {
         let is_changed = |(table, (at, changes)): (&TableId, &(Timestamp, u64))| {
             shard.store.newest_write(*table) > *at || shard.ledger.changes() != *changes
         };
-        match self.unlocked.iter().any(is_changed) {
+        match self.spill.unlocked.iter().any(is_changed) {
             true => {
                 Err(conflict("it wrote too many rows to lock them, and their table has changed"))
             }
             false => Ok(()),
         }
     }
-}
 
-impl OpenTransaction {
     /// Returns the table whose buffered writes must be spilled next, if any.
     fn table_to_spill(&self, limit: u64) -> Option<TableId> {
         let bytes = |(table, writes): (&TableId, &u64)| {

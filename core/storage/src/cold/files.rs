@@ -9,7 +9,6 @@ use basalt_lsm::{FileSpace, Tree, TreeKind};
 use basalt_types::schema::IndexDef;
 use itertools::Itertools;
 
-use super::staging::Staging;
 use crate::secondary::SecondaryIndex;
 use crate::version::AsOf;
 
@@ -162,6 +161,40 @@ impl TableFiles {
         }
         let (identity, newest_flushed) = (Identity::default(), Timestamp(0));
         Ok(TableFiles { identity, rows, indexes, counts, flushed, newest_flushed, complete_at })
+    }
+}
+
+/// The progress of a table's [staged intents](super::staging).
+#[derive(Debug)]
+pub(super) struct Staging {
+    /// The indexes of the first and the last log entry with intents for the table.
+    pub first: LogIndex,
+    pub last: LogIndex,
+    /// The log index up to which the intents are in `files`, or 0 if none is.
+    pub flushed: LogIndex,
+    /// The copy of the table's files, once a flush of intents has begun.
+    pub files: Option<TableFiles>,
+}
+
+impl Staging {
+    pub fn write_manifest(&self, w: &mut Writer) {
+        [self.first, self.last, self.flushed].iter().for_each(|index| index.write(w));
+        w.option(self.files.as_ref(), |w, files| files.write_manifest(w));
+    }
+
+    /// Decodes the state of the table whose current files are `current`.
+    pub fn read_manifest(
+        r: &mut Reader,
+        current: &TableFiles,
+        space: &FileSpace,
+    ) -> CodecResult<Staging> {
+        let (first, last, flushed) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
+        Ok(Staging { first, last, flushed, files: r.option(|r| current.read_manifest(r, space))? })
+    }
+
+    /// Returns whether there are unflushed intents among the log entries up to `applied`.
+    pub fn has_unflushed(&self, applied: LogIndex) -> bool {
+        self.flushed < self.last.min(applied)
     }
 }
 

@@ -15,50 +15,14 @@
 //! Each replica decides by itself how much to flush. The intents that are left in its buffer are
 //! resolved as usual, and the next flush completes the transaction in the files.
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{LogIndex, TableId, Timestamp, Wire};
-use basalt_lsm::FileSpace;
+use basalt_base::{LogIndex, TableId, Timestamp};
 use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
 use itertools::Itertools;
 
-use super::files::{ColdTable, Identity, TableFiles};
+use super::files::{ColdTable, Identity, Staging, TableFiles};
 use crate::store::{Store, WrittenKey};
 use crate::version::AsOf;
-
-/// The progress of a table's staged intents.
-#[derive(Debug)]
-pub(super) struct Staging {
-    /// The indexes of the first and the last log entry with intents for the table.
-    first: LogIndex,
-    last: LogIndex,
-    /// The log index up to which the intents are in `files`, or 0 if none is.
-    pub flushed: LogIndex,
-    /// The copy of the table's files, once a flush of intents has begun.
-    pub files: Option<TableFiles>,
-}
-
-impl Staging {
-    pub fn write_manifest(&self, w: &mut Writer) {
-        [self.first, self.last, self.flushed].iter().for_each(|index| index.write(w));
-        w.option(self.files.as_ref(), |w, files| files.write_manifest(w));
-    }
-
-    /// Decodes the state of the table whose current files are `current`.
-    pub fn read_manifest(
-        r: &mut Reader,
-        current: &TableFiles,
-        space: &FileSpace,
-    ) -> CodecResult<Staging> {
-        let (first, last, flushed) = (Wire::read(r)?, Wire::read(r)?, Wire::read(r)?);
-        Ok(Staging { first, last, flushed, files: r.option(|r| current.read_manifest(r, space))? })
-    }
-
-    /// Returns whether there are unflushed intents among the log entries up to `applied`.
-    pub fn has_unflushed(&self, applied: LogIndex) -> bool {
-        self.flushed < self.last.min(applied)
-    }
-}
 
 impl ColdTable {
     /// Returns the files with the flushed intents, if any intent was flushed.

@@ -1,0 +1,70 @@
+//! The state with which an open transaction tracks the spilling of its writes to cold tables.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Weak;
+
+use basalt_base::{SqlError, TableId, Timestamp, TransactionId};
+use basalt_storage::Store;
+use basalt_types::RowWrite;
+
+/// The sizes, in bytes, at which a transaction frees memory.
+#[derive(Clone, Copy, Debug)]
+pub struct SpillLimits {
+    /// The size of the buffered writes to cold tables at which they are spilled.
+    pub writes: u64,
+    /// The size of the locks at which those on spilled rows are released.
+    pub locks: u64,
+}
+
+/// The handle of the task that works on one transaction's spilled writes.
+#[derive(Debug)]
+pub struct SpillTask {
+    pub(super) id: TransactionId,
+    /// Whether the write buffer has changed since the current piece of work began.
+    pub(super) is_outdated: Cell<bool>,
+    /// The error with which the task has ended, if any.
+    pub error: RefCell<Option<SqlError>>,
+}
+
+impl SpillTask {
+    /// Returns whether the current [`Spill`] must be abandoned, because the write buffer has changed.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.get()
+    }
+}
+
+/// The spilling of one transaction.
+#[derive(Debug, Default)]
+pub(super) struct SpillState {
+    /// The number of writes to each cold table since it was last spilled.
+    pub writes: BTreeMap<TableId, u64>,
+    pub task: Weak<SpillTask>,
+    /// Whether the transaction is committing, and so must not leave a table partly spilled.
+    pub is_final: bool,
+    /// The tables with released locks. Each has a timestamp after which it must not have been written,
+    /// and the number of bucket ownership changes at that time.
+    pub unlocked: BTreeMap<TableId, (Timestamp, u64)>,
+}
+
+impl SpillState {
+    /// Makes the running task start over, because the write buffer has changed.
+    pub fn note_change(&self) {
+        self.task.upgrade().inspect(|task| task.is_outdated.set(true));
+    }
+
+    /// Counts `writes`, which were just buffered. `store` has their tables.
+    pub fn note_writes(&mut self, store: &Store, writes: &[RowWrite]) {
+        for write in writes.iter().filter(|write| store.is_cold(write.table)) {
+            *self.writes.entry(write.table).or_default() += 1;
+        }
+        self.note_change();
+    }
+
+    /// Forgets the writes to `table`, which have been discarded.
+    pub fn forget_table(&mut self, table: TableId) {
+        self.writes.remove(&table);
+        self.unlocked.remove(&table);
+        self.note_change();
+    }
+}
