@@ -18,7 +18,8 @@ PG = "pg@8.23.1"
 def run_python(application, program, database, directory):
     """Runs programs/PROGRAM.py in an application's environment and returns its output."""
     python = install_application(application) / "python"
-    return run(python, PROGRAMS / f"{program}.py", cwd=directory, env={"URL": database.url()})
+    env = {"URL": database.url()}
+    return run(python, PROGRAMS / f"{program}.py", cwd=directory, env=env, timeout=900)
 
 
 def node_project(name, packages, directory):
