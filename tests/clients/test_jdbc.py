@@ -408,7 +408,7 @@ def test_error_codes(connection, entry):
 def test_unsupported_feature(connection):
     """An unsupported feature fails with SQLSTATE 0A000 and leaves the connection usable."""
     assert (
-        sqlstate(lambda: run(connection, "CREATE TABLE part (id int) PARTITION BY RANGE (id)"))
+        sqlstate(lambda: run(connection, "CREATE TABLE part (id int) INHERITS (pg_class)"))
         == "0A000"
     )
     assert run(connection, "SELECT 1") == [("1",)]

@@ -244,7 +244,7 @@ def test_unsupported_features(connection):
     """Unsupported features fail with SQLSTATE 0A000 and leave the connection usable."""
     for sql in (
         "CREATE RULE r AS ON INSERT TO pair DO NOTHING",
-        "CREATE TABLE part (id int) PARTITION BY RANGE (id)",
+        "CREATE TABLE part (id int) INHERITS (pg_class)",
     ):
         with pytest.raises(errors.FeatureNotSupported):
             connection.execute(sql)

@@ -52,7 +52,7 @@ test("node-postgres", async (t) => {
     assert.deepStrictEqual(Object.values(rows[0]), values);
   });
   await t.test("unsupported feature", async () => {
-    assert.strictEqual(await sqlstate(client, "CREATE TABLE part (id int) PARTITION BY RANGE (id)"), "0A000");
+    assert.strictEqual(await sqlstate(client, "CREATE TABLE part (id int) INHERITS (pg_class)"), "0A000");
   });
   await t.test("notifications", async () => {
     const received = new Promise((resolve) => client.once("notification", resolve));

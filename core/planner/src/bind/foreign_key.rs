@@ -213,6 +213,17 @@ impl Binder<'_> {
         Ok((!found.keys.is_empty()).then(|| Arc::new(found)))
     }
 
+    /// Returns the ancestor from which `table` has inherited `key`, or `table` if the key is its own.
+    fn declaring_table(&self, key: &ForeignKeyDef, table: &TableRef) -> SqlResult<TableRef> {
+        let (mut root, mut oid) = (table.clone(), key.id.0);
+        while let (Some(from), Some(parent)) =
+            (root.partitioning.source_of(oid), root.partitioning.parent())
+        {
+            (root, oid) = (self.table_by_id(parent)?, from);
+        }
+        Ok(root)
+    }
+
     /// Prepares for an action of `key` to update the table at position `child` in `found`. If that can
     /// move a row to another partition, the action goes through the partitioned table that declares
     /// the key. Returns the further changes of tables in `found` that it can then make.
@@ -223,12 +234,7 @@ impl Binder<'_> {
         found: &mut ForeignKeyPlan,
     ) -> SqlResult<Vec<(usize, DmlKind)>> {
         let leaf = found.tables[child].table.clone();
-        let (mut root, mut oid) = (leaf.clone(), key.id.0);
-        while let (Some(from), Some(parent)) =
-            (root.partitioning.source_of(oid), root.partitioning.parent())
-        {
-            (root, oid) = (self.table_by_id(parent)?, from);
-        }
+        let root = self.declaring_table(key, &leaf)?;
         let columns: BTreeSet<ColumnIndex> =
             key.columns.iter().map(|at| same_column(&leaf, *at, &root)).collect();
         if !self.assigns_partition_key(&root, &columns) {
@@ -325,8 +331,8 @@ impl Binder<'_> {
             deferral: key.deferral,
             is_validated: key.is_validated,
             may_lose_parents,
-            on_delete: self.fk_action(key.on_delete, &key.columns_set_on_delete(), &table)?,
-            on_update: self.fk_action(key.on_update, &key.columns, &table)?,
+            on_delete: self.fk_action(key, key.on_delete, &key.columns_set_on_delete(), &table)?,
+            on_update: self.fk_action(key, key.on_update, &key.columns, &table)?,
             children,
             finds_by_key,
             partitions,
@@ -337,13 +343,17 @@ impl Binder<'_> {
 
     fn fk_action(
         &mut self,
+        key: &ForeignKeyDef,
         action: ReferentialAction,
         columns: &[ColumnIndex],
         table: &TableRef,
     ) -> SqlResult<FkAction> {
         let mut set = Vec::with_capacity(columns.len());
+        // A partition gets the defaults of the table that declares the key.
+        let root = self.declaring_table(key, table)?;
         for at in columns {
-            let column = &table.columns[usize::from(*at)];
+            let position = if root.id == table.id { *at } else { same_column(table, *at, &root) };
+            let column = &root.columns[usize::from(position)];
             set.push((
                 *at,
                 match action {
