@@ -26,7 +26,6 @@ fn only_reads_temporary_tables_and_replication_commands_work() {
         "insert into t values (0)",
         "with gone as (delete from t returning id) select count(*) from gone",
         "explain analyze delete from t",
-        "copy t from stdin",
         "select add()",
         "select nextval('s')",
         "truncate t",

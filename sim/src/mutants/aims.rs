@@ -7,9 +7,9 @@
 use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
-    COLD_SPILL_BYTES, ENTRY_ROWS, FEED_BACKUP, FEED_SUBSCRIPTION, FLUSH_BYTES, FOLLOWER_READS,
-    GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS, SPILL_BYTES,
-    SPREADS_ITEMS,
+    COLD_SPILL_BYTES, ENTRY_ROWS, FEED_BACKUP, FEED_FOCUS, FEED_SUBSCRIPTION, FLUSH_BYTES,
+    FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
+    SPILL_BYTES, SPREADS_ITEMS,
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
@@ -87,6 +87,39 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         &["HandlerKeepsWrites", "KeepDeferredTriggers", "TriggersSkipForeignKeys"],
     ),
     (ordinary("routines", |plan| plan.topology.has_several_sets()), &["TriggerTargetsUnlocked"]),
+    // The stamps and the order of the change feed.
+    (
+        ordinary("feed", |plan| {
+            streams(plan, None) && is_sharded(plan) && count(plan, StepDelay) > 20
+        }),
+        &["ResolvePastPrepared", "ClockIgnoresStamp", "ReadUnresolved", "SlotWithoutBarrier"],
+    ),
+    (
+        ordinary("feed", |plan| {
+            let losses = [StepPartition, StepPowerLoss, StepIsolate].map(|kind| count(plan, kind));
+            streams(plan, None)
+                && is_sharded(plan)
+                && !has(plan, MoveBuckets)
+                && losses.iter().sum::<usize>() > 3
+        }),
+        &["LoseStampInDoubt"],
+    ),
+    (
+        ordinary("feed", |plan| {
+            streams(plan, None)
+                && is_one_set(plan)
+                && is_replicated(plan)
+                && plan.limits.contains_key(ENTRY_ROWS)
+                && has(plan, ClockStepForward)
+        }),
+        &["NewLeaderIgnoresTicks", "EmitOrphanedIntents"],
+    ),
+    (
+        ordinary("feed", |plan| streams(plan, Some(0)) && count(plan, MoveBuckets) > 20),
+        &["ClockIgnoresHandover"],
+    ),
+    (ordinary("feed", |plan| streams(plan, Some(1)) && is_sharded(plan)), &["StampIgnoresVotes"]),
+    (ordinary("feed", |plan| streams(plan, Some(2)) && is_sharded(plan)), &["ClockIgnoresCatalog"]),
     // Logical replication.
     (
         ordinary("feed", |plan| !plan.limits.contains_key(FEED_SUBSCRIPTION)),
@@ -545,6 +578,12 @@ fn is_replicated(plan: &Plan) -> bool {
 /// cluster with distributed transactions.
 fn is_sharded(plan: &Plan) -> bool {
     plan.topology.has_several_sets() && !is_replicated(plan)
+}
+
+/// Returns whether only model subscribers read the feed, of the workload `focus` or the ordinary one.
+fn streams(plan: &Plan, focus: Option<u64>) -> bool {
+    plan.limits.get(FEED_FOCUS).copied() == focus
+        && ![FEED_BACKUP, FEED_SUBSCRIPTION].iter().any(|name| plan.limits.contains_key(*name))
 }
 
 fn is_global(plan: &Plan) -> bool {

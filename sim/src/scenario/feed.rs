@@ -9,21 +9,38 @@ use basalt_core::runtime::Rng;
 use super::{Capabilities, plugin_plan};
 use crate::faults::FaultKind;
 use crate::plan::{
-    FEED_BACKUP, FEED_READERS, FEED_SCHEMA_CHANGES, FEED_SUBSCRIPTION, FLUSH_BYTES, Fault, Plan,
+    FEED_BACKUP, FEED_FOCUS, FEED_READERS, FEED_SCHEMA_CHANGES, FEED_SUBSCRIPTION, FLUSH_BYTES,
+    Fault, Plan,
 };
 
 const TRANSFER: &str = "UPDATE account SET version = version + 1, \
     value = value + CASE id WHEN $1 THEN -$2 ELSE $2 END WHERE id IN ($1, 1 + ($1 + $2) % 12); \
     INSERT INTO transfer VALUES ($0, 0, $2)";
 
-/// The statements of every plan. `$1` is between 1 and 12, and `$2` between 1 and 4.
+const INCREMENT: &str = "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2";
+
+/// The statement that each focused plan runs besides [`INCREMENT`], with one that must follow it. Most
+/// of their transactions stay in one replica set, so the clocks of the replica sets drift apart.
+const FOCUSED: [(&str, Option<&str>); 3] = [
+    (INCREMENT, None),
+    ("UPDATE counter SET version = version + 1, value = $0", None),
+    (
+        "CREATE TABLE extra_$0 (id bigint PRIMARY KEY, version bigint, value bigint)",
+        Some(
+            "WITH added AS (INSERT INTO extra_$0 VALUES ($1, 0, 0) ON CONFLICT DO NOTHING \
+             RETURNING id) SELECT true",
+        ),
+    ),
+];
+
+/// The statements of every other plan. `$1` is between 1 and 12, and `$2` between 1 and 4.
 const WRITES: [&str; 12] = [
     TRANSFER,
     TRANSFER,
     TRANSFER,
     TRANSFER,
-    "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2",
-    "UPDATE counter SET version = version + 1, value = $0 WHERE id = $2",
+    INCREMENT,
+    INCREMENT,
     "INSERT INTO observation SELECT $0, version, id FROM counter WHERE id = $2",
     "DELETE FROM observation WHERE value = $2",
     "UPDATE batch SET version = version + 1, value = $0",
@@ -54,18 +71,11 @@ pub(super) fn plan(name: &str, seed: u64, capabilities: Capabilities) -> Plan {
         setup.push("CREATE DATABASE mirror".to_owned());
         setup.push("SELECT pg_create_logical_replication_slot('mirror', 'pgoutput')".to_owned());
     }
-    let client = |text: &&str| ClientSpec {
-        method: None,
-        tcp: None,
-        text: (*text).to_owned(),
-        arguments: vec![1..=12, 1..=4],
-        check: None,
-    };
     let statements = WRITES.iter().chain(SCHEMA_CHANGES.iter().filter(|_| changes_schema));
     let spec = SimulationSpec {
         has_faults: true,
         setup,
-        clients: statements.map(client).collect(),
+        clients: statements.copied().map(client).collect(),
         // Concurrent clients create the same table, and write to one that does not exist yet.
         expected_errors: ["42P01", "42P07", "42701", "42703"].map(str::to_owned).into(),
         ..SimulationSpec::default()
@@ -81,8 +91,28 @@ pub(super) fn plan(name: &str, seed: u64, capabilities: Capabilities) -> Plan {
     plan.limits.extend(options.iter().filter_map(|(name, of)| Some(((*name).to_owned(), (*of)?))));
     if rng.below(2) == 0 {
         plan.faults.extend(clock_steps(&plan, rng));
+        if !has_subscription && plan.topology.has_several_sets() && rng.below(2) == 0 {
+            focus(&mut plan, rng.below(FOCUSED.len() as u64));
+        }
     }
     plan
+}
+
+fn client(text: &str) -> ClientSpec {
+    let arguments = vec![1..=12, 1..=4];
+    ClientSpec { method: None, tcp: None, text: text.to_owned(), arguments, check: None }
+}
+
+/// Replaces the workload of `plan` with the one at `position` in [`FOCUSED`].
+fn focus(plan: &mut Plan, position: u64) {
+    let (text, check) = FOCUSED[position as usize];
+    let own = ClientSpec { check: check.map(str::to_owned), ..client(text) };
+    if let Some(spec) = &mut plan.plugin {
+        spec.clients = vec![client(INCREMENT), client(INCREMENT), client(INCREMENT), own];
+    }
+    // Each reader advances the clocks.
+    plan.limits.retain(|name, _| ![FEED_BACKUP, FEED_SCHEMA_CHANGES].contains(&name.as_str()));
+    plan.limits.extend([(FEED_READERS.to_owned(), 1), (FEED_FOCUS.to_owned(), position)]);
 }
 
 /// Generates jumps of wall clocks, so that only the protocol can keep the stamps in order.
