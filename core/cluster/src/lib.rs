@@ -54,6 +54,7 @@ pub mod placement;
 pub mod replication_activity;
 pub mod ring;
 pub mod ring_entry;
+mod slot_entry;
 pub mod slots;
 pub mod tiers;
 pub mod topology;

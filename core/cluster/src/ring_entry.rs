@@ -21,7 +21,7 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::draft_registry::DraftEntry;
-use crate::slots::SlotEntry;
+use crate::slot_entry::SlotEntry;
 use crate::tiers::TierDefinitions;
 use crate::topology::{
     Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,

@@ -12,26 +12,19 @@ use std::sync::Arc;
 
 use basalt_base::{
     DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, Timestamp, TransactionId,
-    wire_enum, wire_struct,
+    wire_struct,
 };
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::not_empty;
 use basalt_runtime::Wall;
 
 use crate::catalog_history::CatalogChange;
+pub use crate::slot_entry::{SlotEntry, SlotLease};
 
 /// The maximum number of replication slots in a cluster.
 pub const SLOTS_MAX: usize = 64;
 /// The maximum number of catalog changes that are kept. A slot that needs more is invalidated.
 const HISTORY_MAX: usize = 20_000;
-
-/// The use of a slot by one session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SlotLease {
-    /// A unique ID, which also names the session's instance.
-    pub id: TransactionId,
-    pub pid: i32,
-}
 
 /// A replication slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,64 +60,6 @@ impl Slot {
     pub fn user(&self) -> Option<SlotLease> {
         self.reader.or(self.is_temporary.then_some(self.creator))
     }
-}
-
-/// A ring entry that changes replication slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SlotEntry {
-    /// Adds a temporary slot that needs all changes from now on.
-    Create {
-        name: String,
-        plugin: String,
-        database: u32,
-        creator: SlotLease,
-    },
-    /// Sets the first position of the slot that `creator` has added.
-    Start {
-        name: String,
-        creator: TransactionId,
-        stamp: Timestamp,
-        is_temporary: bool,
-    },
-    /// Makes `reader` the slot's reader. Rejected unless that is still `previous`.
-    Acquire {
-        name: String,
-        previous: Option<TransactionId>,
-        reader: SlotLease,
-    },
-    /// Advances the slot that is being read under `lease`.
-    Confirm {
-        lease: TransactionId,
-        stamp: Timestamp,
-    },
-    /// Ends `lease`: its slot loses its reader, or is dropped if it is temporary.
-    Release {
-        lease: TransactionId,
-    },
-    /// Drops a slot. Rejected unless its reader is still `reader`.
-    Drop {
-        name: String,
-        creator: TransactionId,
-        reader: Option<TransactionId>,
-    },
-    /// Invalidates the slots that have confirmed less than `before`.
-    Invalidate {
-        before: Timestamp,
-    },
-    /// Records that no slot needs the changes of the drained replica set `set` anymore.
-    ForgetDrained {
-        set: GroupId,
-    },
-    /// Records that a backup can restore the cluster as of `stamp`.
-    RecordBackup {
-        stamp: Timestamp,
-    },
-    /// Begins a restore, unless one is in progress. Rejected if the cluster is not empty.
-    BeginRestore {
-        source: String,
-        until: Timestamp,
-    },
-    FinishRestore,
 }
 
 /// A restore, or the initial copy of another cluster, during which the tables are incomplete.
@@ -349,21 +284,7 @@ impl SlotRegistry {
 }
 
 wire_struct!(Restore { source, until, began });
-wire_struct!(SlotLease { id, pid });
 wire_struct!(Slot { plugin, database, creator, is_temporary, reader, confirmed, is_lost });
-wire_enum!(SlotEntry {
-    0 = Create { name, plugin, database, creator },
-    1 = Start { name, creator, stamp, is_temporary },
-    2 = Acquire { name, previous, reader },
-    3 = Confirm { lease, stamp },
-    4 = Release { lease },
-    5 = Drop { name, creator, reader },
-    6 = Invalidate { before },
-    7 = ForgetDrained { set },
-    8 = RecordBackup { stamp },
-    9 = BeginRestore { source, until },
-    10 = FinishRestore,
-});
 wire_struct!(SlotRegistry {
     by_name,
     catalog_stamp,

@@ -4,7 +4,7 @@
 //! little-endian `u32`.
 
 use basalt_base::SqlResult;
-use basalt_types::row::RowAssembler;
+use basalt_types::row::assembler::RowAssembler;
 use basalt_types::{RowLayout, SqlType};
 
 const LENGTH_BYTES: usize = size_of::<u32>();

@@ -3,7 +3,7 @@
 
 use basalt_base::SqlResult;
 use basalt_expr::Expr;
-use basalt_types::row::RowAssembler;
+use basalt_types::row::assembler::RowAssembler;
 use basalt_types::{Datum, RowLayout, RowRef, SqlType};
 
 use crate::ExecContext;

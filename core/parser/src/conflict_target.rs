@@ -28,12 +28,15 @@ pub struct ConflictInference {
 const KEYS: &str = "conflict keys";
 const PREDICATE: &str = "conflict predicate";
 
+/// A parsed target with its position in the text.
+type LocatedTarget = (Location, ConflictInference);
+
 /// Removes the `ON CONFLICT` targets that are not plain column lists from `tokens`. Returns the
 /// remaining tokens, and each parsed target with its position in the text.
 pub fn extract(
     mut tokens: Vec<TokenWithSpan>,
     source: &Source<'_>,
-) -> SqlResult<(Vec<TokenWithSpan>, Vec<(Location, ConflictInference)>)> {
+) -> SqlResult<(Vec<TokenWithSpan>, Vec<LocatedTarget>)> {
     let (mut found, mut from) = (Vec::new(), 0);
     while let Some((keys, target)) = find_target(&tokens, from) {
         from = target.start;

@@ -116,8 +116,9 @@ fn is_divisible(statement: &Prepared, table: &TableRef) -> bool {
         plan.keys.iter().any(|key| is_target(key.parent))
             && plan.keys.iter().any(|key| is_target(key.child))
     });
-    !(may_wait || has_lasting_effects || notifies || sees_own_writes || is_internal || is_in_cycle)
-        && !statement.access.locks_any_rows()
+    let has_effects =
+        may_wait || has_lasting_effects || notifies || statement.access.locks_any_rows();
+    !(has_effects || sees_own_writes || is_internal || is_in_cycle)
         && statement.hosted.is_none()
         && statement.analyze.is_none()
         && statement.subqueries.iter().all(|subquery| matches!(subquery.plan, Plan::Query(_)))

@@ -362,9 +362,8 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_buckets(bucket);
         }
         let table = request.table.id;
-        if let Some(index) = request.inverted_index() {
-            let scan = inverted::InvertedScan { reader: self, shard, request, index };
-            return scan.run(position, limit, rows);
+        if request.inverted_index().is_some() {
+            return self.scan_inverted(shard, request, position, limit, rows);
         }
         if store.is_cold(table) {
             return self.scan_cold(shard, request, position, limit, rows);

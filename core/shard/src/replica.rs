@@ -42,9 +42,8 @@ use basalt_types::RowWrite;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use self::feed::ReplacedRowReads;
 use super::index_build::IndexBuild;
-use crate::feed::FeedLog;
+use crate::feed::{FeedLog, ReplacedRowReads};
 use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};

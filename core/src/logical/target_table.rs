@@ -309,9 +309,9 @@ impl Target {
         }
         let condition = if terms.is_empty() { "true".to_owned() } else { terms.join(" AND ") };
         // Without a key, several rows may be equal, of which only one has changed.
-        let stored_key =
+        let mut stored_key =
             self.table.primary_key.iter().map(|at| &self.table.columns[usize::from(*at)]);
-        Ok(match stored_key.last().filter(|last| last.hidden && self.key.is_empty()) {
+        Ok(match stored_key.next_back().filter(|last| last.hidden && self.key.is_empty()) {
             // The column is null in a partition that has a primary key of its own.
             Some(_) if self.table.is_partitioned() => format!(
                 "{condition} AND t.{LEAF_KEY_COLUMN} IS NOT DISTINCT FROM \

@@ -16,7 +16,8 @@ use std::collections::btree_map::Entry;
 use basalt_runtime::memory::allocation_bytes;
 
 use super::version::{AsOf, Version, VersionRef};
-use crate::btree::{self, AllVisibleRows, KeyChange, PackedTree, PutAction, Record};
+use crate::btree::run::KeyChange;
+use crate::btree::{self, AllVisibleRows, PackedTree, PutAction, Record};
 use crate::inline_key::{Key, KeyRef};
 use crate::ordered_map::{ALL_KEYS, KeyRange, OrderedMap};
 

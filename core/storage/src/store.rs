@@ -42,7 +42,6 @@ use basalt_types::schema::TableRef;
 use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
-pub(super) use self::runs::sorted_runs;
 use super::dropped_buckets::{DroppedBuckets, KeyPosition, keys_after};
 use super::intents::{Intents, LargeWrite};
 use super::scan::BucketScan;
@@ -132,7 +131,7 @@ enum PendingFree {
     Table(Box<DroppedTable>),
     /// A table of a store that this store has replaced.
     Replaced(Box<Table>),
-    Index(SecondaryIndex),
+    Index(Box<SecondaryIndex>),
     Bucket {
         /// The table whose indexes reference the rows, or `None` if it was dropped or belonged to a
         /// replaced store.
@@ -237,6 +236,14 @@ pub struct Store {
     /// A guard that snapshot scans hold until they have read these buffers.
     eviction_block: Rc<()>,
     work: WorkMeter,
+}
+
+/// Divides `writes` into maximal [runs].
+pub(crate) fn sorted_runs(writes: &[RowWrite]) -> impl Iterator<Item = &[RowWrite]> {
+    writes.chunk_by(|a, b| {
+        (a.table, a.bucket) == (b.table, b.bucket)
+            && crate::inline_key::compare(&a.key, &b.key).is_lt()
+    })
 }
 
 impl Store {
@@ -499,7 +506,7 @@ impl Store {
                 }
             }
             self.held_bytes += index.bytes();
-            self.pending_free.push_back(PendingFree::Index(index));
+            self.pending_free.push_back(PendingFree::Index(Box::new(index)));
         }
     }
 

@@ -23,9 +23,8 @@
 //! columns. A row written with fewer columns can therefore be read in place, and the absent columns
 //! read as [`ColumnDef::missing`] or NULL. A [`RowLayout`] precomputes the locations for every n.
 
-mod assembler;
+pub mod assembler;
 
-pub use assembler::RowAssembler;
 use basalt_base::{SqlError, SqlResult, SqlState, limits};
 use bytes::Bytes;
 

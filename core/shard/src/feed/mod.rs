@@ -21,6 +21,8 @@
 
 mod log;
 mod record;
+mod replaced_rows;
 
 pub use log::{AppliedEntry, FeedChange, FeedLog, FeedRetention};
 pub use record::{FeedRecord, Previous, RecordKey, RowChange, StagedChanges};
+pub use replaced_rows::ReplacedRowReads;

@@ -27,11 +27,26 @@ use crate::txn::ReadSource;
 const COLD_BATCH_ROWS: usize = 64;
 
 /// The inputs of one `scan` call.
-pub(super) struct InvertedScan<'s, 'r> {
+struct InvertedScan<'s, 'r> {
     pub reader: &'s StoreReader<'s>,
     pub shard: &'s ShardReplica,
     pub request: &'r ScanRequest<'r>,
     pub index: IndexId,
+}
+
+impl StoreReader<'_> {
+    /// Continues a scan whose source is an inverted index.
+    pub(super) fn scan_inverted<'s>(
+        &'s self,
+        shard: &'s ShardReplica,
+        request: &ScanRequest<'_>,
+        position: &mut ScanPosition,
+        limit: usize,
+        rows: &mut dyn ScanSink<'s>,
+    ) -> SqlResult<usize> {
+        let index = request.inverted_index().expect("the source is an inverted index");
+        InvertedScan { reader: self, shard, request, index }.run(position, limit, rows)
+    }
 }
 
 impl<'s> InvertedScan<'s, '_> {

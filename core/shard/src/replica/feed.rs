@@ -8,30 +8,19 @@ use basalt_base::{LogIndex, Timestamp, TransactionId};
 use basalt_consensus::raft::{Entry, EntryKind, ProposeError};
 use basalt_runtime::{Now, WorkKind};
 use basalt_storage::cold::ColdWait;
-use basalt_storage::lsm::{Access, Pins};
+use basalt_storage::lsm::Access;
 use basalt_types::RowWrite;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
 
 use super::ShardReplica;
-use crate::feed::{AppliedEntry, FeedChange, FeedRecord, Previous, RecordKey, RowChange};
+use crate::feed::{
+    AppliedEntry, FeedChange, FeedRecord, Previous, RecordKey, ReplacedRowReads, RowChange,
+};
 use crate::txn::ShardEntry;
 
 /// The number of later entries whose replaced rows are requested together with a missing one.
 const LOOKAHEAD_ENTRIES: usize = 64;
-
-/// The disk reads for the rows that the next entry replaces.
-#[derive(Debug, Default)]
-pub struct ReplacedRowReads {
-    /// The reads that have yet to be started.
-    pub wanted: Option<ColdWait>,
-    /// Whether the entry waits for reads, started or not.
-    pub is_waiting: bool,
-    /// The blocks that have been read for the entry.
-    pub pins: Pins,
-    /// Whether to record the entry without the rows that could not be read.
-    pub skips_missing: bool,
-}
 
 /// Returns the writes of `entry` that may replace committed rows.
 fn replacing_writes(entry: &ShardEntry) -> &[RowWrite] {

@@ -14,7 +14,7 @@ mod entry;
 mod leaf;
 mod leaf_index;
 mod record;
-mod run;
+pub mod run;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +23,6 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use leaf::{LEAF_BYTES, LEAF_BYTES_MAX, Leaf};
 use leaf_index::{LeafIndex, Leaves};
 pub use record::{PutAction, Record};
-pub use run::KeyChange;
 
 use super::version::{AsOf, VersionRef};
 use crate::inline_key::{Key, KeyRef};

@@ -44,6 +44,7 @@ pub struct Spill {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a transaction has at most one spill at a time")]
 enum Source {
     /// The buffer, after the given key. The writer is gone once its files are written.
     Buffer { after: Option<(BucketId, Key)>, rows: Option<RunWriter>, written: Vec<Rc<SortedFile>> },

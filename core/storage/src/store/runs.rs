@@ -9,16 +9,8 @@ use basalt_runtime::WorkKind;
 use basalt_types::RowWrite;
 
 use super::Store;
-use crate::inline_key::compare;
 use crate::table::Table;
 use crate::version::{AsOf, VersionRef};
-
-/// Divides `writes` into maximal runs.
-pub(crate) fn sorted_runs(writes: &[RowWrite]) -> impl Iterator<Item = &[RowWrite]> {
-    writes.chunk_by(|a, b| {
-        (a.table, a.bucket) == (b.table, b.bucket) && compare(&a.key, &b.key).is_lt()
-    })
-}
 
 impl Table {
     /// Inserts a version at the position `written` for each write of the nonempty `run`. Returns for

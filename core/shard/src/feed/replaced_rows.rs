@@ -1,0 +1,17 @@
+//! The state of a replica that reads the old versions of cold rows for the feed.
+
+use basalt_storage::cold::ColdWait;
+use basalt_storage::lsm::Pins;
+
+/// The disk reads for the rows that the next entry replaces.
+#[derive(Debug, Default)]
+pub struct ReplacedRowReads {
+    /// The reads that have yet to be started.
+    pub wanted: Option<ColdWait>,
+    /// Whether the entry waits for reads, started or not.
+    pub is_waiting: bool,
+    /// The blocks that have been read for the entry.
+    pub pins: Pins,
+    /// Whether to record the entry without the rows that could not be read.
+    pub skips_missing: bool,
+}
