@@ -144,15 +144,23 @@ impl Builder {
         }
     }
 
-    /// Generates statements that add an attribute to `pair`, show it in a new value, and drop it
-    /// again, so that the type's constants stay valid.
+    /// Generates statements that rename an attribute of `pair` and restore its name, or that change
+    /// the attributes of a new type. Those of `pair` cannot be dropped while an index uses it.
     pub fn composite_ddl(&mut self) -> Vec<Statement> {
-        let ty = self.rng.pick(&["int4", "text", "mood"]);
-        let texts = [
-            format!("alter type pair add attribute extra {ty}"),
-            "select to_jsonb('(1,a,)'::pair)".to_owned(),
-            "alter type pair drop attribute if exists extra".to_owned(),
-        ];
+        let texts = if self.rng.percent(50) {
+            vec![
+                "alter type pair rename attribute s to label".to_owned(),
+                "select to_jsonb('(1,a)'::pair)".to_owned(),
+                "alter type pair rename attribute label to s".to_owned(),
+            ]
+        } else {
+            let name = self.model.fresh_name("shape");
+            vec![
+                format!("create type {name} as (n int4, p pair)"),
+                format!("alter type {name} add attribute m mood, drop attribute n"),
+                format!("select to_jsonb('(,ok)'::{name})"),
+            ]
+        };
         texts.into_iter().map(|text| Statement::new(Kind::Composite, text)).collect()
     }
 
