@@ -148,7 +148,7 @@ pub enum BackupCommand {
     Prune {
         #[command(flatten)]
         from: LocationArguments,
-        /// Number of complete backups to keep
+        /// Number of complete backups to keep for each cluster
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
         keep: u16,
     },
@@ -169,8 +169,8 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "TIME")]
     pub time: Option<String>,
     /// Restore the transactions before this position, as returned by pg_current_wal_lsn()
-    #[arg(long, visible_alias = "lsn", value_name = "LSN", conflicts_with = "time")]
-    pub stamp: Option<String>,
+    #[arg(long, alias = "stamp", value_name = "LSN", conflicts_with = "time")]
+    pub lsn: Option<String>,
 }
 
 /// The option that names existing backups.

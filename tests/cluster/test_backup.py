@@ -184,6 +184,40 @@ def test_switchover_and_back_loses_no_write():
             check_total(copy)
 
 
+def test_copy_follows_until_it_diverges():
+    with Cluster(1) as blue, empty_cluster() as green:
+        make_superuser(blue)
+        subscribe = f"CREATE SUBSCRIPTION s CONNECTION '{connection_string(blue)}' PUBLICATION live"
+        on_blue, on_green = blue.live().admin, green.live().admin
+        on_blue(
+            "CREATE ROLE owner SUPERUSER; CREATE TABLE t (id int PRIMARY KEY, n int);"
+            "CREATE PUBLICATION live FOR ALL TABLES WITH (publish_schema = true);\n"
+        )
+        with pytest.raises(RuntimeError, match="the catalog differs"):
+            on_green(f"{subscribe} WITH (copy_data = false);\n")
+        on_green(f"{subscribe};\n")
+        is_ready = "SELECT (NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication))::text"
+        wait_for(lambda: green.live().value(is_ready), "true")
+        on_green("COMMENT ON SUBSCRIPTION s IS 'local'; ALTER SUBSCRIPTION s OWNER TO owner;\n")
+        on_blue("DROP ROLE owner; INSERT INTO t VALUES (1, 1);\n")
+        wait_for(lambda: green.live().value("SELECT count(*) FROM t"), "1")
+        assert green.live().value("SELECT subowner::regrole FROM pg_subscription") == "admin"
+        on_green("ALTER TABLE t ADD note text;\n")
+        on_blue("INSERT INTO t VALUES (2, 2);\n")
+        wait_for(lambda: green.live().value("SELECT count(*) FROM t"), "2")
+        on_green("ALTER TABLE t ADD CHECK (n > 0);\n")
+        on_blue("INSERT INTO t VALUES (3, -3);\n")
+        error = "SELECT coalesce(last_error, '') FROM pg_stat_subscription_stats"
+        wait_for(lambda: 'table "t" differs' in green.live().value(error))
+        assert green.live().value("SELECT count(*) FROM t") == "2"
+
+
+def test_password_in_a_wrong_address_is_not_printed(tmp_path):
+    with pytest.raises(RuntimeError) as refused:
+        basalt("backup", "--to", tmp_path, "--connect", "host=h password=harmless")
+    assert "harmless" not in str(refused.value)
+
+
 @contextlib.contextmanager
 def s3_server(directory):
     """Runs SeaweedFS with the bucket `backups`, and yields the environment for its clients."""

@@ -179,23 +179,26 @@ pub async fn list(store: &mut impl ObjectStore) -> SqlResult<Vec<Backup>> {
             Err(error) if error.state == SqlState::IoError => return Err(error),
             loaded => backup.damage = loaded.err(),
         }
-        backups.extend((!files.is_empty()).then_some(backup));
+        // A job may close a backup after it has been deleted.
+        backups.extend(files.iter().any(|(file, _)| file != CLOSED).then_some(backup));
     }
     Ok(backups)
 }
 
 /// Returns the backups among `backups`, which are ordered oldest first, that are older than the
-/// newest `keep` complete and undamaged ones. The backup that a cluster's next incremental backup
-/// would continue is never among them.
+/// newest `keep` complete and undamaged ones of the same cluster. The backup that a cluster's next
+/// incremental backup would continue is never among them.
 pub fn expired(backups: &[Backup], keep: usize) -> Vec<&Backup> {
-    let is_usable = |backup: &&Backup| backup.earliest.is_some() && backup.damage.is_none();
-    let Some(oldest) = backups.iter().rev().filter(is_usable).nth(keep.max(1) - 1) else {
-        return Vec::new();
+    let is_expired = |backup: &&Backup| {
+        let cluster = backup.origin.cluster;
+        // The cluster of a backup that has lost its first object is unknown.
+        let is_related = |other: &&Backup| cluster.is_nil() || other.origin.cluster == cluster;
+        let newer = || backups.iter().filter(is_related).filter(|other| other.id > backup.id);
+        let is_open = |backup: &Backup| backup.origin.is_incremental && !backup.is_closed;
+        let usable = newer().filter(|other| other.earliest.is_some() && other.damage.is_none());
+        usable.count() >= keep.max(1) && (!is_open(backup) || newer().any(is_open))
     };
-    let continued =
-        backups.iter().rfind(|backup| backup.origin.is_incremental && !backup.is_closed);
-    let is_continued = |backup: &Backup| continued.is_some_and(|open| open.id == backup.id);
-    backups.iter().filter(|backup| backup.id < oldest.id && !is_continued(backup)).collect()
+    backups.iter().filter(is_expired).collect()
 }
 
 impl Backup {

@@ -122,6 +122,8 @@ pub struct Description {
     pub stamp: Timestamp,
     /// Whether the catalog is that of a new cluster.
     pub is_empty: bool,
+    /// A hash of the catalog, which is the same in a copy of the cluster.
+    pub fingerprint: u64,
     /// The restore that is in progress, if any.
     pub restore: Option<RestorePoint>,
 }
@@ -189,4 +191,4 @@ wire_struct!(Batch { changes, part, end });
 wire_struct!(Boundary { cursor, stamp, is_consistent, is_current, copied_rows });
 wire_struct!(RestorePoint { backup, until });
 wire_struct!(Apply { point, expected, position, changes });
-wire_struct!(Description { cluster, cluster_name, stamp, is_empty, restore });
+wire_struct!(Description { cluster, cluster_name, stamp, is_empty, fingerprint, restore });

@@ -99,7 +99,8 @@ fn choose(mut backups: Vec<Backup>, options: &Options) -> SqlResult<Backup> {
     let subject =
         options.backup.as_ref().map_or("backup".to_owned(), |id| format!("backup \"{id}\""));
     if backups.is_empty() {
-        return Err(refused(format!("there is no {subject} at this location")));
+        return Err(refused(format!("there is no {subject} at this location"))
+            .with_hint("The location is the one that was given to the backup, without the ID."));
     }
     backups.retain(|backup| backup.earliest.is_some() || backup.damage.is_some());
     if backups.is_empty() {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use basalt_backup::protocol::{self, Apply, Batch, Description, Read, Request, RestorePoint};
 use basalt_backup::restore::restore_in_progress;
 use basalt_base::{DatabaseId, GroupId, SqlError, SqlResult, SqlState, Timestamp};
-use basalt_catalog::ddl::import::not_empty;
 use basalt_cluster::RingState;
 use basalt_cluster::slots::{Restore, SlotEntry};
 use basalt_session::Interrupt;
@@ -92,6 +91,7 @@ async fn describe(instance: &InstanceHandle) -> SqlResult<Description> {
             cluster_name: cluster.name.clone(),
             stamp,
             is_empty: ring.catalog.is_empty(),
+            fingerprint: ring.catalog.portable()?.fingerprint(),
             restore: ring.slots.restore.as_ref().map(point_of),
         })
     })?
@@ -161,6 +161,11 @@ async fn confirm(client: SlotClient<'_>, slot: &str, stamp: Timestamp) -> SqlRes
     client.flush(reader.lease()).await
 }
 
+fn not_restoring() -> SqlError {
+    SqlError::new(SqlState::ObjectNotInPrerequisiteState, "the cluster is not being restored")
+        .with_detail("Another session may have finished the restore.")
+}
+
 fn point_of(restore: &Restore) -> RestorePoint {
     RestorePoint { backup: restore.source.clone(), until: restore.until }
 }
@@ -186,7 +191,7 @@ pub async fn begin_restore(client: SlotClient<'_>, point: &RestorePoint) -> SqlR
     sync_with_ring(client.instance).await?;
     let (source, until) = (point.backup.clone(), point.until);
     client.propose(SlotEntry::BeginRestore { source, until }).await?;
-    with_ring(client.instance, |ring| restore_to(ring, point))??.ok_or_else(not_empty)
+    with_ring(client.instance, |ring| restore_to(ring, point))??.ok_or_else(not_restoring)
 }
 
 /// Returns the position that `owner` has recorded last, if any.
@@ -201,7 +206,7 @@ pub async fn recorded_position(client: SlotClient<'_>, owner: &str) -> SqlResult
 async fn apply(client: SlotClient<'_>, request: Apply) -> SqlResult<()> {
     sync_with_ring(client.instance).await?;
     let restore = with_ring(client.instance, |ring| restore_to(ring, &request.point))??;
-    let owner = restore.as_ref().map(owner_of).ok_or_else(not_empty)?;
+    let owner = restore.as_ref().map(owner_of).ok_or_else(not_restoring)?;
     let mut applier = Applier::begin(client.instance, client.interrupt, &owner);
     let applied = async {
         applier.expect(request.expected.as_ref()).await?;

@@ -58,10 +58,16 @@ impl Shape {
         for (column, id) in table.columns.iter().zip(table.column_ids()).take(columns.into()) {
             w.u32(column.ty.info().oid);
             w.u32(id);
+            w.bool(column.nullable);
         }
         table.primary_key.write(&mut w);
         table.distribution_columns().to_vec().write(&mut w);
         table.index_tables().for_each(|hidden| hidden.id.write(&mut w));
+        // The applier checks no constraint, so the source must have checked the same ones.
+        table.indexes.iter().filter(|index| index.unique).for_each(|index| index.id.write(&mut w));
+        table.constraints.checks.iter().for_each(|check| check.id.write(&mut w));
+        table.constraints.foreign_keys.iter().for_each(|key| key.id.write(&mut w));
+        table.constraints.referenced_by.write(&mut w);
         Shape { columns, digest: xxh3_64(w.as_slice()) }
     }
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use basalt_backup::protocol::Request;
+use basalt_backup::protocol::{Description, Request};
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState};
+use basalt_catalog::ddl::import::diverged;
 use basalt_catalog::ddl::replication_request::{
     ReplicationRequest, SubscriptionChange, SubscriptionRequest,
 };
@@ -83,6 +84,9 @@ impl Statement<'_> {
         self.request.options.copies_cluster = self.publishes_cluster(&mut upstream, def).await?;
         if self.request.options.copies_cluster {
             upstream = self.wait(cluster_copy::connect(self.instance, def)).await?;
+            if options.copies_data == Some(false) {
+                self.check_same_catalog(&mut upstream).await?;
+            }
         } else {
             self.fetch_tables(&mut upstream, def).await?;
         }
@@ -256,6 +260,13 @@ impl Statement<'_> {
              WHERE pubname IN ({listed}) AND pg_catalog.to_jsonb(p) ->> 'pubschema' = 'true'"
         );
         Ok(!self.wait(upstream.query(&sql)).await?.is_empty())
+    }
+
+    /// Fails with `55000` unless this cluster has the same catalog as `source`.
+    async fn check_same_catalog(&self, source: &mut Upstream) -> SqlResult<()> {
+        let theirs: Description = self.wait(cluster_copy::call(source, &Request::Describe)).await?;
+        let own = self.instance.borrow().ring_for(self.call.context)?.catalog.portable()?;
+        if own.fingerprint() == theirs.fingerprint { Ok(()) } else { Err(diverged("the catalog")) }
     }
 
     async fn call(&self, source: &mut Upstream, request: Request) -> SqlResult<()> {

@@ -382,9 +382,13 @@ fn starting_over_leaves_no_gap_and_pruning_keeps_the_newest() {
     assert!(backups[0].is_closed && backups[0].latest() >= backups[1].earliest);
     assert_eq!(source.slots(), 1);
     assert!(archive::expired(&backups, 3).is_empty());
+    let mut mixed = backups.clone();
+    mixed[0].origin.cluster = uuid::Uuid::max();
+    assert!(archive::expired(&mixed, 1).is_empty(), "each cluster keeps its own backups");
     for expired in archive::expired(&backups, 1) {
         run_blocking(expired.delete(&mut store)).unwrap();
     }
+    store.insert(format!("{}/closed", backups[0].id), Bytes::new());
     let left = run_blocking(archive::list(&mut store)).unwrap().into_iter().map(|backup| backup.id);
     assert_eq!(Vec::from_iter(left), [open.id, newest.id]);
 }

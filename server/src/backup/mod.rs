@@ -39,7 +39,7 @@ pub fn run_backup(arguments: BackupArguments) -> Result<ExitCode> {
 
 /// Runs `basalt restore`.
 pub fn run_restore(arguments: RestoreArguments) -> Result<ExitCode> {
-    let until = match (&arguments.time, &arguments.stamp) {
+    let until = match (&arguments.time, &arguments.lsn) {
         (Some(time), _) => Some(archive::parse_time(time).map_err(with_hint)?),
         (_, Some(text)) => Some(Position(lsn::parse(text).map_err(with_hint)?).confirmed_stamp()),
         (None, None) => None,

@@ -46,6 +46,10 @@ impl Target {
     pub fn from_socket_or_url(address: &str) -> Result<Target> {
         match address.contains("://") {
             true => Target::from_url(address, |name| std::env::var(name).ok()),
+            // A connection error would quote the text, which may contain a password.
+            false if address.contains('=') => {
+                bail!("expected a postgres:// URL or the path of an admin socket")
+            }
             false => Ok(Target::admin(Path::new(address))),
         }
     }

@@ -16,9 +16,9 @@ use basalt_types::schema::{ColumnDef, Distribution, TableDef, TableRef, TierRef}
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::namespaces::TEMPORARY_PREFIX;
-use super::{Resolver, SchemaOp};
+use super::{Comment, PG_SUBSCRIPTION, Resolver, SchemaOp};
 use crate::catalog::Catalog;
-use crate::replication::{PROGRESS_SCHEMA, SubscriptionScope};
+use crate::replication::{PROGRESS_SCHEMA, SubscriptionDef, SubscriptionScope};
 use crate::roles::{ADMIN, Users};
 
 /// The number of OIDs that are left free for the source's next objects. Objects that this cluster
@@ -86,8 +86,10 @@ impl Catalog {
                 };
                 portable = resolver.without_temporary_schemas(id)?;
             }
-            if !objects.replication.subscriptions.is_empty() {
-                portable.databases.objects_mut(id).replication.subscriptions.clear();
+            for oid in objects.replication.subscriptions.keys() {
+                let own = portable.databases.objects_mut(id);
+                own.replication.subscriptions.remove(oid);
+                own.comments.remove(PG_SUBSCRIPTION, *oid);
             }
         }
         portable.copy_admin(&Users::default());
@@ -209,8 +211,14 @@ impl Resolver<'_> {
                     "it lacks the database that has the subscription"
                 }
                 SubscriptionScope::Cluster { .. } => {
+                    // The source may have dropped the owner.
+                    let owner = if catalog.is_superuser(def.owner) { def.owner } else { ADMIN };
+                    let kept = Arc::new(SubscriptionDef { owner, ..SubscriptionDef::clone(def) });
+                    let (class, oid) = (PG_SUBSCRIPTION, def.oid);
+                    let text = self.catalog.databases.objects(database).comments.get(class, oid);
                     let objects = catalog.databases.objects_mut(database);
-                    objects.replication.subscriptions.insert(def.oid, def.clone());
+                    objects.replication.subscriptions.insert(oid, kept);
+                    objects.comments.put(&Comment { class, oid, text: text.map(str::to_owned) });
                     continue;
                 }
             };
