@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use basalt_base::{LogIndex, Timestamp};
 use proptest::prelude::*;
 
+use super::run::KeyChange;
 use super::*;
 
 /// An owned record: timestamp, log index, row, and whether older versions exist.
