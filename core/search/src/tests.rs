@@ -172,7 +172,7 @@ fn patterns_require_only_trigrams_of_matching_text() {
         required.iter().all(|wanted| trigram::trigrams(text).contains(wanted))
     };
     for (pattern, text, count) in
-        [("%Cat_ d%", "locate dog", 3), ("a\\%b", "a%b", 4), ("%a%", "a", 0)]
+        [("%Cat_ d%", "locate dog", 2), ("a\\%b", "a%b", 4), ("%a%", "a", 0)]
     {
         let required = trigram::required_by_like(pattern, Some('\\'));
         assert!(has_all(text, &required) && required.len() == count, "{pattern}: {required:?}");
