@@ -180,9 +180,9 @@ fn write_waits_for_the_memory_that_a_flush_has_freed() {
     let mut session = Session::new();
     session.load();
     change_limits(&mut session.world, |limits| limits.cold.flush_at = 1);
+    session.world.connect(0, OTHER);
     session.expect("insert into t values (0, 0, '')", "INSERT 0 1");
     let world = &mut session.world;
-    world.connect(0, OTHER);
     world.run(Duration::from_millis(200));
     let set_resident = |world: &World, resident| {
         let mut state = world.nodes[0].instance.as_ref().unwrap().state.borrow_mut();

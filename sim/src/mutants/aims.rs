@@ -287,7 +287,11 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     ),
     (hot("hot-failover", Bulk, |plan| spills(plan, "bulk")), &["KeepAbortedStaging"]),
     (
-        hot("hot-moves", Bulk, |plan| only_migrates(plan) && spills(plan, "bulk")),
+        hot("hot-moves", Bulk, |plan| {
+            count(plan, MoveBuckets) == plan.faults.len()
+                && plan.is_cold("bulk")
+                && plan.limits.contains_key(COLD_SPILL_BYTES)
+        }),
         &["CatchUpOmitsStaged"],
     ),
     // Exported snapshots and notifications.

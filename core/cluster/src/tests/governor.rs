@@ -504,6 +504,7 @@ fn buckets_move_only_as_far_as_the_disks_allow() {
         _ => None,
     });
     assert_eq!(moves.collect::<Vec<_>>(), [(GroupId(2), 10)]);
+    world.disks.insert(InstanceId(2), disk(0, 1 << 40));
     assert_eq!(rebalance(&mut world), [(1, 1500), (2, 1500)]);
     world.disks.insert(InstanceId(3), disk(0, 1 << 40));
     assert_eq!(rebalance(&mut world), [(1, 1000), (2, 1000), (3, 1000)]);
