@@ -50,9 +50,12 @@ fn definition(function: &str, arguments: &Arguments<'_>) -> Option<String> {
         }
     };
     let [column, ty] = &arguments.exprs[..] else { return None };
-    let (ast::Expr::Identifier(column), ast::Expr::Identifier(ty)) = (&**column, &**ty) else {
-        return None;
+    let table_name = |row: &ast::Expr| match row {
+        ast::Expr::Identifier(name) => Some(name.to_string()),
+        ast::Expr::QualifiedWildcard(name, _) => Some(name.to_string()),
+        _ => None,
     };
+    let (column, ty) = (table_name(column)?, table_name(ty)?);
     Some(format!(
         "CASE WHEN {ty}.typtype = 'd' THEN {ty}.{of_domain} ELSE {column}.{of_column} END"
     ))
