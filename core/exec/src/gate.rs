@@ -13,7 +13,8 @@ use crate::operator::{ExecNode, Operator, Row, open_with_limit};
 
 pub struct GateExec<'p> {
     plan: &'p Physical,
-    condition: &'p Expr,
+    /// The condition, until it has been evaluated.
+    condition: Option<&'p Expr>,
     is_limited: bool,
     expected: Option<usize>,
     /// The input, once the condition has held.
@@ -23,7 +24,7 @@ pub struct GateExec<'p> {
 impl<'p> GateExec<'p> {
     /// Creates the filter. `is_limited` tells whether the consumer may stop early.
     pub fn new(plan: &'p Physical, condition: &'p Expr, is_limited: bool) -> GateExec<'p> {
-        GateExec { plan, condition, is_limited, expected: None, input: None }
+        GateExec { plan, condition: Some(condition), is_limited, expected: None, input: None }
     }
 }
 
@@ -33,9 +34,14 @@ impl Operator for GateExec<'_> {
     }
 
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if self.input.is_none() && self.condition.eval_condition(&NoRow, &context.eval)? {
-            let input = self.input.insert(open_with_limit(self.plan, self.is_limited));
-            self.expected.into_iter().for_each(|count| input.expect_rows(count));
+        if let Some(condition) = self.condition.take() {
+            if condition.eval_condition(&NoRow, &context.eval)? {
+                let input = self.input.insert(open_with_limit(self.plan, self.is_limited));
+                self.expected.into_iter().for_each(|count| input.expect_rows(count));
+            }
+            if context.slice.check_steps() {
+                return Poll::Pending;
+            }
         }
         self.input.as_mut().map_or(Poll::Ready(Ok(None)), |input| input.next(context))
     }
