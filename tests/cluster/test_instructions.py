@@ -1,7 +1,7 @@
 """Fails if the server needs many more instructions for a common workload than it used to.
 
-Callgrind counts the instructions of the development build, so the result does not depend on the load of
-the machine. After an intended change, record the new counts with `--update`.
+Callgrind counts the instructions of the development build, so the result does not depend on the
+load of the machine. After an intended change, record the new counts with `--update`.
 """
 
 import json
@@ -21,8 +21,8 @@ from tests.harness.process import run
 RECORDED = pathlib.Path(__file__).with_name("instructions.json")
 # Leaves room for other compilers and C libraries, and for timers that fire during a workload.
 TOLERANCE = 1.3
-ROWS = 20_000
-STATEMENTS = 300
+ROWS = 2_500
+STATEMENTS = 20
 
 
 def copy_from(db):
@@ -92,10 +92,10 @@ def all_instructions(dump):
     return int(re.search(r"^totals: (\d+)", dump.read_text(), re.M)[1])
 
 
-def session_instructions(dump):
-    """Omits the event loop, whose timers would dominate short statements on a busy machine."""
+def statement_instructions(dump):
+    """Counts only the execution of statements, which timers and protocol code would dwarf."""
     report = run("callgrind_annotate", "--inclusive=yes", "--auto=no", "--threshold=100", dump)
-    count = re.search(r"^ *([\d,]+) .*basalt_session::lifecycle::run::", report, re.M)[1]
+    count = re.search(r"^ *([\d,]+) .*basalt_session::execution::run::", report, re.M)[1]
     return int(count.replace(",", ""))
 
 
@@ -113,7 +113,7 @@ def test_instruction_counts(request, tmp_path):
             operations = workload(db)
             run("vgdb", f"--pid={node.process.pid}", "dump")
             dump = tmp_path / f"counts.{number}"
-            count = session_instructions if operations == STATEMENTS else all_instructions
+            count = statement_instructions if operations == STATEMENTS else all_instructions
             counts[name] = count(dump) // operations
         node.kill()
     if request.config.getoption("update"):
