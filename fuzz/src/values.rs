@@ -19,8 +19,10 @@ pub fn run(data: &[u8]) {
     if let Ok(value) = binary_format::receive(ty, text) {
         check(ty, &value);
     }
+    // The encoding check keeps this character from every input function.
+    let text = String::from_utf8_lossy(text).replace('\0', "");
     for typmod in [-1, typmod] {
-        if let Ok(value) = text_format::parse(ty, typmod, &String::from_utf8_lossy(text)) {
+        if let Ok(value) = text_format::parse(ty, typmod, &text) {
             check(ty, &value);
         }
     }

@@ -3,6 +3,9 @@
 //! The entries are declared next to their implementations, in [`super::functions`]. As in
 //! PostgreSQL, operators are implemented by functions in the same table: `1 + 2` is `int4pl(1, 2)`.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use basalt_base::SqlResult;
 use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, SqlType};
@@ -156,9 +159,19 @@ pub fn of_extensions() -> impl Iterator<Item = &'static Function> {
     functions::extensions::TABLES.iter().flat_map(|(_, table)| table.iter())
 }
 
-/// Returns the functions that exist in a database with the `installed` extensions.
-pub fn available(installed: ExtensionSet) -> impl Iterator<Item = &'static Function> {
-    all().chain(of_extensions().filter(move |f| installed.provides(f.oid)))
+/// Returns the overloads of the function `name` in a database with the `installed` extensions.
+pub fn available(name: &str, installed: ExtensionSet) -> impl Iterator<Item = &'static Function> {
+    static BY_NAME: LazyLock<NameIndex> = LazyLock::new(|| index_by_name(of_extensions()));
+    let added = BY_NAME.get(name).into_iter().flatten().copied();
+    named(name).chain(added.filter(move |f| installed.provides(f.oid)))
+}
+
+type NameIndex = BTreeMap<&'static str, Vec<&'static Function>>;
+
+fn index_by_name(functions: impl Iterator<Item = &'static Function>) -> NameIndex {
+    let mut index = NameIndex::new();
+    functions.for_each(|function| index.entry(function.name).or_default().push(function));
+    index
 }
 
 /// Returns all built-in functions that belong to no extension.
@@ -168,7 +181,8 @@ pub fn all() -> impl Iterator<Item = &'static Function> {
 
 /// Returns all overloads of the function `name`.
 pub fn named(name: &str) -> impl Iterator<Item = &'static Function> {
-    all().filter(move |f| f.name == name)
+    static BY_NAME: LazyLock<NameIndex> = LazyLock::new(|| index_by_name(all()));
+    BY_NAME.get(name).into_iter().flatten().copied()
 }
 
 /// Returns the function with the given OID, if any.

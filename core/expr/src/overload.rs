@@ -200,8 +200,7 @@ pub fn resolve_function(
     args: &[SqlType],
     installed: ExtensionSet,
 ) -> SqlResult<&'static Function> {
-    let candidates: Vec<(&'static Function, Vec<SqlType>)> = function::available(installed)
-        .filter(|f| f.name == name)
+    let candidates: Vec<(&'static Function, Vec<SqlType>)> = function::available(name, installed)
         .filter_map(|f| Some((f, expanded_arguments(f, args)?)))
         .collect();
     match choose_overload(candidates, args, args) {

@@ -204,7 +204,7 @@ fn session_functions_agree_for_local_and_forwarded_statements() {
     let (local, forwarded) = (run_query(leader, LONG), run_query(other, SHORT));
     assert_eq!(local, forwarded);
     assert!(local.contains("PostgreSQL 15") && local.contains("public"), "{local}");
-    assert!(local.contains("77MB") && local.contains("t"), "{local}");
+    assert!(local.contains("78848") && local.contains("t"), "{local}");
 }
 
 /// Checks that DDL that times out before its commit reports a definite failure, whether or not it

@@ -226,7 +226,9 @@ impl Shell {
             _ => "",
         };
         let role = if self.connection.is_superuser() { '#' } else { '>' };
-        format!("{}{line}{transaction}{role} ", self.connection.target().database)
+        // An admin socket names no database.
+        let database = Some(&*self.connection.target().database).filter(|name| !name.is_empty());
+        format!("{}{line}{transaction}{role} ", database.unwrap_or("basalt"))
     }
 
     /// Runs the statement `sql`, prints its outcome and returns whether it succeeded. Data for
