@@ -163,7 +163,7 @@ fn check_row(layout: &RowLayout, values: &[Datum]) {
 pub fn seeds() -> Seeds {
     let mut seeds = Vec::new();
     for (number, ty) in (0u8..).zip(SqlType::ALL) {
-        let pattern = (0..48u8).map(|k| k.wrapping_mul(number * 2 + 1));
+        let pattern = (0..48u8).map(|k| k.wrapping_mul(number << 1 | 1));
         let mode = number % 4;
         let name = format!("{}-{ty:?}", ["order", "key", "row", "values"][usize::from(mode)]);
         seeds.push((name.to_lowercase(), [mode, number].into_iter().chain(pattern).collect()));

@@ -120,6 +120,7 @@ fn every_audit_query_finds_its_objects() {
         "alter table t add column n serial",
         "create type color as enum ('red')",
         "create function one() returns int4 language sql as 'select 1'",
+        "create collation german (provider = icu, locale = 'de')",
         "create role app_role",
         "grant select on t to app_role",
     ] {
