@@ -1,11 +1,11 @@
 """Backups, restores and live copies between clusters of different shapes, under load."""
 
 import contextlib
+import os
 import random
 import subprocess
 import time
 import types
-import urllib.request
 
 import psycopg
 import pytest
@@ -224,24 +224,27 @@ def s3_server(directory):
     ports = dict(zip(["master", "volume", "filer", "s3"], free_ports(4), strict=True))
     flags = [f"-{name}.port={port}" for name, port in ports.items()]
     flags += [f"-{name}.port.grpc={port}" for name, port in zip(ports, free_ports(4), strict=True)]
+    flags += ["-s3.port.iceberg=0", "-master.volumeSizeLimitMB=16", "-volume.max=32"]
     command = ["weed", "server", "-s3", "-ip=127.0.0.1", f"-dir={directory}", *flags]
     endpoint = f"http://127.0.0.1:{ports['s3']}"
+    # SeaweedFS 4.18 refuses anonymous requests, and takes its administrator from these variables.
+    keys = {"AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "harmless"}
 
     def create_bucket():
-        with contextlib.suppress(OSError):
-            request = urllib.request.Request(f"{endpoint}/backups", method="PUT")
-            return urllib.request.urlopen(request, timeout=5).status == 200
+        signature = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", ":".join(keys.values())]
+        request = ["curl", "-sf", "-m5", "-XPUT", *signature, f"{endpoint}/backups"]
+        return subprocess.run(request, capture_output=True).returncode == 0
 
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as server:
+    with subprocess.Popen(command, env=os.environ | keys, stderr=subprocess.DEVNULL) as server:
         try:
             wait_for(create_bucket)
-            yield {"AWS_ENDPOINT": endpoint, "AWS_ALLOW_HTTP": "true", "AWS_SKIP_SIGNATURE": "true"}
+            yield {"AWS_ENDPOINT": endpoint, "AWS_ALLOW_HTTP": "true", **keys}
         finally:
             server.kill()
 
 
 @pytest.mark.optional  # It needs SeaweedFS.
-@pytest.mark.needs("weed")
+@pytest.mark.needs("weed", "curl")
 def test_backups_in_s3(tmp_path):
     location = "s3://backups/one/cluster"
     with s3_server(tmp_path) as env, Cluster(1) as cluster, empty_cluster() as target:
