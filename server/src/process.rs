@@ -26,7 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 static PREPARATION: Once = Once::new();
 static MEMORY: LazyLock<Arc<ProcessMemory>> =
-    LazyLock::new(|| ProcessMemory::new(allocator::memory_usage));
+    LazyLock::new(|| ProcessMemory::new(allocator::measure));
 
 /// The reason that an instance stopped, or the error that prevented it from starting.
 pub type Outcome = Result<StopReason, StartError>;
@@ -52,6 +52,7 @@ impl Process {
         let mut starting = Vec::new();
         for (mut options, neighbors) in all.into_iter().zip(Neighbors::connect(&addresses)) {
             let data_dir = DataDir::lock(&options.data_dir)?;
+            allocator::raise_limit(options.instance.limits.memory);
             options.reactor.memory = Some(MEMORY.clone());
             let name = format!("basalt-{}", options.number);
             let recording = options.record.map(|directory| new_recording(&directory, &name));
