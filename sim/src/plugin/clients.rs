@@ -7,6 +7,7 @@
 
 use std::rc::Rc;
 
+use basalt_core::base::SqlState;
 use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
 use basalt_core::plugin::abi::simulation::{ClientSpec, SimulationSpec, TcpClientSpec};
 use basalt_core::runtime::Rng;
@@ -222,7 +223,8 @@ impl Tester {
                     Ok(reply) => {
                         let Some(code) = reply.sqlstate() else { return Ok(true) };
                         let is_expected =
-                            self.spec.expected_errors.iter().any(|known| known == code);
+                            self.spec.expected_errors.iter().any(|known| known == code)
+                                || self.spec.has_faults && code == SqlState::DiskFull.code();
                         (
                             is_expected
                                 || OWN_ERROR_CLASSES.iter().any(|class| code.starts_with(class)),
