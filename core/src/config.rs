@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use basalt_base::format::FormatRange;
 use basalt_base::limits;
 use basalt_catalog::tier::DEFAULT_BUCKET_COUNT;
 use basalt_cluster::tiers::TierDefinitions;
@@ -36,6 +37,9 @@ pub struct Config {
     pub replication_factor: u8,
     /// The instance's failure domain labels. Keys are uppercase.
     pub failure_domain: BTreeMap<String, String>,
+    /// The formats of the release that the instance runs. Only tests set other than the default.
+    #[serde(default)]
+    pub formats: FormatRange,
     pub limits: Limits,
     pub times: Times,
 }

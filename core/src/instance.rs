@@ -15,6 +15,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use basalt_base::SqlError;
 use basalt_runtime::{
     DiskError, DiskOk, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr, Rng,
     StopReason, TurnWork,
@@ -24,7 +25,7 @@ use uuid::Uuid;
 
 use crate::config::Config;
 use crate::membership::phase::Phase;
-use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown};
+use crate::membership::{admit, instance_startup, peer_file_update, readiness, shutdown, upgrade};
 use crate::plugin;
 use crate::rebalance::{destination, founding, handover};
 use crate::replication::log_compaction;
@@ -185,6 +186,7 @@ impl Instance {
             crate::governor::driver::advance(&self.state);
             log_compaction::advance(&self.state);
             peer_file_update::advance(&self.state);
+            upgrade::advance(&self.state);
             readiness::advance(&self.state);
             crate::rpc::notifications::advance(&self.state);
             plugin::supervisor::advance(&self.state);
@@ -234,6 +236,7 @@ impl Instance {
                 | Body::Expel { .. }
                 | Body::ExpelReplicaset { .. }
                 | Body::Recover { .. }
+                | Body::FinalizeUpgrade { .. }
                 | Body::UnknownPeer { .. }
         );
         if msg.cluster != own && !is_cluster_agnostic {
@@ -309,6 +312,17 @@ impl Instance {
                     crate::quorum_loss::command::recover(shared.clone(), from, request, plan);
                 state.spawner.spawn(task);
             }
+            Body::FinalizeUpgrade { request } => {
+                state.spawner.spawn(upgrade::handle_finalize(shared.clone(), from, request));
+            }
+            Body::Unsupported { request } => {
+                tracing::debug!(from = %from.0, "received a message of a newer release");
+                if let Some(id) = request {
+                    let kind =
+                        ResponseKind::Failed(SqlError::unsupported("a request of a newer release"));
+                    state.send(from, Lane::Fast, Body::Response(Response { id, kind }));
+                }
+            }
             Body::Expelled(id) => {
                 let runs = matches!(state.phase, Phase::Running | Phase::ShuttingDown);
                 if id == state.instance_id()
@@ -347,6 +361,12 @@ impl State {
         self.learn_address(message.from().host(), from);
         if message.to().is_witness() {
             return self.on_witness_message(group, message);
+        }
+        // Never acknowledge an entry that could not be applied.
+        let formats = self.config.formats;
+        let readable = message.commands().try_for_each(|entry| formats.check_frame(entry));
+        if let Err(mismatch) = readable {
+            return self.stop_incompatible(mismatch);
         }
         if let Some(offer) = message.snapshot() {
             install::on_snapshot_offer(shared, self, group, offer, message);

@@ -103,6 +103,7 @@ pub use basalt_sysviews as sysviews;
 pub use basalt_types as types;
 
 pub use config::{ColdLimits, Config, Limits, Times};
+pub use feed::stream::Message as StreamMessage;
 pub use instance::Instance;
 pub use membership::identity::FILE as IDENTITY_FILE;
 pub use rpc::message::Msg;

@@ -40,6 +40,9 @@ pub enum Command {
     Expel(ExpelArguments),
     /// Recover a cluster after a replica set or the ring has permanently lost its quorum
     Recover(RecoverArguments),
+    /// Complete a rolling upgrade
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Back up a running cluster, or list, verify or delete backups
     Backup(BackupArguments),
     /// Load a backup into a new, empty cluster of any topology
@@ -57,6 +60,13 @@ pub enum Command {
     Config(ConfigCommand),
     /// Print the version
     Version,
+}
+
+#[derive(Subcommand, Debug)]
+pub enum UpgradeCommand {
+    /// Switch the cluster to the format of the new release, after all instances run it. The old
+    /// release can no longer be started afterward
+    Finalize(ClusterArguments),
 }
 
 #[derive(Subcommand, Debug)]

@@ -132,6 +132,7 @@ fn instance_options(
         tiers: options.tiers.clone(),
         replication_factor: options.init_replication_factor,
         failure_domain: options.failure_domain.clone(),
+        formats: crate::upgrade::formats()?,
         limits,
         times: basalt_core::Times::production(),
     };

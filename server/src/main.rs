@@ -27,6 +27,7 @@ mod settings;
 mod shell;
 mod status;
 mod tls;
+mod upgrade;
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -67,6 +68,7 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Status(arguments) => status::run(&arguments.cluster),
         Command::Expel(arguments) => membership::expel(&arguments),
         Command::Recover(arguments) => membership::recover(&arguments),
+        Command::Upgrade(command) => upgrade::run(&command),
         Command::Backup(arguments) => backup::run_backup(arguments),
         Command::Restore(arguments) => backup::run_restore(arguments),
         Command::Demo(arguments) => demo::run(&arguments),

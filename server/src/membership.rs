@@ -31,7 +31,7 @@ pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
 
 /// Sends `body` to the first peer that accepts a connection, prints the response and returns the
 /// process's exit status. Once sent, the request is not retried on another peer.
-fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
+pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
     let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
         Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets)?, peer.to_owned()))

@@ -161,6 +161,7 @@ fn stop_error(outcome: Option<Outcome>) -> anyhow::Error {
         Some(Ok(StopReason::Rejected(text))) => {
             anyhow!("this instance was rejected: {text}")
         }
+        Some(Ok(StopReason::IncompatibleRelease(text))) => anyhow!("{text}"),
         Some(Ok(StopReason::Shutdown)) => anyhow!("an instance stopped during startup"),
         Some(Ok(StopReason::Expelled)) => anyhow!("this instance was expelled from its cluster"),
         None => anyhow!("an instance stopped unexpectedly"),

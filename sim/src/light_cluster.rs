@@ -211,6 +211,7 @@ fn config(node: u16, buckets: u16) -> Config {
         replicaset_name: None,
         tier: "default".to_owned(),
         tiers: BTreeMap::new(),
+        formats: Default::default(),
         replication_factor: DCS as u8,
         failure_domain: [("DC".to_owned(), format!("dc{}", node % DCS + 1))].into(),
         limits: Limits { wal_segment: 64 << 10, log_before_snapshot: 256 << 10, buckets, ..limits },

@@ -89,6 +89,17 @@ def test_shell_examples_succeed(document, tmp_path):
         assert line in remaining, f"{line!r} is missing or out of order in:\n{output}"
 
 
+@pytest.mark.needs("curl")
+def test_upgrade_guide_succeeds(tmp_path, monkeypatch):
+    new = tmp_path / "basalt-new"
+    new.write_text(f'#!/bin/sh\nBASALT_TRIAL_FORMAT=1 exec "{server_binary()}" "$@"\n')
+    new.chmod(0o755)
+    if "only by test builds" in run([new, "run", "--data-dir", os.devnull], tmp_path)[1]:
+        pytest.skip("the server lacks the trial format: use the one that `cargo test` builds")
+    monkeypatch.setenv("NEW_BASALT", str(new))
+    test_shell_examples_succeed("docs/upgrades.md", tmp_path)
+
+
 @pytest.mark.optional  # It compiles a project and its dependencies from scratch.
 @pytest.mark.needs("psql", "curl", "cargo")
 def test_plugin_guide_succeeds(tmp_path, monkeypatch):

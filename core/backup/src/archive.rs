@@ -27,6 +27,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::environment::{ObjectStore, overtaken};
 use crate::protocol::{self, Batch, Boundary};
 
+const OBJECT_VERSION: u8 = 1;
 const MAGIC: &[u8; 8] = b"BASALTBK";
 /// The maximum size of an object's contents in bytes, far above what a backup writes.
 const CONTENTS_MAX: usize = 1 << 30;
@@ -139,7 +140,7 @@ fn checksum(name: &str, body: &[u8]) -> [u8; 8] {
 /// Returns the object `name` with the contents `value`.
 fn seal(name: &str, value: &impl Wire) -> Bytes {
     let body = lz4_flex::compress_prepend_size(&protocol::encode(value));
-    [&MAGIC[..], &[protocol::VERSION], &checksum(name, &body), &body].concat().into()
+    [&MAGIC[..], &[OBJECT_VERSION], &checksum(name, &body), &body].concat().into()
 }
 
 /// Returns the contents of the object `name`.
@@ -149,7 +150,7 @@ fn seal(name: &str, value: &impl Wire) -> Bytes {
 fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
     let header = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<9>);
     let ([version, sum @ ..], body) = header.ok_or_else(|| damaged(name, "has no valid header"))?;
-    if *version != protocol::VERSION {
+    if *version != OBJECT_VERSION {
         let subject = format_args!("format version {version} of backup object \"{name}\"");
         return Err(SqlError::unsupported(subject));
     }
@@ -160,8 +161,11 @@ fn unseal<T: Wire>(name: &str, object: &[u8]) -> SqlResult<T> {
     let contents = sized
         .filter(|(size, _)| *size <= CONTENTS_MAX)
         .and_then(|(size, block)| lz4_flex::decompress(block, size).ok());
-    let value = contents.and_then(|contents| protocol::decode(contents.into()).ok());
-    value.ok_or_else(|| damaged(name, "cannot be decoded"))
+    match contents.map(|contents| protocol::decode(contents.into())) {
+        Some(Ok(value)) => Ok(value),
+        Some(Err(newer)) if newer.state == SqlState::FeatureNotSupported => Err(newer),
+        _ => Err(damaged(name, "cannot be decoded")),
+    }
 }
 
 fn damaged(name: &str, problem: &str) -> SqlError {

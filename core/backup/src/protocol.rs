@@ -4,15 +4,14 @@
 //! The protocol therefore uses the authentication and encryption of an ordinary connection. A
 //! request that has failed, or whose response was lost, can be repeated on any instance.
 
-use basalt_base::codec::{CodecError, Reader, Writer};
+use basalt_base::codec::CodecError;
+use basalt_base::format;
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, Wire, wire_enum, wire_struct};
 use bytes::Bytes;
 use uuid::Uuid;
 
 /// The statement that executes a request. Its parameter and result have the type `bytea`.
 pub const STATEMENT: &str = "SELECT pg_catalog.basalt_replicate($1)";
-/// The version of the protocol and of the stream, which is the first byte of a request.
-pub const VERSION: u8 = 1;
 
 /// A request to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -130,30 +129,30 @@ pub struct Description {
 
 /// Returns the encoding of `value`.
 pub fn encode(value: &impl Wire) -> Bytes {
-    let mut w = Writer::new();
-    value.write(&mut w);
-    w.into_bytes()
+    format::encode(value)
 }
 
-/// Decodes all of `bytes`. Fails with `08P01` if they are not a `T`.
+/// Decodes all of `bytes`. Fails with an [`invalid_message`] error if they are not a `T`.
 pub fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
-    let mut r = Reader::new(bytes, "replication message");
-    let decoded = T::read(&mut r).and_then(|decoded| r.finish().map(|()| decoded));
-    decoded.map_err(invalid_message)
+    format::decode(bytes, "replication message").map_err(invalid_message)
 }
 
-/// Returns the error (`08P01`) for a message that cannot be decoded.
+/// Returns the error for a message that cannot be decoded: `0A000` if a newer release has written
+/// it, and otherwise `08P01`.
 pub fn invalid_message(error: CodecError) -> SqlError {
-    SqlError::new(SqlState::ProtocolViolation, error.to_string())
+    match error {
+        CodecError::NewerVersion { version, .. } => {
+            SqlError::unsupported(format_args!("format {version} of the backup protocol"))
+                .with_hint("Use the newer release that has written the data.")
+        }
+        _ => SqlError::new(SqlState::ProtocolViolation, error.to_string()),
+    }
 }
 
 impl Request {
     /// Returns the argument for [`STATEMENT`].
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new();
-        w.u8(VERSION);
-        self.write(&mut w);
-        w.into_bytes()
+        encode(self)
     }
 
     /// Decodes the argument of [`STATEMENT`].
@@ -161,13 +160,7 @@ impl Request {
     /// # Errors
     /// `0A000` for another version of the protocol, or `08P01`.
     pub fn decode(bytes: Bytes) -> SqlResult<Request> {
-        match bytes.first() {
-            Some(&VERSION) => decode(bytes.slice(1..)),
-            Some(other) => {
-                Err(SqlError::unsupported(format_args!("version {other} of the backup protocol")))
-            }
-            None => decode(bytes),
-        }
+        decode(bytes)
     }
 }
 

@@ -9,6 +9,9 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 
+use crate::Wire;
+use crate::format::FormatVersion;
+
 /// A decoding error. The input is corrupt or was written by an incompatible version. `subject`
 /// names the record or message being decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +35,10 @@ pub type CodecResult<T> = Result<T, CodecError>;
 #[derive(Debug, Default)]
 pub struct Writer {
     buffer: Vec<u8>,
+    /// The format being written. Only a [frame](crate::format) can have a newer one than the first.
+    format: FormatVersion,
+    /// The oldest format that can represent everything written so far.
+    required: FormatVersion,
 }
 
 impl Writer {
@@ -44,12 +51,46 @@ impl Writer {
     /// returns the buffer.
     #[inline]
     pub fn append_to(buffer: Vec<u8>) -> Writer {
-        Writer { buffer }
+        Writer { buffer, ..Writer::default() }
     }
 
     #[inline]
     pub fn with_capacity(bytes: usize) -> Writer {
-        Writer { buffer: Vec::with_capacity(bytes) }
+        Writer::append_to(Vec::with_capacity(bytes))
+    }
+
+    #[inline]
+    pub(crate) fn format(&self) -> FormatVersion {
+        self.format
+    }
+
+    /// Declares that the value being written does not exist before `format`.
+    #[inline]
+    pub fn require(&mut self, format: FormatVersion) {
+        self.required = self.required.max(format);
+    }
+
+    /// Writes a field that was added in the format `since`. Older formats omit the field, and can
+    /// represent only its default.
+    pub fn field_since<T: Wire + Default + PartialEq>(&mut self, since: FormatVersion, value: &T) {
+        if *value != T::default() {
+            self.require(since);
+        }
+        if self.format >= since {
+            value.write(self);
+        }
+    }
+
+    /// Switches to the required format and discards the bytes from the offset `start` on. Returns
+    /// `false`, without any effect, if the format is sufficient.
+    #[inline]
+    pub(crate) fn restart_in_required_format(&mut self, start: usize) -> bool {
+        let is_insufficient = self.required > self.format;
+        if is_insufficient {
+            self.format = self.required;
+            self.buffer.truncate(start);
+        }
+        is_insufficient
     }
 
     #[inline]
@@ -152,14 +193,16 @@ impl Writer {
         &self.buffer
     }
 
+    /// Returns the buffer. Panics if a value outside a frame needed a newer format than the first.
     #[inline]
     pub fn into_vec(self) -> Vec<u8> {
+        assert!(self.required <= self.format, "an encoded value needs format {}", self.required);
         self.buffer
     }
 
     #[inline]
     pub fn into_bytes(self) -> Bytes {
-        Bytes::from(self.buffer)
+        Bytes::from(self.into_vec())
     }
 }
 
@@ -179,13 +222,41 @@ pub struct Reader {
     rest: Bytes,
     /// The name of the record or message being decoded, for error messages.
     subject: &'static str,
+    format: FormatVersion,
     relocation: Option<Arc<dyn Relocation>>,
 }
 
 impl Reader {
     #[inline]
     pub fn new(bytes: Bytes, subject: &'static str) -> Reader {
-        Reader { rest: bytes, subject, relocation: None }
+        Reader { rest: bytes, subject, format: FormatVersion::FIRST, relocation: None }
+    }
+
+    /// Reads the byte that starts a [frame](crate::format), and continues in that format.
+    ///
+    /// # Errors
+    /// [`CodecError::NewerVersion`] if this build does not know the format.
+    #[inline]
+    pub fn begin_frame(&mut self) -> CodecResult<()> {
+        self.format = FormatVersion(self.u8()?);
+        match self.format {
+            FormatVersion(0) => self.invalid("invalid format version"),
+            format if format > FormatVersion::NEWEST_READABLE => {
+                Err(CodecError::NewerVersion { subject: self.subject, version: format.0.into() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the format of the [frame](crate::format) being read, or else the first format.
+    #[inline]
+    pub fn format(&self) -> FormatVersion {
+        self.format
+    }
+
+    /// Reads a field that was added in the format `since`, or returns its default in older ones.
+    pub fn field_since<T: Wire + Default>(&mut self, since: FormatVersion) -> CodecResult<T> {
+        if self.format >= since { T::read(self) } else { Ok(T::default()) }
     }
 
     /// Returns a reader that applies `relocation` to the IDs of relations and to strings.
@@ -233,7 +304,10 @@ impl Reader {
         Err(CodecError::Invalid { subject: self.subject, reason })
     }
 
+    #[track_caller]
     pub fn unknown_tag<T>(&self, tag: impl Into<u64>) -> CodecResult<T> {
+        #[cfg(feature = "testing")]
+        crate::format::probe::REJECTING_DECODER.set(Some(std::panic::Location::caller()));
         Err(CodecError::UnknownTag { subject: self.subject, tag: tag.into() })
     }
 

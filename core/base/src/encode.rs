@@ -7,8 +7,9 @@
 //! wire_struct!(Tier { name, replication_factor });      // the name, then the factor as a varint
 //! ```
 //!
-//! The field list defines the format, so it is append-only. The enclosing log entry or snapshot
-//! records the format version. Enums are encoded as a tag byte followed by the variant's fields.
+//! Enums are encoded as a tag byte followed by the variant's fields. The lists define the format, so
+//! a field or variant that is added after a release must be marked `#[since(n)]` with the
+//! [format](crate::format) that introduces it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -29,18 +30,25 @@ pub trait Wire: Sized {
     fn read(r: &mut Reader) -> CodecResult<Self>;
 }
 
-/// Implements [`Wire`] for a struct by encoding the listed fields in order.
+/// Implements [`Wire`] for a struct by encoding the listed fields in order. A field marked
+/// `#[since(n)]` has its `Default` value in formats before `n`.
 #[macro_export]
 macro_rules! wire_struct {
-    ($name:ident { $($field:ident),* $(,)? }) => {
+    (@write $w:ident, $value:expr) => { $crate::encode::Wire::write($value, $w) };
+    (@write $w:ident, $value:expr, $since:literal) => {
+        $w.field_since($crate::format::FormatVersion($since), $value)
+    };
+    (@read $r:ident) => { $crate::encode::Wire::read($r)? };
+    (@read $r:ident, $since:literal) => { $r.field_since($crate::format::FormatVersion($since))? };
+    ($name:ident { $($(#[since($since:literal)])? $field:ident),* $(,)? }) => {
         impl $crate::encode::Wire for $name {
             fn write(&self, w: &mut $crate::codec::Writer) {
-                $($crate::encode::Wire::write(&self.$field, w);)*
+                $($crate::wire_struct!(@write w, &self.$field $(, $since)?);)*
             }
             fn read(
                 r: &mut $crate::codec::Reader,
             ) -> $crate::codec::CodecResult<Self> {
-                Ok($name { $($field: $crate::encode::Wire::read(r)?,)* })
+                Ok($name { $($field: $crate::wire_struct!(@read r $(, $since)?),)* })
             }
         }
     };
@@ -49,32 +57,24 @@ macro_rules! wire_struct {
 /// Implements [`Wire`] for a fieldless enum by encoding each variant as its tag byte.
 #[macro_export]
 macro_rules! wire_tags {
-    ($name:ident { $($variant:ident = $tag:literal),* $(,)? }) => {
-        impl $crate::encode::Wire for $name {
-            fn write(&self, w: &mut $crate::codec::Writer) {
-                w.u8(match self { $($name::$variant => $tag,)* });
-            }
-            fn read(
-                r: &mut $crate::codec::Reader,
-            ) -> $crate::codec::CodecResult<Self> {
-                match r.u8()? {
-                    $($tag => Ok($name::$variant),)*
-                    tag => r.unknown_tag(tag),
-                }
-            }
-        }
+    ($name:ident { $($(#[since($since:literal)])? $variant:ident = $tag:literal),* $(,)? }) => {
+        $crate::wire_enum!($name { $($(#[since($since)])? $tag = $variant,)* });
     };
 }
 
 /// Implements `Wire` for an enum. A variant is encoded as its tag followed by its fields in the
-/// listed order.
+/// listed order. A variant marked `#[since(n)]` does not exist in formats before `n`.
 #[macro_export]
 macro_rules! wire_enum {
-    ($name:ident { $($tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,)* }) => {
+    ($name:ident { $(
+        $(#[since($since:literal)])?
+        $tag:literal = $variant:ident $({ $($field:ident),* })? $(($one:ident))?,
+    )* }) => {
         impl $crate::encode::Wire for $name {
             fn write(&self, w: &mut $crate::codec::Writer) {
                 match self {
                     $($name::$variant $({ $($field),* })? $(($one))? => {
+                        $(w.require($crate::format::FormatVersion($since));)?
                         w.u8($tag);
                         $($($crate::encode::Wire::write($field, w);)*)?
                         $($crate::encode::Wire::write($one, w);)?
@@ -83,7 +83,7 @@ macro_rules! wire_enum {
             }
             fn read(r: &mut $crate::codec::Reader) -> $crate::codec::CodecResult<Self> {
                 Ok(match r.u8()? {
-                    $($tag => {
+                    $($tag $(if r.format() >= $crate::format::FormatVersion($since))? => {
                         $($(let $field = $crate::encode::Wire::read(r)?;)*)?
                         $(let $one = $crate::encode::Wire::read(r)?;)?
                         $name::$variant $({ $($field),* })? $(($one))?
@@ -346,7 +346,13 @@ impl Wire for ErrorFields {
     }
 }
 
-wire_tags!(RetryReason { TableChanged = 0, BucketNotOwned = 1, StatementOutdated = 2, PlanChanged = 3 });
+wire_tags!(RetryReason {
+    TableChanged = 0,
+    BucketNotOwned = 1,
+    StatementOutdated = 2,
+    PlanChanged = 3,
+    OtherRelease = 4,
+});
 
 /// The first byte of an encoded `SqlError` that has a retry reason. An error without one starts
 /// with the length of its SQLSTATE, which is never zero, so errors in existing logs still decode.

@@ -55,6 +55,9 @@ pub enum RetryReason {
     StatementOutdated,
     /// A prepared statement's parameter or result types changed. The client must prepare it again.
     PlanChanged,
+    /// The recipient of a forwarded statement runs a release that plans it differently. The sender
+    /// must coordinate the statement itself.
+    OtherRelease,
 }
 
 /// PostgreSQL's message when a prepared statement's table has changed.
@@ -122,6 +125,18 @@ impl SqlError {
     /// succeed if it is rerouted to the owner of the buckets.
     pub fn is_bucket_not_owned(&self) -> bool {
         self.retry_reason == Some(RetryReason::BucketNotOwned)
+    }
+
+    /// Returns the retryable error (40001) for a forwarded statement that this instance cannot plan
+    /// as its sender did. The statement had no effect.
+    pub fn other_release() -> SqlError {
+        SqlError::new(SqlState::SerializationFailure, "statement was planned by another release")
+            .with_retry_reason(RetryReason::OtherRelease)
+    }
+
+    /// Returns whether this error is [`SqlError::other_release`].
+    pub fn is_other_release(&self) -> bool {
+        self.retry_reason == Some(RetryReason::OtherRelease)
     }
 
     /// Returns the retryable error (40001) for a statement that read rows that a concurrent

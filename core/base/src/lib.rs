@@ -8,6 +8,7 @@
 //! | [`error`], [`sqlstate`] | errors reported to clients, and their SQLSTATE codes |
 //! | [`limits`] | size limits for statements and values |
 //! | [`codec`], [`encode`] | binary encoding of log entries, snapshots and messages |
+//! | [`mod@format`] | the versions of that encoding, for rolling upgrades |
 //! | `tier_buckets` | the range of bucket ids that belongs to a tier |
 //! | `transaction_progress` | the marker that each request of a transaction carries |
 //! | [`histogram`] | a latency histogram |
@@ -16,8 +17,8 @@
 //! # Invariants
 //!
 //! - Decoders return an error for truncated or malformed input, and never panic.
-//! - Encodings are stored on disk and sent between instances, so a change to one is a format
-//!   change.
+//! - Encodings are stored on disk and sent between instances, so a released one never changes. It
+//!   can only gain fields and variants of a newer format.
 //! - Callers classify an error by its SQLSTATE or another typed field, never by its message.
 //!
 //! # Boundaries
@@ -28,6 +29,7 @@
 pub mod codec;
 pub mod encode;
 pub mod error;
+pub mod format;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 pub mod histogram;

@@ -3,36 +3,25 @@
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, DatabaseId, SqlError, SqlResult, Timestamp, wire_struct};
+use basalt_base::{CatalogVersion, DatabaseId, Timestamp, wire_struct};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::SchemaOp;
 
 use crate::draft_registry::ResolvedChange;
-use crate::ring_entry::RingEntry;
 
 /// Applies one statement's change to `catalog`, in time that does not depend on the catalog's size
-/// unless that is shared. Returns the next OID after the ones that a change of roles has used. After
-/// an error, the catalog must be discarded.
-pub(crate) fn apply_change(catalog: &mut Catalog, change: &ResolvedChange) -> SqlResult<u32> {
+/// unless that is shared.
+pub(crate) fn apply_change(catalog: &mut Catalog, change: &ResolvedChange) {
     let next_oid = catalog.next_oid;
     match change {
         ResolvedChange::Schema(op) => catalog.apply(op),
-        ResolvedChange::Import(import) => {
-            catalog.import(import);
-            return Ok(catalog.next_oid);
-        }
-        ResolvedChange::Access { first_oid, entries } => {
-            catalog.next_oid = *first_oid;
-            for entry in entries {
-                let Ok(RingEntry::Access(request)) = RingEntry::decode(entry.clone()) else {
-                    return Err(SqlError::internal("invalid change of roles"));
-                };
-                (*catalog, _) = std::mem::take(catalog).into_changed(&request)?;
-                catalog.version.0 += 1;
-            }
+        ResolvedChange::Import(import) => return catalog.import(import),
+        ResolvedChange::Access(ops) => {
+            ops.iter().for_each(|op| catalog.apply_access_op(op));
+            catalog.version.0 += 1;
         }
     }
-    Ok(std::mem::replace(&mut catalog.next_oid, next_oid))
+    catalog.next_oid = next_oid;
 }
 
 /// The changes that one transaction has made to the catalog.
@@ -82,7 +71,7 @@ impl CatalogChange {
         let catalog = Arc::make_mut(catalog);
         catalog.set_scope(self.scope);
         for change in &self.changes {
-            apply_change(catalog, change).expect("the change was committed on this catalog");
+            apply_change(catalog, change);
         }
         catalog.set_scope(None);
         (catalog.version, catalog.next_oid) = (self.version, self.next_oid);

@@ -18,10 +18,11 @@ use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, SqlError, SqlResult, SqlState, TableId,
     Timestamp, TransactionId, UserId, Wire, wire_enum, wire_struct,
 };
+use basalt_catalog::access::{AccessOutcome, AccessRequest};
+use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_catalog::ddl::{DdlRequest, Resolver, SchemaOp};
 use basalt_catalog::roles::ADMIN;
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::draft_registry::{DraftCommit, OpenDraft, ResolvedChange};
@@ -41,8 +42,8 @@ pub fn is_draft_version(version: CatalogVersion) -> bool {
 pub enum Change {
     /// DDL, which is resolved with the privileges of `requester`.
     Schema { requester: UserId, request: Box<DdlRequest> },
-    /// Encoded ring entries that change roles and privileges.
-    Access(Vec<Bytes>),
+    /// A statement that changes roles or privileges.
+    Access(Box<AccessRequest>),
     /// The catalog of another cluster, which replaces this one.
     Import(ImportRequest),
 }
@@ -108,12 +109,11 @@ impl RingState {
                 let op = resolver.resolve(request)?;
                 (op.map(ResolvedChange::Schema), resolver.next_oid, resolver.notices)
             }
-            Change::Access(entries) => {
-                let effect = ResolvedChange::Access { first_oid, entries: entries.clone() };
-                let mut changed = self.clone();
-                let next_oid = changed.apply_change(&effect)?;
-                let is_changed = !changed.catalog.has_same_access(&self.catalog);
-                (is_changed.then_some(effect), next_oid, Vec::new())
+            Change::Access(request) => {
+                let AccessOutcome { catalog, ops, messages } =
+                    execute_access(Catalog::clone(&self.catalog), request, first_oid)?;
+                let is_changed = !catalog.has_same_access(&self.catalog);
+                (is_changed.then_some(ResolvedChange::Access(ops)), catalog.next_oid, messages)
             }
         };
         let digest = self.digest(effect.as_ref().map_or(&[], ResolvedChange::ops));
@@ -157,22 +157,32 @@ impl RingState {
     }
 
     fn replay_step(&mut self, step: &Step) -> SqlResult<Option<ResolvedChange>> {
-        let effect = match &step.change {
-            // Applying the request validates it. Resolving it would copy the catalog.
-            Change::Access(entries) => {
-                Some(ResolvedChange::Access { first_oid: step.first_oid, entries: entries.clone() })
-            }
-            Change::Schema { .. } | Change::Import(_) => {
-                let again = self.resolve(&step.change, step.first_oid, step.version)?;
-                if again.step.digest != step.digest {
-                    return Err(concurrent_change());
-                }
-                again.effect
-            }
-        };
-        effect.iter().try_for_each(|effect| self.apply_change(effect).map(drop))?;
-        Ok(effect)
+        // Execute the statement in place, because resolving it would copy the catalog.
+        if let Change::Access(request) = &step.change {
+            let own = Arc::make_mut(&mut self.catalog);
+            let next_oid = own.next_oid;
+            let outcome = execute_access(std::mem::take(own), request, step.first_oid)?;
+            *own = outcome.catalog;
+            (own.next_oid, own.version.0) = (next_oid, own.version.0 + 1);
+            return Ok(Some(ResolvedChange::Access(outcome.ops)));
+        }
+        let again = self.resolve(&step.change, step.first_oid, step.version)?;
+        if again.step.digest != step.digest {
+            return Err(concurrent_change());
+        }
+        again.effect.iter().try_for_each(|effect| self.apply_change(effect))?;
+        Ok(again.effect)
     }
+}
+
+/// Executes `request` on `catalog`. New roles get OIDs from `first_oid` on.
+fn execute_access(
+    mut catalog: Catalog,
+    request: &AccessRequest,
+    first_oid: u32,
+) -> SqlResult<AccessOutcome> {
+    catalog.next_oid = first_oid;
+    catalog.execute_access(request)
 }
 
 /// Returns the error (`40001`) for a draft that conflicts with a committed catalog change.
@@ -335,7 +345,17 @@ impl Draft {
         } else if self.conflict.as_ref().is_none_or(|(with, _)| *with != version) {
             let mut state = ring.in_database(database);
             match state.replay(self.steps.iter().map(|applied| &applied.step)) {
-                Ok(_) => {
+                Ok(effects) => {
+                    // A grant results in a whole ACL, which includes the concurrent grants.
+                    let is_access =
+                        |effect: &ResolvedChange| matches!(effect, ResolvedChange::Access(_));
+                    let old = self
+                        .steps
+                        .iter_mut()
+                        .map(|step| &mut step.effect)
+                        .filter(|old| is_access(old));
+                    old.zip(effects.into_iter().filter(is_access))
+                        .for_each(|(old, new)| *old = new);
                     (self.base, self.conflict) = (ring.in_database(database), None);
                     self.set_state(state);
                 }
@@ -455,7 +475,7 @@ impl Draft {
 
 wire_enum!(Change {
     0 = Schema { requester, request },
-    1 = Access(entries),
+    1 = Access(request),
     2 = Import(request),
 });
 wire_struct!(Step { change, first_oid, version, digest });

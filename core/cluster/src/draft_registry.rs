@@ -17,9 +17,9 @@ use std::ops::Range;
 use basalt_base::{
     CatalogVersion, DatabaseId, GroupId, LogIndex, Timestamp, TransactionId, wire_enum, wire_struct,
 };
+use basalt_catalog::access::AccessOp;
 use basalt_catalog::ddl::SchemaOp;
 use basalt_catalog::ddl::import::Import;
-use bytes::Bytes;
 
 /// A ring entry that changes the state of drafts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,11 +80,7 @@ impl DraftCommit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResolvedChange {
     Schema(SchemaOp),
-    /// Encoded ring entries that change roles and privileges. New roles get OIDs from `first_oid` on.
-    Access {
-        first_oid: u32,
-        entries: Vec<Bytes>,
-    },
+    Access(Vec<AccessOp>),
     Import(Import),
 }
 
@@ -94,7 +90,7 @@ impl ResolvedChange {
         match self {
             ResolvedChange::Schema(op) => op.ops(),
             ResolvedChange::Import(import) => &import.ops,
-            ResolvedChange::Access { .. } => &[],
+            ResolvedChange::Access(_) => &[],
         }
     }
 }
@@ -193,7 +189,7 @@ wire_enum!(DraftEntry {
 });
 wire_enum!(ResolvedChange {
     0 = Schema(op),
-    1 = Access { first_oid, entries },
+    1 = Access(ops),
     2 = Import(import),
 });
 wire_struct!(DraftCommit { transaction, opened_at, base, database, participants, clock, changes });

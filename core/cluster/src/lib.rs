@@ -58,6 +58,7 @@ mod slot_entry;
 pub mod slots;
 pub mod tiers;
 pub mod topology;
+mod upgrade;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

@@ -25,6 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use basalt_base::format::FormatRange;
 use basalt_base::{GroupId, InstanceId, SqlError, SqlResult, SqlState};
 use basalt_catalog::tier::Tier;
 use basalt_runtime::Wall;
@@ -34,8 +35,8 @@ use super::ring::RingState;
 use crate::ring_entry::RingEntry;
 use crate::tiers::{self, TierDefinitions};
 use crate::topology::{
-    Endpoints, FailureDomain, FormatVersion, Instance, InstanceSeed, InstanceState, Replicaset,
-    ReplicasetSeed, ReplicasetState,
+    Endpoints, FailureDomain, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
+    ReplicasetState,
 };
 
 /// The maximum number of instances in a cluster, not counting expelled ones.
@@ -58,7 +59,7 @@ pub struct JoinRequest {
     pub replicaset_name: Option<String>,
     pub endpoints: Endpoints,
     pub version: String,
-    pub format_version: FormatVersion,
+    pub formats: FormatRange,
 }
 
 /// The result of planning a join.
@@ -122,7 +123,7 @@ pub fn plan_join(state: &RingState, request: &JoinRequest, at: Wall) -> SqlResul
         failure_domain: request.failure_domain.clone(),
         endpoints: request.endpoints.clone(),
         version: request.version.clone(),
-        format_version: request.format_version,
+        format_version: request.formats.newest,
     };
     entries.push(RingEntry::AddInstance { seed: Box::new(seed), at });
     Ok(JoinPlan::Propose(entries))
@@ -158,19 +159,12 @@ fn check_replaceable(state: &RingState, old: &Instance) -> SqlResult<()> {
     Ok(())
 }
 
-/// Checks that the joining instance can read the format version that the cluster writes.
+/// Checks that the joining instance runs a release that supports the cluster's format.
 fn check_version(state: &RingState, request: &JoinRequest) -> SqlResult<()> {
     let Some(cluster) = &state.cluster else {
         return Err(join_rejected("there is no cluster yet"));
     };
-    if request.format_version < cluster.version {
-        return Err(join_rejected(format!(
-            "version {} of the joining instance is too old: the cluster writes format {}, but the instance supports only up to {}",
-            request.version, cluster.version, request.format_version
-        ))
-        .with_hint("Start it with a newer build."));
-    }
-    Ok(())
+    request.formats.check(cluster.version).map_err(|mismatch| join_rejected(mismatch.to_string()))
 }
 
 /// The replica set chosen for a joining instance.

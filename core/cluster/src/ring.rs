@@ -14,12 +14,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, Writer};
+use basalt_base::format::{self, FormatVersion};
 use basalt_base::{
     BucketId, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlResult, SqlState, TableId,
     TierBuckets, Timestamp, Wire,
 };
-use basalt_catalog::access::AccessRequest;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::roles::{ADMIN, Secret, User};
 use basalt_catalog::tier::Tier;
@@ -33,8 +33,8 @@ use crate::draft_registry::{DraftEntry, DraftRegistry, ResolvedChange};
 use crate::ring_entry::{Bootstrap, RingEntry};
 use crate::slots::SlotRegistry;
 use crate::topology::{
-    Cluster, FormatVersion, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset,
-    ReplicasetSeed, ReplicasetState,
+    Cluster, IncarnationState, Instance, InstanceSeed, InstanceState, Replicaset, ReplicasetSeed,
+    ReplicasetState,
 };
 use crate::{parameters, tiers};
 
@@ -83,7 +83,7 @@ pub struct RingState {
     /// The explicitly set configuration parameters, keyed by name and tier. An empty tier means the
     /// whole cluster.
     pub config: BTreeMap<(String, String), String>,
-    /// The cluster secret, or `None` if the cluster was bootstrapped with format version 1.
+    /// The cluster secret, or `None` if the cluster was bootstrapped without one.
     pub secret: Option<Secret>,
     /// Derived from `instances` and `replicasets`, and therefore not part of a snapshot.
     pub(crate) used_names: NameFilter,
@@ -351,11 +351,10 @@ impl RingState {
             RingEntry::Slot(entry) => {
                 self.slots.apply(self.applied, entry, &self.catalog).map(done_if)
             }
-            RingEntry::Access(request) => self.change_access(request),
             RingEntry::SetConfig { key, tier, value } => {
                 self.set_config(key, tier, value.as_deref())
             }
-            RingEntry::SetClusterVersion { version } => self.set_cluster_version(*version),
+            RingEntry::SetClusterVersion { version } => self.finalize_upgrade(*version),
             RingEntry::SetBucketOwner { first, last, owner } => {
                 self.set_bucket_owner(*first, *last, *owner)
             }
@@ -483,6 +482,7 @@ impl RingState {
     }
 
     fn add_instance(&mut self, seed: &InstanceSeed, at: Wall) -> ApplyOutcome {
+        self.check_member_format(seed.format_version)?;
         if seed.id < self.next_instance_id() {
             return Err(conflict(format!("instance id {} is taken", seed.id)));
         }
@@ -529,10 +529,7 @@ impl RingState {
         else {
             return Err(SqlError::internal("expected an UpdateInstance entry"));
         };
-        let written = self.cluster.as_ref().map_or(0, |c| c.version);
-        if *format_version < written {
-            return Err(conflict(format!("the cluster already writes format {written}")));
-        }
+        self.check_member_format(*format_version)?;
         let instance = self.member_mut(*id)?;
         let before = instance.clone();
         instance.endpoints.clone_from(endpoints);
@@ -739,7 +736,7 @@ impl RingState {
                     return Err(conflict("the catalog was changed concurrently"));
                 }
                 let mut next = self.in_database(commit.database);
-                commit.changes.iter().try_for_each(|change| next.apply_change(change).map(drop))?;
+                commit.changes.iter().try_for_each(|change| next.apply_change(change))?;
                 let catalog = Arc::make_mut(&mut next.catalog);
                 catalog.set_scope(None);
                 let stamp =
@@ -775,25 +772,10 @@ impl RingState {
     }
 
     /// [Applies](apply_change) one statement's change to the catalog, whose database must exist.
-    pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<u32> {
+    pub(crate) fn apply_change(&mut self, change: &ResolvedChange) -> SqlResult<()> {
         self.catalog.database()?;
-        apply_change(Arc::make_mut(&mut self.catalog), change)
-    }
-
-    fn change_access(&mut self, request: &AccessRequest) -> ApplyOutcome {
-        let (catalog, _) = self.catalog.apply_access(request)?;
-        let is_changed = !catalog.has_same_access(&self.catalog);
-        if is_changed {
-            let entries = vec![RingEntry::Access(Box::new(request.clone())).encode()];
-            let change = ResolvedChange::Access { first_oid: self.catalog.next_oid, entries };
-            self.catalog = Arc::new(catalog);
-            Arc::make_mut(&mut self.catalog).version.0 += 1;
-            let stamp = self.slots.catalog_stamp;
-            self.slots.record_catalog_change(stamp, || {
-                CatalogChange::new(stamp, &self.catalog, None, &[change])
-            });
-        }
-        Ok(done_if(is_changed))
+        apply_change(Arc::make_mut(&mut self.catalog), change);
+        Ok(())
     }
 
     fn set_config(&mut self, key: &str, tier: &str, value: Option<&str>) -> ApplyOutcome {
@@ -819,24 +801,13 @@ impl RingState {
         Ok(done_if(self.config.get(&config_key) != before.as_ref()))
     }
 
-    fn set_cluster_version(&mut self, version: FormatVersion) -> ApplyOutcome {
-        let outdated =
-            self.instances.values().find(|i| i.is_member() && i.format_version < version);
-        if let Some(instance) = outdated {
-            return Err(conflict(format!(
-                "instance {} supports formats only up to {}",
-                instance.name, instance.format_version
-            )));
+    /// Fails with `40001` if an upgrade beyond `newest` was finalized after an instance that supports
+    /// only that format had sent its request.
+    fn check_member_format(&self, newest: FormatVersion) -> SqlResult<()> {
+        match self.format() {
+            format if newest < format => Err(conflict(format!("the cluster uses format {format}"))),
+            _ => Ok(()),
         }
-        let Some(cluster) = &mut self.cluster else {
-            return Err(conflict("there is no cluster yet"));
-        };
-        if version < cluster.version {
-            return Err(conflict(format!("the cluster already writes format {}", cluster.version)));
-        }
-        let raised = version > cluster.version;
-        cluster.version = version;
-        Ok(done_if(raised))
     }
 
     fn instance_mut(&mut self, id: InstanceId) -> SqlResult<&mut Instance> {
@@ -858,37 +829,31 @@ impl RingState {
             .ok_or_else(|| conflict(format!("replica set {id} does not exist")))
     }
 
-    /// Encodes the whole state as a format byte followed by the fields.
+    /// Encodes the whole state as a frame.
     pub fn encode_snapshot(&self) -> Bytes {
-        let mut w = Writer::with_capacity(4096);
-        w.u8(SNAPSHOT_FORMAT);
-        self.applied.write(&mut w);
-        self.cluster.write(&mut w);
-        self.tiers.write(&mut w);
-        self.replicasets.write(&mut w);
-        self.instances.write(&mut w);
-        self.notifiers.write(&mut w);
-        self.buckets.write(&mut w);
-        self.global_copies.write(&mut w);
-        self.catalog.write(&mut w);
-        self.drafts.write(&mut w);
-        self.slots.write(&mut w);
-        self.config.write(&mut w);
-        self.secret.write(&mut w);
-        self.migration_destinations.write(&mut w);
-        self.failing_services.write(&mut w);
-        w.into_bytes()
+        format::frame(|w| self.write_fields(w))
+    }
+
+    fn write_fields(&self, w: &mut Writer) {
+        self.applied.write(w);
+        self.cluster.write(w);
+        self.tiers.write(w);
+        self.replicasets.write(w);
+        self.instances.write(w);
+        self.notifiers.write(w);
+        self.buckets.write(w);
+        self.global_copies.write(w);
+        self.catalog.write(w);
+        self.drafts.write(w);
+        self.slots.write(w);
+        self.config.write(w);
+        self.secret.write(w);
+        self.migration_destinations.write(w);
+        self.failing_services.write(w);
     }
 
     pub fn decode_snapshot(bytes: Bytes) -> CodecResult<RingState> {
-        let mut r = Reader::new(bytes, "ring snapshot");
-        let version = r.u8()?;
-        if version > SNAPSHOT_FORMAT {
-            return Err(CodecError::NewerVersion {
-                subject: "ring snapshot",
-                version: version.into(),
-            });
-        }
+        let mut r = format::open(bytes, "ring snapshot")?;
         let mut state = RingState {
             applied: Wire::read(&mut r)?,
             cluster: Wire::read(&mut r)?,
@@ -922,8 +887,6 @@ impl RingState {
         xxh3_64(&self.encode_snapshot())
     }
 }
-
-const SNAPSHOT_FORMAT: u8 = 1;
 
 fn done_if(changed: bool) -> Applied {
     if changed { Applied::Done } else { Applied::NoChange(String::new()) }

@@ -1,20 +1,13 @@
 //! The entries of the ring's log and their encoding.
 //!
-//! | offset | field |
-//! |---|---|
-//! | 0 | format version, 1 |
-//! | 1 | variant tag |
-//! | 2… | the variant's fields, in declaration order |
-//!
-//! The format is append-only: adding a field requires a new tag, so that every release can read the
-//! logs of all earlier ones. An entry with an unknown format or tag stops the replica. The cluster
-//! version prevents a leader from writing entries that a member cannot read.
+//! An entry is a [frame](basalt_base::format) with the variant's tag and then its fields in
+//! declaration order. An entry with an unknown format or tag stops the replica.
 
 use std::collections::BTreeSet;
 
-use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::format::{self, FormatVersion};
 use basalt_base::{GroupId, InstanceId, LogIndex, TransactionId, Wire, wire_struct};
-use basalt_catalog::access::AccessRequest;
 use basalt_catalog::roles::{Secret, Verifier};
 use basalt_runtime::Wall;
 use bytes::Bytes;
@@ -24,8 +17,7 @@ use crate::draft_registry::DraftEntry;
 use crate::slot_entry::SlotEntry;
 use crate::tiers::TierDefinitions;
 use crate::topology::{
-    Endpoints, FailureDomain, FormatVersion, InstanceSeed, InstanceState, ReplicasetSeed,
-    ReplicasetState,
+    Endpoints, FailureDomain, InstanceSeed, InstanceState, ReplicasetSeed, ReplicasetState,
 };
 
 /// The first entry in the ring's log, which creates the cluster with its first replica set and
@@ -47,7 +39,7 @@ pub struct Bootstrap {
 /// An entry in the ring's log: one change to the topology, catalog, roles or configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RingEntry {
-    /// Creates the cluster. Clusters created with format version 1 have no secret.
+    /// Creates the cluster, with its secret if it has one.
     Bootstrap(Box<Bootstrap>, Option<Secret>),
     /// Adds the tiers that the cluster lacks. Rejected if a definition contradicts an existing
     /// tier.
@@ -113,8 +105,6 @@ pub enum RingEntry {
     Draft(DraftEntry),
     /// Creates, advances or drops a replication slot.
     Slot(SlotEntry),
-    /// Changes roles or privileges. The request is validated when the entry is applied.
-    Access(Box<AccessRequest>),
     /// Sets a configuration parameter. An empty `tier` means the whole cluster, and a `value` of
     /// `None` resets the parameter.
     SetConfig {
@@ -122,6 +112,7 @@ pub enum RingEntry {
         tier: String,
         value: Option<String>,
     },
+    /// Finalizes an upgrade. Rejected unless every member supports the format.
     SetClusterVersion {
         version: FormatVersion,
     },
@@ -167,8 +158,6 @@ pub enum RingEntry {
     },
 }
 
-const FORMAT: u8 = 1;
-
 /// The encoding tags of the [`RingEntry`] variants.
 mod tag {
     pub const BOOTSTRAP: u8 = 1;
@@ -181,7 +170,6 @@ mod tag {
     pub const SET_REPLICASET_STATE: u8 = 8;
     pub const DRAFT: u8 = 9;
     pub const SLOT: u8 = 210;
-    pub const ACCESS: u8 = 12;
     pub const SET_CONFIG: u8 = 17;
     pub const SET_CLUSTER_VERSION: u8 = 18;
     pub const BOOTSTRAP_WITH_SECRET: u8 = 19;
@@ -201,24 +189,11 @@ mod tag {
 
 impl RingEntry {
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new();
-        w.u8(FORMAT);
-        self.write(&mut w);
-        w.into_bytes()
+        format::encode(self)
     }
 
     pub fn decode(bytes: Bytes) -> CodecResult<RingEntry> {
-        let mut r = Reader::new(bytes, "ring entry");
-        let version = r.u8()?;
-        if version > FORMAT {
-            return Err(CodecError::NewerVersion {
-                subject: "ring entry",
-                version: version.into(),
-            });
-        }
-        let entry = RingEntry::read(&mut r)?;
-        r.finish()?;
-        Ok(entry)
+        format::decode(bytes, "ring entry")
     }
 }
 
@@ -276,7 +251,6 @@ impl Wire for RingEntry {
             }
             RingEntry::Draft(entry) => put!(w, tag::DRAFT, entry),
             RingEntry::Slot(entry) => put!(w, tag::SLOT, entry),
-            RingEntry::Access(request) => put!(w, tag::ACCESS, request),
             RingEntry::SetConfig { key, tier, value } => {
                 put!(w, tag::SET_CONFIG, key, tier, value);
             }
@@ -346,7 +320,6 @@ impl Wire for RingEntry {
             },
             tag::DRAFT => RingEntry::Draft(Wire::read(r)?),
             tag::SLOT => RingEntry::Slot(Wire::read(r)?),
-            tag::ACCESS => RingEntry::Access(Wire::read(r)?),
             tag::SET_CONFIG => RingEntry::SetConfig {
                 key: Wire::read(r)?,
                 tier: Wire::read(r)?,

@@ -2,8 +2,10 @@
 
 use crate::draft::{Change, Draft};
 use crate::draft_registry::DraftEntry;
+use basalt_base::format::{FormatRange, FormatVersion};
 use basalt_base::{DatabaseId, GroupId, InstanceId, LogIndex, SqlResult};
 use basalt_base::{SqlError, TransactionId, UserId};
+use basalt_catalog::access::{AccessChange, AccessRequest};
 use basalt_catalog::ddl::{CreateTableRequest, DdlRequest};
 use basalt_catalog::roles::ADMIN;
 use basalt_runtime::Wall;
@@ -27,7 +29,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
     let bootstrap = Box::new(Bootstrap {
         cluster_uuid: uuid(1),
         cluster_name: "demo".into(),
-        version: 1,
+        version: FormatVersion::FIRST,
         tiers: [("default".into(), tier)].into(),
         replicaset: ReplicasetSeed {
             id: GroupId(1),
@@ -43,7 +45,7 @@ pub fn bootstrap(factor: u8, domain: &str) -> RingEntry {
             failure_domain: parse_failure_domain(domain).expect("the fixture is valid"),
             endpoints: endpoints(1),
             version: "0.1.0".into(),
-            format_version: 1,
+            format_version: FormatVersion::FIRST,
         },
         admin: None,
         at: Wall(1_000_000),
@@ -81,7 +83,7 @@ pub fn join_request(k: u64, tier: &str, domain: FailureDomain) -> JoinRequest {
         replicaset_name: None,
         endpoints: endpoints(k),
         version: "0.1.0".into(),
-        format_version: 1,
+        formats: FormatRange::RELEASE,
     }
 }
 
@@ -134,7 +136,16 @@ pub fn run_as(
     requester: UserId,
     request: DdlRequest,
 ) -> SqlResult<Vec<SqlError>> {
-    let change = Change::Schema { requester, request: Box::new(request) };
+    run_change(state, Change::Schema { requester, request: Box::new(request) })
+}
+
+/// Returns the change that a role or privilege statement of the superuser requests.
+pub fn access(change: AccessChange) -> Change {
+    Change::Access(Box::new(AccessRequest { requester: ADMIN, session_user: ADMIN, change }))
+}
+
+/// Makes `change` in a transaction of its own, and returns its notices.
+pub fn run_change(state: &mut RingState, change: Change) -> SqlResult<Vec<SqlError>> {
     let trial = state.resolve(&change, state.catalog.next_oid, state.catalog.version)?;
     if trial.effect.is_some() {
         let transaction = TransactionId { instance: InstanceId(1), number: state.applied.0 };

@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::format::FormatVersion;
 use basalt_base::{GroupId, InstanceId, TransactionId, Wire, wire_struct, wire_tags};
 use basalt_runtime::Wall;
 use uuid::Uuid;
@@ -22,19 +23,13 @@ use uuid::Uuid;
 pub struct Cluster {
     pub uuid: Uuid,
     pub name: String,
-    /// The newest format version that any instance may write. It only increases, one version at a
-    /// time.
+    /// The newest format version that any instance may write. It increases when an operator
+    /// finalizes an upgrade.
     pub version: FormatVersion,
     /// The distributed transactions that a recovery found committed on one replica set and still
     /// prepared on another. They must commit even if their primary has lost its decision.
     pub recovered_commits: BTreeSet<TransactionId>,
 }
-
-/// A version of the log, message and snapshot formats.
-pub type FormatVersion = u32;
-
-/// The newest format version that this build can read and write.
-pub const FORMAT_VERSION: FormatVersion = 2;
 
 /// The lifecycle state of a replica set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

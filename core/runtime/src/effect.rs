@@ -35,9 +35,12 @@ pub enum StopReason {
     /// Acknowledged log entries are missing from the disk. The loss has been recorded on disk, so
     /// the instance rejoins under a new identity when it restarts.
     LostEntries(String),
-    /// The cluster rejected this instance, for example because of a different cluster ID, an
-    /// unknown tier or a newer version.
+    /// The cluster rejected this instance, for example because of a different cluster ID or an
+    /// unknown tier.
     Rejected(String),
+    /// This release is too old or too new for the cluster. The data directory is intact, and the
+    /// text tells the operator which release to start.
+    IncompatibleRelease(String),
 }
 
 /// An action for the host to perform. Effects execute at the end of their turn, in order for each

@@ -82,6 +82,12 @@ canaries! {
     RemoveRetainedFile => "replicas crash acks liveness raft",
     /// A cold row whose block is not cached is reported as absent.
     MissIsAbsent => "linearizability serializability invariants sql acks",
+    /// An upgrade is finalized although an offline instance has never run the new release.
+    FinalizeIgnoresOffline => "upgrade",
+    /// A leader switches its replica set to its newest format before the upgrade is finalized.
+    SwitchFormatEarly => "upgrade",
+    /// A snapshot omits a field of the new format, which then reverts to its default.
+    SnapshotOmitsFormat => "replicas crash",
     /// The WAL is written but never synced.
     SkipSync => "raft acks replicas",
     /// A failed WAL write or sync is treated as successful.

@@ -213,6 +213,7 @@ impl Trace {
             StopReason::DiskFailed(error) => (2, error.message.as_str()),
             StopReason::Unusable(text) => (3, text.as_str()),
             StopReason::Rejected(text) => (4, text.as_str()),
+            StopReason::IncompatibleRelease(text) => (9, text.as_str()),
             StopReason::LostEntries(text) => (5, text.as_str()),
             StopReason::NeedsPeer(text) => (6, text.as_str()),
         };

@@ -26,10 +26,12 @@
 
 mod apply;
 mod feed;
+mod format;
 mod schema;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{CatalogVersion, GroupId, LogIndex, TableId, Term, Timestamp, TransactionId};
 use basalt_consensus::group::Group;
 use basalt_consensus::group::commit_waiters::{CommitWaiter, CommitWaiters, EntryOutcome};
@@ -48,6 +50,7 @@ use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
 use crate::txn::receipts::{Receipt, Receipts};
 use crate::txn::{HybridClock, Ledger, ReadSet, ShardEntry};
+use format::FormatHistory;
 
 /// The minimum garbage collection budget per turn, in superseded or dropped rows. It equals one
 /// statement slice, which bounds the garbage that long statements together create in a turn.
@@ -93,6 +96,7 @@ pub struct ShardReplica {
     /// index survives a step-down, whichever entries a later leader appends.
     committed_as_leader: LogIndex,
     commit_waiters: CommitWaiters,
+    formats: FormatHistory,
     index_builds: Vec<IndexBuild>,
     drafts: BTreeMap<TransactionId, ShardDraft>,
     /// The index of the last schema entry that this replica proposed in its current leader term.
@@ -192,7 +196,18 @@ pub struct ShardSnapshotState {
     pub ledger: Ledger,
     pub drafts: BTreeMap<TransactionId, ShardDraft>,
     pub feed: FeedLog,
+    pub format: FormatVersion,
 }
+
+basalt_base::wire_struct!(ShardSnapshotState {
+    applied_at,
+    schema,
+    ledger,
+    drafts,
+    feed,
+    #[since(2)]
+    format
+});
 
 /// The outcome of a prepared transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,6 +251,7 @@ impl ShardReplica {
             leader_term: None,
             committed_as_leader: applied,
             commit_waiters: CommitWaiters::default(),
+            formats: FormatHistory::new(position.format),
             index_builds: Vec::new(),
             drafts: position.drafts,
             last_schema_entry: LogIndex(0),
@@ -610,6 +626,7 @@ impl ShardReplica {
             ledger,
             self.drafts.len() as u64,
             self.feed.digest(),
+            self.applied_format().0.into(),
         ];
         xxh3_64(&state.map(u64::to_le_bytes).concat())
     }
@@ -723,6 +740,7 @@ impl ShardReplica {
         );
         self.index_builds.clear();
         self.drafts = position.drafts;
+        self.formats = FormatHistory::new(position.format);
         self.backlog.clear();
         self.rollback_target = None;
         let replaced = std::mem::replace(&mut self.store, store);

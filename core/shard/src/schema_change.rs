@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::codec::CodecResult;
+use basalt_base::format;
 use basalt_base::{
-    CatalogVersion, IndexId, LogIndex, TableId, TransactionId, Wire, wire_enum, wire_struct,
+    CatalogVersion, IndexId, LogIndex, TableId, TransactionId, wire_enum, wire_struct,
 };
 use basalt_types::schema::TableRef;
 use bytes::Bytes;
@@ -73,15 +74,11 @@ pub struct SchemaChange(pub Vec<StorageOp>);
 
 impl SchemaChange {
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new();
-        self.0.write(&mut w);
-        w.into_bytes()
+        format::encode(&self.0)
     }
 
     pub fn decode(bytes: Bytes) -> CodecResult<SchemaChange> {
-        let mut r = Reader::new(bytes, "schema change");
-        let ops = Wire::read(&mut r)?;
-        r.finish().map(|()| SchemaChange(ops))
+        format::decode(bytes, "schema change").map(SchemaChange)
     }
 }
 

@@ -44,22 +44,18 @@ impl AccessInputs {
     }
 }
 
-/// Returns the single ring entry of a statement that manages roles or privileges, and appends the
-/// messages that applying it to `ring` produces to `notices`. Fails if applying it would fail.
-pub fn access_entries(
+/// Returns the request for a statement that manages roles or privileges, with the names, passwords
+/// and times that depend on the session resolved.
+pub fn access_request(
     ring: &RingState,
     context: &SessionContext,
     stmt: &AccessStmt,
     inputs: AccessInputs,
-    notices: &mut Vec<SqlError>,
-) -> SqlResult<Vec<RingEntry>> {
+) -> SqlResult<AccessRequest> {
     let change = Translator { ring, context, inputs }.change(stmt)?;
     let session_user = ring.catalog.users.by_name(&context.values.session_user);
     let session_user = session_user.map_or(context.user, |user| user.id);
-    let request = AccessRequest { requester: context.user, session_user, change };
-    let (_, messages) = ring.catalog.apply_access(&request)?;
-    notices.extend(messages);
-    Ok(vec![RingEntry::Access(Box::new(request))])
+    Ok(AccessRequest { requester: context.user, session_user, change })
 }
 
 /// The state for resolving the parts of a statement that depend on the session or the instance.

@@ -31,7 +31,7 @@ use super::message::SequenceOperation;
 use super::owners::Owners;
 use super::propose::{propose, propose_repeatedly};
 use super::ring_view::RingView;
-use super::roles_and_parameters::{AccessInputs, access_entries};
+use super::roles_and_parameters::{AccessInputs, access_request};
 use super::{backfill, commit, databases, deferred_keys, roles_and_parameters};
 use crate::errors::{no_leader, starting};
 use crate::logical::read_only;
@@ -503,7 +503,6 @@ impl State {
         call: &Call<'_>,
         transaction: &Transaction,
     ) -> SqlResult<Resolution> {
-        let mut messages = Vec::new();
         let change = match &call.prepared.plan {
             Plan::Ddl(Ddl { request: Some(request), .. }, _) => {
                 let mut request = Box::new(request.clone());
@@ -520,18 +519,15 @@ impl State {
                 let inputs = AccessInputs::new(self);
                 let ring =
                     RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
-                let entries = access_entries(&ring, call.context, stmt, inputs, &mut messages)?;
-                Change::Access(entries.iter().map(RingEntry::encode).collect())
+                Change::Access(Box::new(access_request(&ring, call.context, stmt, inputs)?))
             }
             _ => return Err(SqlError::internal("statement does not change the catalog")),
         };
         let ring = RingView::of(self.ring.as_ref(), call.context.database, Some(transaction))?;
-        let mut resolution = match &*transaction.draft.borrow() {
+        match &*transaction.draft.borrow() {
             Some(draft) => draft.resolve(&change),
             None => ring.resolve(&change, ring.catalog.next_oid, ring.catalog.version),
-        }?;
-        resolution.notices.extend(messages);
-        Ok(resolution)
+        }
     }
 
     /// Replaces the values in the partition bound of `request`, if it has one, with constants evaluated

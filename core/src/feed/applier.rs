@@ -123,7 +123,7 @@ impl<'a> Applier<'a> {
     pub async fn apply(&mut self, changes: Bytes, until: Timestamp) -> SqlResult<()> {
         let mut r = Reader::new(changes, "replication stream");
         while r.remaining() > 0 {
-            match Message::read(&mut r).map_err(invalid_message)? {
+            match r.begin_frame().and_then(|()| Message::read(&mut r)).map_err(invalid_message)? {
                 Message::Transaction(stamp) if stamp > until => break,
                 Message::Transaction(_) => {}
                 Message::Catalog(request) => {

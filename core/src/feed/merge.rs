@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use basalt_base::codec::Reader;
+use basalt_base::format;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Timestamp, Wire};
 use basalt_catalog::catalog::Catalog;
 use basalt_cluster::RingState;
@@ -94,8 +94,7 @@ pub struct Merge {
 
 /// Decodes a value of a [`FeedPage`], or fails with `XX001`.
 pub fn decode<T: Wire>(value: Bytes) -> SqlResult<T> {
-    let mut r = Reader::new(value, "change feed record");
-    let decoded = T::read(&mut r).and_then(|decoded| r.finish().map(|()| decoded));
+    let decoded = format::decode(value, "change feed record");
     decoded.map_err(|error| SqlError::new(SqlState::DataCorrupted, error.to_string()))
 }
 

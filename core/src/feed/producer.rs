@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use basalt_backup::protocol::{self, Batch, Boundary, Read, Start};
-use basalt_base::codec::Writer;
+use basalt_base::format;
 use basalt_base::{BucketId, SqlError, SqlResult, SqlState, TableId, Timestamp, Wire, wire_struct};
 use basalt_catalog::ddl::import::ImportRequest;
 use basalt_shard::feed::Previous;
@@ -76,7 +76,7 @@ pub struct Producer {
     /// The stamp of the group that the last batch has left unfinished.
     open_group: Option<Timestamp>,
     /// The messages for the next batch.
-    out: Writer,
+    out: Vec<u8>,
 }
 
 impl Producer {
@@ -128,7 +128,7 @@ impl Producer {
             BTreeSet::from_iter(stored.filter(|id| *id > cursor.table && *id <= cursor.last_table));
         let (tables, next) = (remaining.into_iter().rev().collect(), (read.from.clone(), 0));
         let mut producer =
-            Producer { reader, cursor, tables, next, open_group: None, out: Writer::new() };
+            Producer { reader, cursor, tables, next, open_group: None, out: Vec::new() };
         // A change of the catalog that concerns no rows can have a stamp that the cursor has passed.
         producer.send_catalog(BTreeSet::new(), from.is_none())?;
         Ok(producer)
@@ -137,6 +137,11 @@ impl Producer {
     /// Returns whether `read` asks for the batch after the last one.
     pub fn continues_with(&self, read: &Read) -> bool {
         self.next.0 == read.from && self.next.1 == read.part
+    }
+
+    /// Appends `message` to the batch as a frame.
+    fn send(&mut self, message: &Message) {
+        self.out = format::append_frame(std::mem::take(&mut self.out), |w| message.write(w));
     }
 
     /// Returns the next batch, which on an idle cluster takes about half a second.
@@ -155,7 +160,7 @@ impl Producer {
             Some(end) => self.next = (Start::After(end.cursor.clone()), 0),
             None => self.next.1 += 1,
         }
-        Ok(Batch { changes: std::mem::take(&mut self.out).into_bytes(), part, end })
+        Ok(Batch { changes: std::mem::take(&mut self.out).into(), part, end })
     }
 
     fn is_copying(&self) -> bool {
@@ -170,7 +175,9 @@ impl Producer {
     /// Writes the messages of one batch, and returns whether there is nothing more to send for now.
     async fn fill(&mut self, instance: &InstanceHandle) -> SqlResult<bool> {
         let limit = if basalt_runtime::buggify!("feed: tiny batches") { 100 } else { BATCH_BYTES };
-        self.open_group.inspect(|stamp| Message::Transaction(*stamp).write(&mut self.out));
+        if let Some(stamp) = self.open_group {
+            self.send(&Message::Transaction(stamp));
+        }
         // The consumer holds table locks until it has applied a batch with a schema change.
         let mut has_schema_change = false;
         loop {
@@ -180,7 +187,7 @@ impl Producer {
             match self.reader.next(instance).await? {
                 FeedEvent::Begin(group) => {
                     let stamp = *self.open_group.insert(group.commit_end().confirmed_stamp());
-                    Message::Transaction(stamp).write(&mut self.out);
+                    self.send(&Message::Transaction(stamp));
                 }
                 FeedEvent::Catalog { replaced } => {
                     self.send_catalog(replaced.into_iter().collect(), false)?;
@@ -221,7 +228,7 @@ impl Producer {
         }
         if is_forced || previous != self.cursor.fingerprint || !replaced.is_empty() {
             let request = ImportRequest { catalog: Arc::new(catalog), previous, replaced };
-            Message::Catalog(request).write(&mut self.out);
+            self.send(&Message::Catalog(request));
         }
         Ok(())
     }
@@ -239,8 +246,7 @@ impl Producer {
     fn send_rows(&mut self, table: &TableDef, is_fill: bool, rows: Vec<Row>) {
         if !rows.is_empty() {
             let (shape, buckets) = (Shape::of(table), table.buckets());
-            Message::Rows(Rows { table: table.id, shape, buckets, is_fill, rows })
-                .write(&mut self.out);
+            self.send(&Message::Rows(Rows { table: table.id, shape, buckets, is_fill, rows }));
         }
     }
 

@@ -383,6 +383,7 @@ impl<'a> FollowerRouter<'a> {
         call.interrupt.check()?;
         match response.flatten() {
             None => Ok(None),
+            Some(ResponseKind::Failed(error)) if error.is_other_release() => Ok(None),
             Some(ResponseKind::Failed(error)) => Err(error),
             Some(ResponseKind::Rows {
                 tag, count, types, rows: found, warnings, changes, ..

@@ -3,7 +3,7 @@
 use basalt_base::InstanceId;
 use basalt_cluster::RingState;
 use basalt_cluster::placement::{self, JoinPlan, JoinRequest};
-use basalt_cluster::topology::{Endpoints, FORMAT_VERSION, FailureDomain, Instance};
+use basalt_cluster::topology::{Endpoints, FailureDomain, Instance};
 use basalt_runtime::{Lane, PeerAddr};
 
 use crate::replication::ring_replica::ProposalOutcome;
@@ -149,7 +149,7 @@ fn join_request(new_replicaset_uuid: uuid::Uuid, join: Join) -> JoinRequest {
         replicaset_name: join.replicaset,
         endpoints: Endpoints { peer: join.address, pg: join.pg_address, http: join.http_address },
         version: join.version,
-        format_version: FORMAT_VERSION,
+        formats: join.formats,
     }
 }
 

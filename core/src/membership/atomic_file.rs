@@ -1,4 +1,4 @@
-//! Small files that are replaced atomically: `identity`, `members`, `lost` and `joining`.
+//! Small files that are replaced atomically: `identity`, `members`, `format`, `lost` and `joining`.
 //!
 //! The structured ones use a common framing:
 //!
@@ -51,13 +51,14 @@ impl FileFraming {
         if r.raw(8)? != self.magic.as_slice() {
             return r.invalid("invalid magic number");
         }
-        let version = r.u8()?;
-        if version != self.version {
-            return Err(CodecError::NewerVersion { subject, version: version.into() });
-        }
         let crc = Reader::new(bytes.slice(body..), subject).u32()?;
         if crc != crc32fast::hash(&bytes[..body]) {
             return r.invalid("checksum mismatch");
+        }
+        // Check the version after the checksum, so that corruption is not taken for a newer file.
+        let version = r.u8()?;
+        if version != self.version {
+            return Err(CodecError::NewerVersion { subject, version: version.into() });
         }
         let value = read(&mut r)?;
         r.finish()?;

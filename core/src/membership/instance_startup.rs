@@ -25,6 +25,7 @@
 //! entry that this instance acknowledged but no longer has. The instance then records the loss next
 //! to its identity file and stops, and rejoins as a new instance on its next start.
 
+use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId};
 use basalt_consensus::group::Group;
 use basalt_runtime::{DiskErrorKind, DiskOp, StopReason};
@@ -40,7 +41,7 @@ use super::join::join;
 use super::peer_file::{self, PeerList};
 use super::phase::Phase;
 use super::recovery::start_groups;
-use super::{atomic_file, readiness};
+use super::{atomic_file, readiness, upgrade};
 use crate::state::InstanceHandle;
 use crate::wait::wait_wal_durable;
 
@@ -65,6 +66,7 @@ pub async fn boot(instance: InstanceHandle) {
 
 async fn start(instance: &InstanceHandle) -> Result<(), BootError> {
     let disk = instance.borrow().disk.clone();
+    upgrade::check_data_directory(instance, &disk).await?;
     load_peer_file(instance, &disk).await;
     if let Err(error) = spill::remove_leftovers(&disk).await {
         tracing::warn!(
@@ -222,6 +224,8 @@ async fn initialize(
     instance.borrow_mut().membership.identity = Some(identity.clone());
     start_groups(instance, disk, &identity, false).await?;
     wait_wal_durable(instance).await;
+    let oldest = instance.borrow().config.formats.oldest;
+    upgrade::record(instance, oldest).await?;
     atomic_file::write(disk, identity::FILE, identity.encode()).await?;
     remove_joining_file(disk).await?;
     tracing::info!(name = identity.name, id = %identity.id, "new instance");
@@ -295,6 +299,9 @@ async fn read_identity(disk: &DiskHandle) -> Result<Option<Identity>, BootError>
     };
     match Identity::decode(bytes) {
         Ok(identity) => Ok(Some(identity)),
+        Err(newer @ CodecError::NewerVersion { .. }) => {
+            Err(BootError::Stop(StopReason::IncompatibleRelease(newer.to_string())))
+        }
         Err(error) => Err(unusable(&format!(
             "{error}; restore the file `identity` from a backup, or remove the data directory to join as a new instance"
         ))),

@@ -133,6 +133,7 @@ fn join_request(config: &Config, uuid: uuid::Uuid, replaces: Option<uuid::Uuid>)
         tiers: config.tiers.clone(),
         failure_domain: config.failure_domain.clone().into_iter().collect(),
         version: env!("CARGO_PKG_VERSION").into(),
+        formats: config.formats,
         cluster_name: config.cluster_name.clone(),
         replaces,
     }

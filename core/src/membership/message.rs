@@ -1,6 +1,7 @@
 //! Membership messages: join requests, status reports, reachability gossip and relay envelopes.
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::format::FormatRange;
 use basalt_base::{CatalogVersion, GroupId, InstanceId, LogIndex, Term, Wire, wire_struct};
 use basalt_cluster::governor::DiskUse;
 use basalt_cluster::tiers::TierDefinitions;
@@ -25,6 +26,8 @@ pub struct Join {
     /// The failure domain labels as key-value pairs, sorted by key.
     pub failure_domain: Vec<(String, String)>,
     pub version: String,
+    /// The formats that the release `version` supports.
+    pub formats: FormatRange,
     /// The cluster name that the joining instance expects, if one is configured.
     pub cluster_name: Option<String>,
     /// The previous UUID of an instance that is rejoining after losing its data, if it is still
@@ -44,6 +47,7 @@ impl Join {
         self.tiers.write(w);
         w.list(&self.failure_domain, write_pair);
         w.str(&self.version);
+        self.formats.write(w);
         w.option(self.cluster_name.as_deref(), Writer::str);
         w.option(self.replaces.as_ref(), |w, uuid| uuid.write(w));
     }
@@ -60,6 +64,7 @@ impl Join {
             tiers: Wire::read(r)?,
             failure_domain: r.list(read_pair)?,
             version: r.string()?,
+            formats: Wire::read(r)?,
             cluster_name: r.option(Reader::string)?,
             replaces: r.option(Wire::read)?,
         })

@@ -25,3 +25,4 @@ pub mod registration;
 pub mod shutdown;
 pub mod state;
 pub mod status_report_state;
+pub mod upgrade;

@@ -6,7 +6,7 @@ use std::mem::take;
 use basalt_base::{GroupId, InstanceId, LogIndex};
 use basalt_cluster::RingState;
 use basalt_consensus::group::Group;
-use basalt_consensus::raft::{HardState, Membership, RecoveredLog, SnapshotMeta};
+use basalt_consensus::raft::{EntryKind, HardState, Membership, RecoveredLog, SnapshotMeta};
 use basalt_runtime::{DiskErrorKind, StopReason};
 use basalt_shard::txn::Ledger;
 use basalt_shard::{ShardReplica, ShardSnapshotState};
@@ -188,13 +188,16 @@ async fn build_log(
         recovered
     };
     let mut entries = entries.into_iter().skip_while(|entry| entry.index <= start.meta.index);
-    let mut term = start.meta.term;
+    let (mut term, formats) = (start.meta.term, instance.borrow().config.formats);
     loop {
         for entry in entries.by_ref().take(ENTRIES_PER_TURN) {
             let entry = from_log(&entry).map_err(|detail| corrupt_group(start.group, &detail))?;
             if entry.term < term {
                 let detail = format!("entry {} has a lower term than its predecessor", entry.index);
                 return Err(corrupt_group(start.group, &detail));
+            }
+            if entry.kind == EntryKind::Normal {
+                formats.check_frame(&entry.data)?;
             }
             term = entry.term;
             log.push(&entry);
@@ -318,8 +321,11 @@ impl GroupStart {
 fn classify_wal_error(damage: WalError) -> BootError {
     match damage {
         WalError::Disk(error) => BootError::Disk(error),
-        other @ (WalError::OtherVersion { .. } | WalError::Foreign { .. }) => {
-            BootError::Stop(StopReason::Unusable(other.to_string()))
+        newer @ WalError::OtherVersion { .. } => {
+            BootError::Stop(StopReason::IncompatibleRelease(newer.to_string()))
+        }
+        foreign @ WalError::Foreign { .. } => {
+            BootError::Stop(StopReason::Unusable(foreign.to_string()))
         }
         other => unusable(&other.to_string()),
     }
@@ -332,7 +338,7 @@ fn classify_snapshot_error(damage: SnapshotError) -> BootError {
         }
         SnapshotError::Disk(error) => BootError::Disk(error),
         newer @ SnapshotError::NewerVersion(_) => {
-            BootError::Stop(StopReason::Unusable(newer.to_string()))
+            BootError::Stop(StopReason::IncompatibleRelease(newer.to_string()))
         }
         other => unusable(&other.to_string()),
     }

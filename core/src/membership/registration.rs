@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use basalt_base::GroupId;
+use basalt_base::format::FormatVersion;
 use basalt_catalog::roles::Secret;
 use basalt_catalog::tier::DEFAULT_TIER;
 use basalt_cluster::ring_entry::Bootstrap;
-use basalt_cluster::topology::{
-    Endpoints, FORMAT_VERSION, FailureDomain, InstanceSeed, ReplicasetSeed,
-};
+use basalt_cluster::topology::{Endpoints, FailureDomain, InstanceSeed, ReplicasetSeed};
 use basalt_cluster::{RingEntry, RingState, tiers};
 use basalt_runtime::StopReason;
 
@@ -78,7 +77,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
     Bootstrap {
         cluster_uuid: identity.cluster,
         cluster_name: state.config.cluster_name.clone().unwrap_or_else(|| "basalt".into()),
-        version: FORMAT_VERSION,
+        version: FormatVersion::CURRENT,
         tiers: state.config.bootstrap_tiers(),
         replicaset,
         instance: InstanceSeed {
@@ -89,7 +88,7 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
             failure_domain: FailureDomain(state.config.failure_domain.clone().into()),
             endpoints: endpoints(&state.config),
             version: env!("CARGO_PKG_VERSION").into(),
-            format_version: FORMAT_VERSION,
+            format_version: state.config.formats.newest,
         },
         admin: None,
         at: state.now.wall,
@@ -98,21 +97,14 @@ fn bootstrap(state: &mut State, identity: &Identity) -> Bootstrap {
 
 /// Updates this instance's record in the ring if it restarted with different addresses, failure
 /// domain or version, and adds the tiers of its configuration. Stops the instance if the cluster's
-/// format version is too new for this build, or its tiers contradict the configuration.
+/// tiers contradict the configuration.
 pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     let Some(ring) = &state.ring else { return };
     if state.membership.reports.registered_at == ring.applied {
         return;
     }
     let Some(own) = ring.state.instances.get(&state.instance_id()) else { return };
-    let written = ring.state.cluster.as_ref().map_or(0, |cluster| cluster.version);
-    if written > FORMAT_VERSION && own.is_member() {
-        let reason = format!(
-            "the cluster writes format {written} by now, and this build reads up to {FORMAT_VERSION}: start it with \
-             a newer one"
-        );
-        return state.stop(StopReason::Rejected(reason));
-    }
+    let format_version = state.config.formats.newest;
     let version = env!("CARGO_PKG_VERSION");
     // Without a configured failure domain, keep the recorded one.
     let failure_domain = match &state.config.failure_domain {
@@ -130,7 +122,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
     }
     let is_current = own.endpoints == endpoints
         && own.failure_domain == failure_domain
-        && (own.version.as_str(), own.format_version) == (version, FORMAT_VERSION)
+        && (own.version.as_str(), own.format_version) == (version, format_version)
         && !has_new_tiers;
     if is_current {
         state.membership.reports.registered_at = ring.applied;
@@ -147,7 +139,7 @@ pub fn register_if_changed(instance: &InstanceHandle, state: &mut State) {
             endpoints,
             failure_domain,
             version: version.into(),
-            format_version: FORMAT_VERSION,
+            format_version,
         },
     };
     let instance = instance.clone();

@@ -9,6 +9,7 @@ use super::discovery_state::Discovery;
 use super::identity::Identity;
 use super::peer_file::PeerFile;
 use super::status_report_state::ReportState;
+use super::upgrade::FormatFile;
 use crate::rpc::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.
@@ -34,6 +35,7 @@ pub struct MembershipState {
     pub recovery_plan: Option<String>,
     pub discovery: Discovery,
     pub peer_file: PeerFile,
+    pub format_file: FormatFile,
     pub reports: ReportState,
     /// The unprocessed replies to this instance's join requests, in arrival order.
     pub join_replies: Vec<JoinReply>,

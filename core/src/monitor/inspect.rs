@@ -25,8 +25,6 @@ use crate::state::{InstanceHandle, State};
 
 /// The timeout for fetching a cluster description from the ring leader.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The first cluster format version in which all instances support `RequestKind::Describe`.
-const DESCRIBE_MIN_FORMAT: u32 = 2;
 
 /// Sends the cluster description that `basalt status` prints to the address `from`, under the
 /// request ID `request`.
@@ -55,13 +53,12 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
 /// Returns the ring leader's description of the cluster, falling back to this instance's local
 /// view.
 async fn describe_cluster(instance: &InstanceHandle, page: DescribeFormat) -> String {
-    let (is_supported, deadline) = {
+    let (is_member, deadline) = {
         let state = instance.borrow();
-        let cluster = state.ring.as_ref().and_then(|ring| ring.state.cluster.as_ref());
-        let is_supported = cluster.is_some_and(|cluster| cluster.version >= DESCRIBE_MIN_FORMAT);
-        (is_supported, state.now.mono + DESCRIBE_TIMEOUT)
+        let is_member = state.ring.as_ref().is_some_and(|ring| ring.state.cluster.is_some());
+        (is_member, state.now.mono + DESCRIBE_TIMEOUT)
     };
-    if is_supported {
+    if is_member {
         let request = RequestKind::Describe(page);
         let outcome = client::call_leader_once(instance, GroupId::RING, request, deadline).await;
         if let RpcOutcome::Response(ResponseKind::Text(text)) = outcome {
@@ -125,6 +122,7 @@ impl State {
     pub fn is_ready(&self) -> bool {
         self.phase == Phase::Running
             && self.membership.caught_up
+            && self.has_registered_release()
             && (self.membership.replica_caught_up || self.leads_own_group())
             && self.leader_of(GroupId::RING).is_some()
             && self.leader_of(self.data_group()).is_some()
@@ -149,6 +147,7 @@ impl State {
                     "a leader of the replica set that holds the rows"
                 }
                 None if !self.membership.caught_up => "the current catalog of the cluster",
+                None if !self.has_registered_release() => "the ring to record its release",
                 None => "the rows of its replica set",
             },
         };

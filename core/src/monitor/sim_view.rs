@@ -246,6 +246,18 @@ impl Instance {
         durability.wal().is_none_or(|wal| durability.durable_lsn() >= wal.last_lsn().0)
     }
 
+    /// Returns the cluster's format according to the local replica of the ring.
+    pub fn cluster_format(&self) -> basalt_base::format::FormatVersion {
+        self.state.borrow().cluster_format()
+    }
+
+    /// Returns the peer addresses of the members according to the local replica of the ring.
+    pub fn member_addresses(&self) -> Vec<String> {
+        let state = self.state.borrow();
+        let instances = state.ring.iter().flat_map(|ring| ring.state.instances.values());
+        instances.filter(|i| i.is_member()).map(|i| i.endpoints.peer.clone()).collect()
+    }
+
     /// Returns the instance's UUID, or `None` before it has an identity.
     pub fn uuid(&self) -> Option<uuid::Uuid> {
         self.state.borrow().membership.identity.as_ref().map(|identity| identity.uuid)

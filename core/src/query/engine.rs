@@ -783,7 +783,9 @@ async fn execute_on_leader(
                 let result = process_response(call, effects, group, response, delivered);
                 return ExecutionResult::Remote(Outcome { result, barrier: None });
             }
-            RpcOutcome::Response(ResponseKind::Failed(error)) if error.is_bucket_not_owned() => {
+            RpcOutcome::Response(ResponseKind::Failed(error))
+                if error.is_bucket_not_owned() || error.is_other_release() =>
+            {
                 is_distributed = true;
             }
             RpcOutcome::Response(ResponseKind::Failed(error)) => {

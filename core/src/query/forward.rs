@@ -90,8 +90,29 @@ pub fn build_request(
         random_seed: effects.random.seed(),
         sequence_values: effects.sequence_values.borrow().clone(),
         follower: None,
+        result_types: Some(hash_result_types(call.prepared)),
     };
     Ok(RequestKind::Statement { group, statement })
+}
+
+/// Returns an FNV-1a hash of the OIDs of the result types of `prepared`.
+fn hash_result_types(prepared: &Prepared) -> u32 {
+    let oids =
+        prepared.columns.iter().flat_map(|all| all.iter()).map(|column| column.ty.info().oid);
+    oids.fold(0x811c_9dc5, |hash, oid| (hash ^ oid).wrapping_mul(0x0100_0193))
+}
+
+/// Returns the plan `planned` of `forwarded`. Fails with [`SqlError::other_release`] if the sender
+/// has got other result types, or has accepted syntax that this instance does not.
+fn check_same_plan(
+    forwarded: &ForwardedStatement,
+    planned: SqlResult<Arc<Prepared>>,
+) -> SqlResult<Arc<Prepared>> {
+    let differs = forwarded.result_types.is_some_and(|expected| match &planned {
+        Ok(prepared) => hash_result_types(prepared) != expected,
+        Err(error) => matches!(error.state, SqlState::SyntaxError | SqlState::FeatureNotSupported),
+    });
+    if differs { Err(SqlError::other_release()) } else { planned }
 }
 
 /// Executes a statement forwarded by another instance, and returns the response once everything
@@ -175,7 +196,8 @@ async fn run_request(
 ) -> SqlResult<Option<PendingResponse>> {
     let (types, params) = decode_parameters(&forwarded.parameters)?;
     let context = session_context(instance, forwarded, interrupt).await?;
-    let prepared = plan_forwarded(instance, forwarded, &context, &types, interrupt).await?;
+    let planned = plan_forwarded(instance, forwarded, &context, &types, interrupt).await;
+    let prepared = check_same_plan(forwarded, planned)?;
     if forwarded.follower.is_none() && !instance.borrow().can_run_locally(&prepared) {
         return Ok(None);
     }

@@ -8,7 +8,7 @@
 //! procedure turns out to need another one, or to change its session, the leader rolls it back and
 //! the client's instance runs it instead. The route therefore never affects the result.
 
-use basalt_base::codec::{Reader, Writer};
+use basalt_base::format;
 use basalt_base::{GroupId, SqlError, SqlResult, SqlState, Wire, wire_struct};
 use basalt_exec::key_encoding;
 use basalt_plan::{CallPlan, Plan};
@@ -227,13 +227,11 @@ fn attempt(
 
 /// Encodes the arguments or the result of a call.
 pub fn encode(value: &impl Wire) -> Bytes {
-    let mut writer = Writer::new();
-    value.write(&mut writer);
-    writer.into_bytes()
+    format::encode(value)
 }
 
 /// Decodes the arguments or the result of a call.
 pub fn decode<T: Wire>(bytes: Bytes) -> SqlResult<T> {
-    let decoded = T::read(&mut Reader::new(bytes, "routed call"));
+    let decoded = format::decode(bytes, "routed call");
     decoded.map_err(|error| SqlError::new(SqlState::ProtocolViolation, error.to_string()))
 }

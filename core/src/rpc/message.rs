@@ -1,12 +1,13 @@
 //! The peer-to-peer messages between instances, and their wire format.
 //!
 //! ```text
-//! version   u8       1
+//! format    u8       the first byte of every [frame](basalt_base::format)
 //! cluster   u64      first 8 bytes of the cluster's UUID; 0 if the sender has not joined one
 //! tag       u8       the variant of `Body`
 //! body               the variant's fields, in declaration order
 //! ```
-//! Tags are append-only. The receiver drops messages from other clusters.
+//! The receiver drops messages from other clusters. This header and the ID that starts a request are
+//! the same in all formats, so that an instance can refuse a request of a newer release.
 
 pub use super::cancel_request::{Signal, SignalOutcome};
 pub use super::request::{
@@ -18,13 +19,13 @@ pub use crate::membership::message::{Envelope, GroupReport, Hello, Join, JoinRep
 pub use crate::txn::message::{Lookup, LookupKind, LookupResult, ShardRequest, WaitingSession};
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
-use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, Wire};
+use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, Wire, format};
 use basalt_consensus::raft;
 use basalt_runtime::{Recorded, Traced};
 use bytes::Bytes;
 use uuid::Uuid;
 
-const VERSION: u8 = 1;
+const REQUEST: u8 = 4;
 
 /// A peer message, tagged with the sender's cluster.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,7 +75,16 @@ pub enum Body {
         request: u64,
         plan: Option<String>,
     },
-    /// The reply to an expel or recover request: a status message or an error.
+    /// An operator's request to switch the cluster to the format of its instances' release.
+    FinalizeUpgrade {
+        request: u64,
+    },
+    /// A message that this release cannot decode, with its ID if it is an RPC request. It is only
+    /// received, and recorded.
+    Unsupported {
+        request: Option<u64>,
+    },
+    /// The reply to an operator's request: a status message or an error.
     CommandReply {
         request: u64,
         outcome: Result<String, SqlError>,
@@ -129,13 +139,10 @@ impl Msg {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut w = Writer::append_to(std::mem::take(out));
-        self.write(&mut w);
-        *out = w.into_vec();
+        *out = format::append_frame(std::mem::take(out), |w| self.write(w));
     }
 
     fn write(&self, w: &mut Writer) {
-        w.u8(VERSION);
         w.u64(self.cluster);
         match &self.body {
             Body::Raft(messages) => {
@@ -154,7 +161,7 @@ impl Msg {
                 reply.write(w);
             }
             Body::Request(request) => {
-                w.u8(4);
+                w.u8(REQUEST);
                 w.varint(request.id);
                 w.option(request.boot.map(|boot| boot.0), Writer::u64);
                 request.kind.write(w);
@@ -225,6 +232,14 @@ impl Msg {
                 w.varint(*request);
                 plan.write(w);
             }
+            Body::FinalizeUpgrade { request } => {
+                w.u8(19);
+                w.varint(*request);
+            }
+            Body::Unsupported { request } => {
+                w.u8(20);
+                request.write(w);
+            }
             Body::Expelled(id) => {
                 w.u8(15);
                 w.varint(id.0);
@@ -240,15 +255,23 @@ impl Msg {
         }
     }
 
+    /// Decodes a message. One with a newer format or an unknown tag becomes [`Body::Unsupported`],
+    /// because an error would close the link, which also carries Raft's heartbeats.
     pub fn decode(bytes: Bytes) -> CodecResult<Msg> {
-        let mut r = Reader::new(bytes, "peer message");
-        let version = r.u8()?;
-        if version != VERSION {
-            return Err(CodecError::NewerVersion {
-                subject: "peer message",
-                version: version.into(),
-            });
+        match Msg::decode_known(bytes.clone()) {
+            Err(CodecError::NewerVersion { .. } | CodecError::UnknownTag { .. }) => {
+                let mut r = Reader::new(bytes.slice(1..), "peer message");
+                let cluster = r.u64()?;
+                let request = if r.u8()? == REQUEST { Some(r.varint()?) } else { None };
+                Ok(Msg { cluster, body: Body::Unsupported { request } })
+            }
+            decoded => decoded,
         }
+    }
+
+    /// Decodes a message, and fails if this release does not know it.
+    pub fn decode_known(bytes: Bytes) -> CodecResult<Msg> {
+        let mut r = format::open(bytes, "peer message")?;
         let cluster = r.u64()?;
         let body = match r.u8()? {
             1 => {
@@ -258,7 +281,7 @@ impl Msg {
             }
             2 => Body::Join(Box::new(Join::read(&mut r)?)),
             3 => Body::JoinReply(JoinReply::read(&mut r)?),
-            4 => Body::Request(Request {
+            REQUEST => Body::Request(Request {
                 id: r.varint()?,
                 boot: r.option(|r| Ok(BootId(r.u64()?)))?,
                 kind: RequestKind::read(&mut r)?,
@@ -290,6 +313,8 @@ impl Msg {
                 Body::CommandReply { request, outcome }
             }
             90 => Body::Recover { request: r.varint()?, plan: Wire::read(&mut r)? },
+            19 => Body::FinalizeUpgrade { request: r.varint()? },
+            20 => Body::Unsupported { request: Wire::read(&mut r)? },
             15 => Body::Expelled(InstanceId(r.varint()?)),
             16 => Body::CancelRequest { request: r.varint()? },
             17 => Body::UnknownPeer { cluster: r.option(Reader::string)? },
@@ -303,9 +328,7 @@ impl Msg {
 
 impl Traced for Msg {
     fn with_wire(&self, visit: &mut dyn FnMut(&[u8])) {
-        let mut w = Writer::new();
-        self.write(&mut w);
-        visit(w.as_slice());
+        visit(&self.to_wire());
     }
 }
 
@@ -429,6 +452,7 @@ mod tests {
             tiers: Default::default(),
             failure_domain: vec![("DC".into(), "dc1".into())],
             version: "0.1.0".into(),
+            formats: Default::default(),
             cluster_name: None,
             replaces: Some(Uuid::from_u128(6)),
         })));
@@ -464,6 +488,7 @@ mod tests {
                     sequences: None,
                     sequence_values: [(TableId(16_384), vec![-1, 7])].into(),
                     follower: Some(QuerySnapshot::NewTransaction),
+                    result_types: Some(7),
                 },
             },
         }));
@@ -613,10 +638,23 @@ mod tests {
         }));
     }
 
+    #[test]
+    fn messages_of_a_newer_release_decode_as_unsupported() {
+        let decode = |format: u8, rest: &[u8]| {
+            let bytes = [&[format, 7, 0, 0, 0, 0, 0, 0, 0], rest].concat();
+            Msg::decode(bytes.into()).map(|msg| (msg.cluster, msg.body))
+        };
+        let unsupported = |request| Ok((7, Body::Unsupported { request }));
+        assert_eq!(decode(1, &[REQUEST, 9, 0, 255, 1, 2]), unsupported(Some(9)));
+        assert_eq!(decode(200, &[REQUEST, 9, 3, 3]), unsupported(Some(9)));
+        assert_eq!(decode(1, &[255, 9]), unsupported(None));
+        assert!(decode(1, &[REQUEST, 9, 0]).is_err(), "a truncated message is corrupt");
+    }
+
     proptest! {
         #[test]
         fn decoder_does_not_panic_on_arbitrary_bytes(tag in 0u8..18, input in any::<Vec<u8>>()) {
-            let mut bytes = vec![VERSION];
+            let mut bytes = vec![1];
             bytes.extend([0; 8]);
             bytes.push(tag);
             bytes.extend(input);

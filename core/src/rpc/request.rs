@@ -87,7 +87,7 @@ pub enum RequestKind {
     WaitRingApplied {
         index: LogIndex,
     },
-    /// Returns the ring leader's description of the cluster. Requires cluster format 2.
+    /// Returns the ring leader's description of the cluster.
     Describe(DescribeFormat),
     /// Commits or rolls back a transaction whose state is held by the leader of `group`.
     EndTransaction {
@@ -356,6 +356,9 @@ pub struct ForwardedStatement {
     pub sequence_values: std::collections::BTreeMap<basalt_base::TableId, Vec<i64>>,
     /// The snapshot to read if the recipient is a follower, or `None` if it must be the leader.
     pub follower: Option<QuerySnapshot>,
+    /// A hash of the result types of the sender's plan, or `None` if the sender has not planned the
+    /// statement. Another release may infer other types, which the client would misread.
+    pub result_types: Option<u32>,
 }
 
 impl ForwardedStatement {
@@ -386,6 +389,7 @@ impl Wire for ForwardedStatement {
         w.option(self.random_seed.as_ref(), |w, seed| w.raw(seed));
         self.sequence_values.write(w);
         self.follower.write(w);
+        w.option(self.result_types, Writer::u32);
     }
 
     fn read(r: &mut Reader) -> CodecResult<ForwardedStatement> {
@@ -404,6 +408,7 @@ impl Wire for ForwardedStatement {
                 .option(|r| Ok(r.raw(32)?[..].try_into().expect("32 bytes were read")))?,
             sequence_values: Wire::read(r)?,
             follower: Wire::read(r)?,
+            result_types: r.option(Reader::u32)?,
         })
     }
 }
@@ -458,7 +463,7 @@ pub enum ResponseKind {
     /// The request was not executed because its boot ID is wrong or missing. Carries the
     /// recipient's boot ID.
     WrongBootId(BootId),
-    /// A cluster description. Requires cluster format 2.
+    /// A cluster description.
     Text(String),
     Activity(Box<Activity>),
     /// The responder's ID and the state of its replicas.
@@ -510,11 +515,9 @@ pub enum ResponseKind {
 }
 
 impl ResponseKind {
-    /// Returns the encoding that [`ResponseKind::read`] decodes.
+    /// Returns the response as a frame, which is logged with a forwarded write.
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new();
-        self.write(&mut w);
-        w.into_bytes()
+        basalt_base::format::frame(|w| self.write(w))
     }
 
     pub fn write(&self, w: &mut Writer) {

@@ -399,10 +399,7 @@ fn invalid_and_unauthorized_requests_are_refused() {
     let state =
         |cluster: &mut Cluster, request| run_blocking(cluster.execute(request)).unwrap_err().state;
     assert_eq!(state(&mut cluster, Bytes::new()), SqlState::ProtocolViolation);
-    assert_eq!(
-        state(&mut cluster, vec![protocol::VERSION, 99].into()),
-        SqlState::ProtocolViolation
-    );
+    assert_eq!(state(&mut cluster, vec![1, 99].into()), SqlState::ProtocolViolation);
     assert_eq!(state(&mut cluster, vec![99, 0].into()), SqlState::FeatureNotSupported);
     let point = RestorePoint { backup: "b".into(), until: Timestamp::MAX };
     let (position, changes) = Default::default();

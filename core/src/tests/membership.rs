@@ -1,7 +1,6 @@
-//! Tests of the ring's record of each instance: readiness, online state, format version and failure
-//! domain.
+//! Tests of the ring's record of each instance: readiness, online state and failure domain.
 
-use basalt_cluster::topology::{FORMAT_VERSION, IncarnationState};
+use basalt_cluster::topology::IncarnationState;
 
 use super::*;
 
@@ -62,30 +61,7 @@ fn new_instance_is_ready_once_marked_online() {
 }
 
 #[test]
-fn instance_older_than_cluster_format_stops_without_writing() {
-    let mut world = three_instances();
-    for node in &world.nodes {
-        let instance = node.instance.as_ref().unwrap().state.clone();
-        let ring = &mut instance.borrow_mut().ring;
-        ring.as_mut().unwrap().state.cluster.as_mut().unwrap().version = FORMAT_VERSION + 1;
-    }
-    let applied = |world: &World| world.state(0, |s| s.ring.as_ref().unwrap().applied.0);
-    let before = applied(&world);
-    let instance = world.nodes[2].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().membership.reports.registered_at = LogIndex(0);
-    instance.borrow_mut().config.pg_address = "elsewhere:1".into();
-    world.run(Duration::from_secs(1));
-    let stopped = &world.nodes[2].stopped;
-    assert!(
-        matches!(stopped, Some(StopReason::Rejected(reason)) if reason.contains("newer")),
-        "{stopped:?}"
-    );
-    assert!(applied(&world) < before + 10, "{before}, then {}", applied(&world));
-    assert_ne!(ring_record(&world, 2).endpoints.pg, "elsewhere:1");
-}
-
-#[test]
-fn instance_registers_new_format_version_and_failure_domain() {
+fn instance_registers_new_failure_domain() {
     let mut world = three_instances();
     let domain = |world: &World| ring_record(world, 2).failure_domain.0.as_ref().clone();
     for (configured, recorded) in [(Some("dc9"), "dc9"), (None, "dc9"), (Some("dc3"), "dc3")] {
@@ -100,17 +76,6 @@ fn instance_registers_new_format_version_and_failure_domain() {
             "{configured:?}"
         );
     }
-    // Simulate a record written by an older build with a lower format version.
-    for node in &world.nodes {
-        let instance = node.instance.as_ref().unwrap().state.clone();
-        let ring = &mut instance.borrow_mut().ring;
-        let instances = &mut ring.as_mut().unwrap().state.instances;
-        instances.get_mut(&InstanceId(3)).unwrap().format_version = FORMAT_VERSION - 1;
-    }
-    let instance = world.nodes[2].instance.as_ref().unwrap().state.clone();
-    instance.borrow_mut().membership.reports.registered_at = LogIndex(0);
-    world.run(Duration::from_secs(1));
-    assert_eq!(ring_record(&world, 2).format_version, FORMAT_VERSION);
 }
 
 #[test]

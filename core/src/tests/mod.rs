@@ -70,6 +70,7 @@ mod temporary_tables;
 mod tiers;
 mod transactional_ddl;
 mod transactions;
+mod upgrades;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -190,6 +191,8 @@ struct World {
     turn_time: u64,
     /// The blocks of all cold files, from which the consistency checks read.
     archive: Archive,
+    /// The messages that nodes have sent to the address `operator`.
+    operator_replies: Vec<Body>,
 }
 
 impl World {
@@ -203,6 +206,7 @@ impl World {
             delayed: Vec::new(),
             turn_time: 0,
             archive: Archive::default(),
+            operator_replies: Vec::new(),
         }
     }
 
@@ -226,6 +230,7 @@ impl World {
             replicaset_name: None,
             tier: "default".into(),
             tiers: Default::default(),
+            formats: Default::default(),
             replication_factor: 1,
             failure_domain: [("DC".to_owned(), format!("dc{number}"))].into(),
             limits: Limits { wal_segment: 1 << 16, cold: ColdLimits::tiny(), ..Limits::default() },
@@ -336,6 +341,9 @@ impl World {
 
     fn apply_effect(&mut self, from: usize, effect: Effect<Msg>) {
         match effect {
+            Effect::Send { to, msg, .. } if *to.0 == *"operator" => {
+                self.operator_replies.push(msg.body);
+            }
             Effect::Send { to, msg, .. } => {
                 let Some(at) = self.nodes.iter().position(|n| *n.config.address == *to.0) else {
                     return;

@@ -1,7 +1,5 @@
 //! Tests of the recovery from a permanent loss of quorum.
 
-use std::cell::RefCell;
-
 use super::rebalance::{has_prepared, shard_request};
 use super::*;
 use crate::rpc::message::ShardRequest;
@@ -9,24 +7,17 @@ use crate::rpc::message::ShardRequest;
 const A: ConnId = ConnId(1);
 const B: ConnId = ConnId(2);
 
-thread_local! {
-    static REPLY: RefCell<Option<String>> = const { RefCell::new(None) };
-}
-
 /// Sends `basalt recover` to node `at`, and returns the text or the error message of its reply.
 fn recover(world: &mut World, at: usize, plan: Option<&str>) -> String {
-    world.nodes[at].drops_outgoing = |body| {
-        let Body::CommandReply { outcome, .. } = body else { return false };
-        REPLY.set(Some(outcome.clone().unwrap_or_else(|error| error.message)));
-        true
-    };
     let body = Body::Recover { request: 1, plan: plan.map(str::to_owned) };
-    // The world discards messages to unknown addresses before it shows them to the filter.
-    let from = PeerAddr::new(world.nodes[at].config.address.as_str());
+    let from = PeerAddr::new("operator");
     let event = Event::Peer { from, msg: Msg { cluster: 0, body } };
     world.push(at, 0, NodeInput::Event(Box::new(event)));
     world.run(Duration::from_secs(4));
-    REPLY.take().expect("the command has a reply")
+    let Some(Body::CommandReply { outcome, .. }) = world.operator_replies.pop() else {
+        panic!("no reply")
+    };
+    outcome.unwrap_or_else(|error| error.message)
 }
 
 /// Plans a recovery through node `at` and applies it. Returns the plan's description.

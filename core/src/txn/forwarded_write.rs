@@ -13,7 +13,7 @@
 //! set, which needs one round trip to learn the log position in a new term, and another whenever
 //! its position has become too old. See [`basalt_shard::txn::receipts`] for the safety argument.
 
-use basalt_base::codec::Reader;
+use basalt_base::format;
 use basalt_base::{GroupId, LogIndex, SqlState, Term};
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
@@ -121,8 +121,8 @@ fn response_for(outcome: WriteOutcome<'_>, term: Term, committed: LogIndex) -> R
     match outcome {
         WriteOutcome::Committed(response) => {
             basalt_runtime::sometimes!("forwarded write: lost response is found in the log");
-            let mut reader = Reader::new(Bytes::copy_from_slice(response), "logged response");
-            ResponseKind::read(&mut reader)
+            format::open(Bytes::copy_from_slice(response), "logged response")
+                .and_then(|mut reader| ResponseKind::read(&mut reader))
                 .unwrap_or_else(|_| ResponseKind::Failed(outcome_unknown()))
         }
         WriteOutcome::Absent => {

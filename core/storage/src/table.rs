@@ -668,7 +668,7 @@ fn unindex_row(index: &mut SecondaryIndex, layout: &RowLayout, row: &[u8], key: 
 fn digest_of(def: &TableRef) -> u64 {
     let mut encoded = Writer::new();
     def.write(&mut encoded);
-    xxh3_64(&encoded.into_vec())
+    xxh3_64(encoded.as_slice())
 }
 
 /// The digest of a bucket without live rows. It equals that of a missing bucket, because another

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use basalt_base::{GroupId, InstanceId, TableId};
-use basalt_catalog::access::{
-    AccessChange, AccessRequest, CreateRole, RoleProperties, restricted_catalog,
-};
+use basalt_catalog::access::{AccessChange, CreateRole, RoleProperties, restricted_catalog};
 use basalt_catalog::ddl::{
     CreateIndexRequest, CreateTableRequest, DdlRequest, DistributionRequest, IndexKeyRequest,
     UniqueRequest,
@@ -91,8 +89,7 @@ fn sample() -> RingState {
         in_roles,
         ..CreateRole::default()
     });
-    let request = AccessRequest { requester: ADMIN, session_user: ADMIN, change };
-    apply(&mut state, RingEntry::Access(Box::new(request))).unwrap();
+    run_change(&mut state, access(change)).unwrap();
     state
 }
 

@@ -5,8 +5,9 @@ use basalt_core::base::{
     BucketId, CatalogVersion, DatabaseId, GroupId, InstanceId, LogIndex, SqlError, SqlState,
     TableId, Term, Timestamp, TransactionId, UserId,
 };
-use basalt_core::catalog::access::{AccessChange, AccessRequest, CreateRole};
+use basalt_core::catalog::access::AccessOp;
 use basalt_core::catalog::ddl::SchemaOp;
+use basalt_core::catalog::roles::User;
 use basalt_core::cluster::draft_registry::{DraftCommit, DraftEntry, ResolvedChange};
 use basalt_core::cluster::ring_entry::Bootstrap;
 use basalt_core::cluster::tiers::{TierDefinition, TierDefinitions};
@@ -109,6 +110,7 @@ fn message_bodies() -> Vec<(&'static str, Body)> {
         sequences: None,
         sequence_values: Default::default(),
         follower: None,
+        result_types: Some(7),
     };
     let statement = RequestKind::Statement { group, statement };
     let chunk = SnapshotChunk { group, index, chunk: 0, last: true, data: Bytes::new() };
@@ -194,6 +196,7 @@ fn join() -> Join {
         tiers: tiers(),
         failure_domain: vec![("DC".into(), "A".into())],
         version: "1".into(),
+        formats: Default::default(),
         cluster_name: None,
         replaces: None,
     }
@@ -287,8 +290,8 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         clock: Default::default(),
         changes: vec![ResolvedChange::Schema(create)],
     };
-    let change = AccessChange::CreateRole(CreateRole { name: "u".into(), ..CreateRole::default() });
-    let user = AccessRequest { requester: UserId(1), session_user: UserId(1), change };
+    let role = AccessOp::PutRole(User::new(UserId(16_384), "u", UserId(10)));
+    let user = DraftCommit { changes: vec![ResolvedChange::Access(vec![role])], ..commit.clone() };
     vec![
         ("bootstrap", RingEntry::Bootstrap(Box::new(bootstrap()), None)),
         (
@@ -297,7 +300,7 @@ fn ring_entries() -> Vec<(&'static str, RingEntry)> {
         ),
         ("ddl-commit", RingEntry::Draft(DraftEntry::Commit(Box::new(commit)))),
         ("ddl-abort", RingEntry::Draft(DraftEntry::Abort { transaction })),
-        ("create-user", RingEntry::Access(Box::new(user))),
+        ("create-user", RingEntry::Draft(DraftEntry::Commit(Box::new(user)))),
         ("expel", RingEntry::Expel { id: InstanceId(3), force: true, at: Wall(300) }),
         (
             "set-config",
@@ -310,7 +313,7 @@ fn bootstrap() -> Bootstrap {
     Bootstrap {
         cluster_uuid: Default::default(),
         cluster_name: "demo".into(),
-        version: 1,
+        version: Default::default(),
         tiers: tiers(),
         replicaset: ReplicasetSeed {
             id: GroupId(1),
@@ -326,7 +329,7 @@ fn bootstrap() -> Bootstrap {
             failure_domain: FailureDomain::default(),
             endpoints: Endpoints { peer: "h:1".into(), pg: "h:2".into(), http: "h:3".into() },
             version: "0.1.0".into(),
-            format_version: 1,
+            format_version: Default::default(),
         },
         admin: None,
         at: Wall(1_000_000),

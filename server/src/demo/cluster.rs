@@ -94,6 +94,7 @@ pub fn instances(
                 replicaset_name: Some(member.replica_set.clone()),
                 tier: member.tier.clone(),
                 tiers: topology.tiers.clone(),
+                formats: Default::default(),
                 replication_factor: topology.tiers[&member.tier].replication_factor.unwrap_or(1),
                 failure_domain: member
                     .data_center

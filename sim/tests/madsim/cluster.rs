@@ -147,6 +147,7 @@ fn instance_config(machine: &Machine) -> basalt_core::Config {
         replicaset_name: None,
         tier: "default".to_owned(),
         tiers: Default::default(),
+        formats: Default::default(),
         replication_factor: NODES as u8,
         failure_domain: [("HOST".to_owned(), machine.name.to_uppercase())].into(),
         limits: Limits {

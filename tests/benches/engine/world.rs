@@ -193,6 +193,7 @@ fn config() -> Config {
         replicaset_name: None,
         tier: "default".into(),
         tiers: Default::default(),
+        formats: Default::default(),
         replication_factor: 1,
         failure_domain: BTreeMap::new(),
         limits: Limits::default(),

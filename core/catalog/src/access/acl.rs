@@ -133,6 +133,16 @@ impl Securable {
             _ => Acl::initial(self.kind, self.owner),
         }
     }
+
+    /// Returns `acl` as it is stored for this object, or `None` if it need not be stored.
+    pub(super) fn stored_form(&self, mut acl: Acl) -> Option<Acl> {
+        let is_future = matches!(self.object, AclObject::Default(_));
+        if is_future {
+            acl.items.sort_unstable();
+        }
+        let is_optional = is_future || matches!(self.kind, AclKind::Column | AclKind::Role);
+        (!is_optional || acl != self.default_acl()).then_some(acl)
+    }
 }
 
 impl Acl {
@@ -355,17 +365,16 @@ impl Acls {
 
     /// Stores the ACL of an object. As in PostgreSQL, default privileges are kept sorted, and
     /// neither they nor the ACL of a column are stored if they equal the default.
-    pub(super) fn put(&mut self, securable: &Securable, mut acl: Acl) {
-        let is_future = matches!(securable.object, AclObject::Default(_));
-        if is_future {
-            acl.items.sort_unstable();
-        }
-        let is_optional = is_future || matches!(securable.kind, AclKind::Column | AclKind::Role);
-        if is_optional && acl == securable.default_acl() {
-            self.by_object.remove(&securable.object);
-        } else {
-            self.by_object.insert(securable.object, acl);
-        }
+    pub(super) fn put(&mut self, securable: &Securable, acl: Acl) {
+        self.store(securable.object, securable.stored_form(acl));
+    }
+
+    /// Replaces the stored ACL of `object`, or removes it if `acl` is `None`.
+    pub(super) fn store(&mut self, object: AclObject, acl: Option<Acl>) {
+        match acl {
+            Some(acl) => self.by_object.insert(object, acl),
+            None => self.by_object.remove(&object),
+        };
     }
 
     pub(super) fn get_mut(&mut self, object: AclObject) -> Option<&mut Acl> {

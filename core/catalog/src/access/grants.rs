@@ -14,7 +14,7 @@ use basalt_types::schema::{ColumnIndex, TableDef, TableRef};
 use super::acl::{Acl, AclChange, AclEditor, AclItem, AclObject, DefaultAcl, Securable};
 use super::errors::{denied, invalid_grant};
 use super::request::{DefaultPrivilegeChange, GrantSpec, PrivilegeChange};
-use super::{Editor, check_change_count};
+use super::{AccessOp, Editor, check_change_count};
 
 /// A `GRANT` or `REVOKE` whose grantees have been resolved.
 struct Statement<'a> {
@@ -199,7 +199,7 @@ impl Editor {
             editor.apply(AclChange { action, grantee, grantor, privileges: grantable })?;
         }
         let acl = editor.acl;
-        self.catalog.acls_mut(securable.object).put(securable, acl);
+        self.put_acl(securable, acl);
         Ok(())
     }
 
@@ -308,7 +308,7 @@ impl Editor {
         let mut editor = AclEditor { catalog: &self.catalog, owner: securable.owner, acl };
         edit(&mut editor)?;
         let acl = editor.acl;
-        self.catalog.acls_mut(securable.object).put(securable, acl);
+        self.put_acl(securable, acl);
         Ok(())
     }
 
@@ -318,7 +318,11 @@ impl Editor {
         for name in names {
             let role = self.catalog.users.require(name)?.id;
             self.catalog.check_may_drop_owned(self.requester, role)?;
-            self.catalog.acls.remove_defaults(|scope| scope.creator == role);
+            let is_own = |object: &AclObject| matches!(object, AclObject::Default(scope) if scope.creator == role);
+            let defaults = self.catalog.acls.iter().map(|(object, _)| object).filter(is_own);
+            for object in defaults.collect::<Vec<_>>() {
+                self.apply(AccessOp::PutAcl { object, acl: None });
+            }
             let mentioning = self.catalog.stored_acls().filter(|(_, acl)| acl.mentions(role));
             let objects = mentioning.filter_map(|(object, _)| self.catalog.securable(object));
             let objects: Vec<Securable> = objects.filter(|object| object.owner != role).collect();

@@ -1,7 +1,7 @@
 //! Access control, with the semantics of PostgreSQL 15 (PostgreSQL manual, "Privileges").
 //!
 //! ```text
-//!   GRANT, CREATE ROLE, … ──► AccessRequest ──► Catalog::apply_access ──► roles and ACLs
+//!   GRANT, CREATE ROLE, … ──► AccessRequest ──► AccessOp ──────────────► roles and ACLs
 //!                                                                              │
 //!   SELECT, UPDATE, …     ──► Required      ──► Catalog::check_statement ◄─────┤ Rights
 //!   CREATE TABLE, DROP, … ──► Access        ──► Catalog::check           ◄─────┘
@@ -12,14 +12,16 @@
 //! | `acl` | access control lists and their storage |
 //! | `rights` | the effective privileges of one role, and the checks of schema changes |
 //! | `requirements` | the checks of queries and DML, and the redaction of their errors |
-//! | `request` | role and privilege statements as stored in the ring's log |
-//! | `role_changes`, `grants`, `session_defaults` | the effects of those statements |
+//! | `request` | role and privilege statements |
+//! | `op` | their effects, as stored in the ring's log |
+//! | `role_changes`, `grants`, `session_defaults` | the execution of those statements |
 //! | `lifecycle` | the effects of schema changes on ACLs, and the dependencies on a role |
 
 mod acl;
 mod errors;
 mod grants;
 mod lifecycle;
+mod op;
 mod request;
 mod requirements;
 mod rights;
@@ -28,6 +30,7 @@ mod session_defaults;
 
 pub use acl::{Acl, AclItem, AclObject, Acls, DefaultAcl, Securable};
 pub(crate) use errors::denied;
+pub use op::AccessOp;
 pub use request::{
     AccessChange, AccessRequest, AlterRole, CreateRole, DefaultChange, DefaultPrivilegeChange,
     DropRoles, GrantSpec, MembershipChange, PrivilegeChange, RoleAlteration, RoleProperties,
@@ -39,26 +42,30 @@ use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 
 use crate::catalog::Catalog;
 
+/// The result of a role or privilege statement.
+#[derive(Debug)]
+pub struct AccessOutcome {
+    /// The changed catalog, with the same version.
+    pub catalog: Catalog,
+    /// The operations that have changed it.
+    pub ops: Vec<AccessOp>,
+    /// The messages for the client: notices if their SQLSTATE is 00000, and otherwise warnings.
+    pub messages: Vec<SqlError>,
+}
+
 impl Catalog {
-    /// Returns the catalog after a role or privilege statement, with the same version, and the
-    /// messages for the client. A message is a notice if its SQLSTATE is 00000, and otherwise a
-    /// warning.
+    /// Executes a role or privilege statement on this catalog, which is lost if the statement fails.
     ///
     /// # Errors
     /// 42501 if the requester may not make the change, and PostgreSQL's errors for invalid changes.
-    pub fn apply_access(&self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
-        self.clone().into_changed(request)
-    }
-
-    /// Applies a role or privilege statement like [`Catalog::apply_access`], but without copying the
-    /// catalog, which is lost if the statement fails.
-    pub fn into_changed(self, request: &AccessRequest) -> SqlResult<(Catalog, Vec<SqlError>)> {
+    pub fn execute_access(self, request: &AccessRequest) -> SqlResult<AccessOutcome> {
         let AccessRequest { requester, session_user, change } = request;
         self.database()?;
         let mut editor = Editor {
             catalog: self,
             requester: *requester,
             session_user: *session_user,
+            ops: Vec::new(),
             messages: Vec::new(),
         };
         match change {
@@ -71,7 +78,7 @@ impl Catalog {
             AccessChange::SessionDefault(change) => editor.change_session_default(change),
             AccessChange::DropOwnedPrivileges(roles) => editor.drop_owned_privileges(roles),
         }?;
-        Ok((editor.catalog, editor.messages))
+        Ok(AccessOutcome { catalog: editor.catalog, ops: editor.ops, messages: editor.messages })
     }
 
     /// Returns whether `other` has the same roles and privileges.
@@ -87,10 +94,24 @@ struct Editor {
     catalog: Catalog,
     requester: UserId,
     session_user: UserId,
+    /// The changes of `catalog`, which must all go through [`Editor::apply`].
+    ops: Vec<AccessOp>,
     messages: Vec<SqlError>,
 }
 
 impl Editor {
+    fn apply(&mut self, op: AccessOp) {
+        self.catalog.apply_access_op(&op);
+        self.ops.push(op);
+    }
+
+    fn put_acl(&mut self, securable: &Securable, acl: Acl) {
+        let (object, acl) = (securable.object, securable.stored_form(acl));
+        if self.catalog.acls_of(object).stored(object) != acl.as_ref() {
+            self.apply(AccessOp::PutAcl { object, acl });
+        }
+    }
+
     fn report(&mut self, state: SqlState, message: String) {
         self.messages.push(SqlError::new(state, message));
     }

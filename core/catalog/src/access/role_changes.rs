@@ -8,13 +8,13 @@ use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_types::privilege::RoleAttribute::{self, BypassRls, Replication, Superuser};
 use basalt_types::privilege::{GrantAction, Privileges};
 
-use super::acl::{AclObject, Securable};
+use super::acl::Securable;
 use super::errors::{denied, invalid_grant};
 use super::request::{
     AlterRole, CreateRole, DropRoles, MembershipChange, RoleAlteration, RoleProperties,
 };
-use super::{Editor, check_change_count};
-use crate::ddl::{PG_AUTHID, check_name};
+use super::{AccessOp, Editor, check_change_count};
+use crate::ddl::check_name;
 use crate::plugins::plugin_of_role;
 use crate::roles::{
     self, ADMIN, CREATE_ROLES, DATABASE_OWNER, MAX_USERS, Membership, PUBLIC_NAME, User,
@@ -80,7 +80,7 @@ impl Editor {
         let mut role = User::new(UserId(self.catalog.next_oid), name, self.requester);
         self.catalog.next_oid += 1;
         set_properties(&mut role, properties)?;
-        self.catalog.users.put(role);
+        self.apply(AccessOp::PutRole(role));
         let own = std::slice::from_ref(name);
         for (roles, members, option) in
             [(&in_roles[..], own, false), (own, &admins[..], true), (own, &members[..], false)]
@@ -129,7 +129,7 @@ impl Editor {
                 role.name.clone_from(to);
             }
         }
-        self.catalog.users.put(role);
+        self.apply(AccessOp::PutRole(role));
         Ok(())
     }
 
@@ -215,10 +215,7 @@ impl Editor {
                 continue;
             };
             self.check_droppable(role)?;
-            let id = role.id;
-            self.catalog.users.remove(id);
-            self.catalog.acls_mut(AclObject::Role(id)).remove(AclObject::Role(id));
-            self.catalog.comments_mut(PG_AUTHID).remove(PG_AUTHID, id.0);
+            self.apply(AccessOp::DropRole(role.id));
         }
         Ok(())
     }
@@ -295,19 +292,21 @@ impl Editor {
             let message = format!("role \"{member}\" is already a member of role \"{role}\"");
             self.report(SqlState::SuccessfulCompletion, message);
         } else {
-            self.catalog.users.put_membership(new);
+            self.apply(AccessOp::PutMembership(new));
         }
         Ok(())
     }
 
     /// Removes the membership `revoked`, or only its admin option if `revoked` has that set.
     fn revoke_membership(&mut self, revoked: Membership) {
-        let users = &mut self.catalog.users;
+        let users = &self.catalog.users;
         match users.membership(revoked.member, revoked.role).copied() {
             Some(existing) if revoked.admin_option => {
-                users.put_membership(Membership { admin_option: false, ..existing });
+                self.apply(AccessOp::PutMembership(Membership { admin_option: false, ..existing }));
             }
-            Some(_) => users.remove_membership(revoked.member, revoked.role),
+            Some(Membership { member, role, .. }) => {
+                self.apply(AccessOp::DropMembership { member, role })
+            }
             None => {
                 let (role, member) = (users.name(revoked.role), users.name(revoked.member));
                 let message = format!("role \"{member}\" is not a member of role \"{role}\"");

@@ -1,12 +1,10 @@
 //! The parameter values that new sessions start with: `ALTER DATABASE … SET` and `ALTER ROLE … SET`.
 
-use std::sync::Arc;
-
 use basalt_base::SqlResult;
 
 use super::errors::denied;
 use super::request::DefaultChange;
-use super::{Access, Editor};
+use super::{Access, AccessOp, Editor};
 use crate::roles::{DefaultScope, PUBLIC};
 
 impl Editor {
@@ -21,11 +19,7 @@ impl Editor {
             (None, None) => return Err(denied("must be superuser to alter settings globally")),
         };
         let scope = DefaultScope { role, database: *database };
-        Arc::make_mut(&mut self.catalog.users.defaults).set(
-            scope,
-            name.as_deref(),
-            value.as_deref(),
-        );
+        self.apply(AccessOp::SetDefault { scope, name: name.clone(), value: value.clone() });
         Ok(())
     }
 }

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use basalt_base::codec::Writer;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId, Wire, wire_struct};
 use basalt_types::SqlType;
 use basalt_types::global_index::GlobalIndex;
@@ -160,9 +159,7 @@ fn redefined(table: &TableDef, version: CatalogVersion, tier: Option<&TierRef>) 
 }
 
 fn encoded(value: &impl Wire) -> Vec<u8> {
-    let mut w = Writer::new();
-    value.write(&mut w);
-    w.into_vec()
+    basalt_base::format::encode(value).into()
 }
 
 fn tier_of(table: &TableDef) -> Option<&TierRef> {

@@ -8,7 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use basalt_base::codec::{CodecError, CodecResult, Reader, Relocation, Writer};
+use basalt_base::codec::{CodecError, CodecResult, Reader, Relocation};
+use basalt_base::format;
 use basalt_base::limits::WRITE_BYTES_MAX;
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, TableId, Wire};
 use basalt_expr::Expr;
@@ -54,8 +55,7 @@ impl Resolver<'_> {
     ) -> SqlResult<NewDatabase> {
         let source = self.without_temporary_schemas(template)?;
         self.check_table_count(source.tables.len())?;
-        let mut encoded = Writer::new();
-        DatabaseObjects::write(&source, &mut encoded);
+        let encoded = format::frame(|w| DatabaseObjects::write(&source, w));
         if encoded.len() > TEMPLATE_BYTES_MAX {
             let message = format!("database \"{}\" has too many objects", source.database_name());
             return Err(SqlError::new(SqlState::ProgramLimitExceeded, message).with_detail(
@@ -72,7 +72,7 @@ impl Resolver<'_> {
             Arc::new(NewOids(old.into_iter().map(|old| (old, self.allocate_oid())).collect()));
         let sources = source.tables.stored().map(|table| (TableId(oids.oid(table.id.0)), table.id));
         let sources = sources.collect();
-        let objects = Copier(oids).objects(encoded.into_bytes());
+        let objects = Copier(oids).objects(encoded);
         let objects = objects.map_err(|error: CodecError| SqlError::internal(error.to_string()))?;
         Ok(NewDatabase { def, objects: Arc::new(objects), sources })
     }
@@ -108,12 +108,9 @@ fn oids_of(table: &TableDef) -> impl Iterator<Item = u32> {
 struct Copier(Arc<NewOids>);
 
 impl Copier {
-    fn reader(&self, encoded: Bytes) -> Reader {
-        Reader::new(encoded, "template").with_relocation(self.0.clone())
-    }
-
     fn objects(&self, encoded: Bytes) -> CodecResult<DatabaseObjects> {
-        let mut copy = DatabaseObjects::read(&mut self.reader(encoded))?;
+        let mut reader = format::open(encoded, "template")?.with_relocation(self.0.clone());
+        let mut copy = DatabaseObjects::read(&mut reader)?;
         // The pattern is exhaustive, so that each new kind of object is considered. A kind needs
         // work here only if it must not be copied, or if it has encoded expressions.
         let DatabaseObjects {
@@ -168,7 +165,8 @@ impl Copier {
 
     /// Updates the row types and the `regclass` constants of an encoded expression.
     fn expression(&self, encoded: &mut Bytes) -> CodecResult<()> {
-        let mut expr = Expr::decode(&mut self.reader(encoded.clone()))?;
+        let reader = Reader::new(encoded.clone(), "template");
+        let mut expr = Expr::decode(&mut reader.with_relocation(self.0.clone()))?;
         expr.rewrite(&mut |node| {
             if let Expr::Constant { value: Datum::Object { oid, .. } | Datum::Oid(oid), ty } = node
                 && ty.is_oid_alias()

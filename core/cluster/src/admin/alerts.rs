@@ -88,8 +88,23 @@ pub fn cluster_alerts(view: &ClusterView<'_>) -> Vec<Alert> {
     let members = ring.instances.values().filter(|instance| instance.is_member());
     members.for_each(|instance| add_instance_alerts(view, instance, &mut alerts));
     add_slot_alerts(view, &mut alerts);
+    alerts.extend(upgrade_alert(view));
     alerts.sort();
     alerts
+}
+
+fn upgrade_alert(view: &ClusterView<'_>) -> Option<Alert> {
+    let format = view.ring.pending_format()?;
+    let mut outdated = view.ring.members_before(format);
+    let next_step = match (outdated.next(), outdated.count()) {
+        (None, _) => "all instances support it, so `basalt upgrade finalize` can run".to_owned(),
+        (Some(only), 0) => format!("instance {} runs the old release", only.name),
+        (Some(first), more) => {
+            format!("instance {} and {more} more run the old release", first.name)
+        }
+    };
+    let text = format!("the upgrade to format {format} is not finalized: {next_step}");
+    Some(Alert::new(AlertSeverity::Notice, text))
 }
 
 fn add_slot_alerts(view: &ClusterView<'_>, alerts: &mut Vec<Alert>) {

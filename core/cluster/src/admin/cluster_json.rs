@@ -19,7 +19,7 @@ pub fn cluster_json(view: &ClusterView<'_>) -> String {
     json!({
         "name": ring.cluster.as_ref().map(|c| &c.name),
         "uuid": ring.cluster.as_ref().map(|c| c.uuid.to_string()),
-        "version": ring.cluster.as_ref().map(|c| c.version),
+        "version": ring.cluster.as_ref().map(|c| c.version.0),
         "instances_online": online,
         "instances_total": members,
         "replicasets_total": ring.replicasets.len(),

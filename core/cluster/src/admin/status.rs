@@ -26,7 +26,7 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
     let total = instances.count();
     let mut out = format!("cluster      {} ({})\n", cluster.name, cluster.uuid);
     let mut line = |label: &str, text: String| out.push_str(&format!("{label:<12} {text}\n"));
-    line("version", cluster.version.to_string());
+    line("version", versions(view));
     let has_leader = view.groups.get(&GroupId::RING).is_none_or(|facts| facts.leader.is_some());
     let when = if has_leader { "" } else { " as of the last ring leader" };
     line("instances", format!("{online} of {total} online{when}"));
@@ -46,6 +46,19 @@ pub fn status_text(view: &ClusterView<'_>) -> String {
         );
     }
     sections.join("\n")
+}
+
+/// Formats the members' releases and the cluster's format, such as `0.1.0, format 1`.
+fn versions(view: &ClusterView<'_>) -> String {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for instance in view.ring.instances.values().filter(|i| i.is_member()) {
+        *counts.entry(&instance.version).or_default() += 1;
+    }
+    let describe = |(release, count): (&&str, &usize)| match counts.len() {
+        1 => format!("{release}, "),
+        _ => format!("{release} on {count}, "),
+    };
+    format!("{}format {}", counts.iter().map(describe).collect::<String>(), view.ring.format())
 }
 
 fn alerts_section(alerts: &[Alert]) -> String {

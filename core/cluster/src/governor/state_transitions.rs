@@ -1,4 +1,4 @@
-//! Plans state transitions of instances and replica sets, and upgrades of the cluster version.
+//! Plans state transitions of instances and replica sets.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,6 @@ pub(super) fn plan(view: &GovernorView<'_>, steps: &mut Vec<Step>) {
         steps.extend(replicaset_state(view, set).map(Step::ProposeRing));
         steps.extend(replicaset_master(view, set).map(Step::ProposeRing));
     }
-    steps.extend(cluster_version(view).map(Step::ProposeRing));
 }
 
 /// Returns the entry for an instance's next state transition, or `None` if none is due.
@@ -152,13 +151,4 @@ fn replicaset_master(view: &GovernorView<'_>, set: &Replicaset) -> Option<RingEn
     (known && is_outdated && set.state != ReplicasetState::Expelled).then_some(
         RingEntry::SetReplicasetMaster { id: set.id, current: Some(leader), target: Some(leader) },
     )
-}
-
-/// Returns the entry that increments the cluster version, if every member supports the next
-/// version. Offline members count too, because they could not rejoin otherwise.
-fn cluster_version(view: &GovernorView<'_>) -> Option<RingEntry> {
-    let version = view.ring.cluster.as_ref()?.version.checked_add(1)?;
-    let mut members = view.ring.instances.values().filter(|i| i.is_member()).peekable();
-    members.peek()?;
-    members.all(|i| i.format_version >= version).then_some(RingEntry::SetClusterVersion { version })
 }

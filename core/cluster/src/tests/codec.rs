@@ -7,7 +7,7 @@ use basalt_catalog::roles::Secret;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::ring::{drop_user, entries};
+use super::ring::entries;
 use super::*;
 use crate::draft_registry::DraftEntry;
 
@@ -79,12 +79,11 @@ fn entry_encodings_match_golden_bytes() {
             },
             "0132030170010173",
         ),
-        (drop_user("u"), "010c0a0a0201017500"),
         (
             RingEntry::SetConfig { key: "k".into(), tier: String::new(), value: Some("v".into()) },
             "0111016b00010176",
         ),
-        (RingEntry::SetClusterVersion { version: 2 }, "011202"),
+        (RingEntry::SetClusterVersion { version: basalt_base::format::FormatVersion(2) }, "011202"),
         (RingEntry::AddGlobalCopy { set: GroupId(2) }, "010a02"),
         (RingEntry::RemoveGlobalCopy { set: GroupId(2) }, "010b02"),
         (
@@ -155,8 +154,8 @@ fn snapshot_keeps_plugins_and_their_failing_services() {
 
 #[test]
 fn unknown_version_and_tag_are_rejected() {
-    let newer = RingEntry::decode(Bytes::from_static(&[2, 1]));
-    assert_eq!(newer, Err(CodecError::NewerVersion { subject: "ring entry", version: 2 }));
+    let newer = RingEntry::decode(Bytes::from_static(&[3, 1]));
+    assert_eq!(newer, Err(CodecError::NewerVersion { subject: "ring entry", version: 3 }));
     let tag = RingEntry::decode(Bytes::from_static(&[1, 200]));
     assert_eq!(tag, Err(CodecError::UnknownTag { subject: "ring entry", tag: 200 }));
 }

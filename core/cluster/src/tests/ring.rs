@@ -1,47 +1,44 @@
 //! Tests of the ring's state machine: bootstrap, joins, instance states, roles, parameters,
 //! determinism and snapshots.
 
+use basalt_base::format::FormatVersion;
 use basalt_base::{SqlState, UserId};
 use basalt_catalog::access::{
-    Access, AccessChange, AccessRequest, CreateRole, DropRoles, GrantSpec, MembershipChange,
+    Access, AccessChange, AccessOp, CreateRole, DropRoles, GrantSpec, MembershipChange,
     PrivilegeChange,
 };
 use basalt_catalog::ddl::DdlRequest;
-use basalt_catalog::roles::ADMIN;
+use basalt_catalog::roles::{ADMIN, User};
 use basalt_types::privilege::{AclKind, GrantAction, PrivilegeList, Privileges};
 use proptest::prelude::*;
 
 use super::*;
-use crate::draft::Change;
-use crate::draft_registry::{DraftCommit, DraftEntry};
+use crate::draft::{Change, Draft};
+use crate::draft_registry::{DraftCommit, DraftEntry, ResolvedChange};
 use crate::ring::Applied;
 use crate::testing::run as run_ddl;
 use crate::topology::IncarnationState;
-use basalt_base::{CatalogVersion, TransactionId};
+use basalt_base::{CatalogVersion, DatabaseId, TransactionId};
 
-fn access(change: AccessChange) -> RingEntry {
-    RingEntry::Access(Box::new(AccessRequest { requester: ADMIN, session_user: ADMIN, change }))
-}
-
-fn user(name: &str) -> RingEntry {
+fn user(name: &str) -> Change {
     access(AccessChange::CreateRole(CreateRole { name: name.into(), ..CreateRole::default() }))
 }
 
 fn create_user(state: &mut RingState, name: &str) -> UserId {
-    apply(state, user(name)).unwrap();
+    run_change(state, user(name)).unwrap();
     state.catalog.users.by_name(name).unwrap().id
 }
 
-pub(super) fn drop_user(name: &str) -> RingEntry {
+fn drop_user(name: &str) -> Change {
     access(AccessChange::DropRoles(DropRoles { names: vec![name.into()], if_exists: false }))
 }
 
-fn grant_role(role: &str, member: &str) -> RingEntry {
+fn grant_role(role: &str, member: &str) -> Change {
     let (action, roles, members) = (GrantAction::default(), vec![role.into()], vec![member.into()]);
     access(AccessChange::Membership(MembershipChange { action, roles, members, granted_by: None }))
 }
 
-fn grant_on_table(whole: Privileges, table: u32, grantee: &str) -> RingEntry {
+fn grant_on_table(whole: Privileges, table: u32, grantee: &str) -> Change {
     let privileges = PrivilegeList { whole, ..PrivilegeList::default() };
     let grant =
         GrantSpec { action: GrantAction::default(), privileges, grantees: vec![grantee.into()] };
@@ -68,7 +65,7 @@ fn set_target(state: &mut RingState, id: u64, target: InstanceState, reason: &st
 #[test]
 fn bootstrap_must_come_first_and_only_once() {
     let mut state = RingState::new();
-    assert!(apply(&mut state, user("ann")).is_err());
+    assert!(apply(&mut state, RingEntry::AddNotifier { id: InstanceId(1) }).is_err());
     apply(&mut state, bootstrap(3, "")).unwrap();
     assert_eq!(state.bucket_owner("default", 1), Some(GroupId(1)));
     assert_eq!(state.bucket_owner("default", 3_000), Some(GroupId(1)));
@@ -234,7 +231,7 @@ fn instance_that_was_never_online_is_not_a_copy() {
 fn access_checks_follow_grants_and_ownership() {
     let mut state = cluster(1, "");
     let ann = create_user(&mut state, "ann");
-    assert_eq!(apply(&mut state, user("ann")).unwrap_err().state, SqlState::DuplicateObject);
+    assert_eq!(run_change(&mut state, user("ann")).unwrap_err().state, SqlState::DuplicateObject);
     run_ddl(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
     let t = state.catalog.table(None, "t").unwrap().clone();
     let denial = |state: &RingState, access| {
@@ -254,19 +251,19 @@ fn access_checks_follow_grants_and_ownership() {
         denial(&state, Access::DropTable(&t)).as_deref(),
         Some("42501 must be owner of table t")
     );
-    apply(&mut state, grant_role("pg_create_tables", "ann")).unwrap();
-    apply(&mut state, grant_on_table(Privileges::SELECT, t.id.0, "ann")).unwrap();
+    run_change(&mut state, grant_role("pg_create_tables", "ann")).unwrap();
+    run_change(&mut state, grant_on_table(Privileges::SELECT, t.id.0, "ann")).unwrap();
     assert_eq!(denial(&state, Access::CreateIn(&public)), None);
     assert_eq!(denial(&state, Access::Relation(&t, Privileges::SELECT)), None);
     assert!(denial(&state, Access::Relation(&t, Privileges::WRITE)).is_some());
-    assert!(apply(&mut state, grant_on_table(Privileges::EXECUTE, t.id.0, "ann")).is_err());
-    assert!(apply(&mut state, grant_on_table(Privileges::SELECT, 1, "ann")).is_err());
+    assert!(run_change(&mut state, grant_on_table(Privileges::EXECUTE, t.id.0, "ann")).is_err());
+    assert!(run_change(&mut state, grant_on_table(Privileges::SELECT, 1, "ann")).is_err());
 
     let own = basalt_catalog::ddl::CreateTableRequest { owner: ann, ..table("own") };
     run_ddl(&mut state, DdlRequest::CreateTable(own)).unwrap();
     let own = state.catalog.table(None, "own").unwrap().clone();
     assert_eq!(denial(&state, Access::DropTable(&own)), None);
-    let error = apply(&mut state, drop_user("ann")).unwrap_err();
+    let error = run_change(&mut state, drop_user("ann")).unwrap_err();
     assert_eq!(error.state, SqlState::DependentObjectsStillExist);
 }
 
@@ -293,19 +290,54 @@ fn parameters_are_checked_and_fall_back() {
 fn cluster_version_requires_all_members_and_never_decreases() {
     let mut state = cluster(1, "");
     set_online(&mut state, InstanceId(1));
-    let to = |version| RingEntry::SetClusterVersion { version };
+    let to = |version| RingEntry::SetClusterVersion { version: FormatVersion(version) };
     assert!(apply(&mut state, to(2)).is_err());
     let update = RingEntry::UpdateInstance {
         id: InstanceId(1),
         endpoints: endpoints(1),
         failure_domain: FailureDomain::default(),
         version: "0.2.0".into(),
-        format_version: 2,
+        format_version: FormatVersion(2),
     };
     apply(&mut state, update).unwrap();
+    let request = join_request(2, "default", FailureDomain::default());
+    let Ok(JoinPlan::Propose(old_join)) = plan_join(&state, &request, Wall(1)) else {
+        panic!("no join")
+    };
     apply(&mut state, to(2)).unwrap();
-    assert!(apply(&mut state, to(1)).is_err());
-    assert!(matches!(apply(&mut state, to(2)), Ok(Applied::NoChange(_))));
+    assert!(matches!(apply(&mut state, to(1)), Ok(Applied::NoChange(_))));
+    assert_eq!(state.format(), FormatVersion(2));
+    for entry in old_join {
+        let is_instance = matches!(entry, RingEntry::AddInstance { .. });
+        assert_eq!(apply(&mut state, entry).is_err(), is_instance, "a join raced the finalization");
+    }
+}
+
+#[test]
+fn rollback_to_a_savepoint_keeps_a_concurrent_grant() {
+    let mut state = cluster(1, "");
+    let [ann, bob] = ["ann", "bob"].map(|name| create_user(&mut state, name));
+    run_ddl(&mut state, DdlRequest::CreateTable(table("t"))).unwrap();
+    let t = state.catalog.table(None, "t").unwrap().clone();
+    let transaction = TransactionId { instance: InstanceId(2), number: 1 };
+    apply(&mut state, RingEntry::Draft(DraftEntry::Reserve { transaction, oids: 1, versions: 2 }))
+        .unwrap();
+    let mut draft = Draft::new(&state, DatabaseId::DEFAULT, &state.drafts.open[&transaction]);
+    for (statement, change) in
+        [(1, grant_on_table(Privileges::SELECT, t.id.0, "ann")), (2, user("cy"))]
+    {
+        draft.push(statement, &draft.resolve(&change).unwrap()).unwrap();
+    }
+    run_change(&mut state, grant_on_table(Privileges::SELECT, t.id.0, "bob")).unwrap();
+    draft.state(&state);
+    draft.roll_back_to(1);
+    let view = draft.state(&state);
+    commit_draft(&mut state, transaction, &draft).unwrap();
+    for (catalog, role) in
+        [&view.catalog, &state.catalog].into_iter().flat_map(|c| [(c, ann), (c, bob)])
+    {
+        catalog.check(role, Access::Relation(&t, Privileges::SELECT)).unwrap();
+    }
 }
 
 /// Returns the entry that commits the creation of table `name`, for a draft that was opened `after`
@@ -327,6 +359,22 @@ fn commit_entry((name, transaction, after, base): (&str, TransactionId, u64, u64
     })))
 }
 
+/// Returns a commit like that of [`commit_entry`], which creates or drops the role `name`.
+fn role_entry((name, is_drop, after, base): (&str, bool, u64, u64)) -> RingEntry {
+    let transaction = TransactionId { instance: InstanceId(1), number: 1 };
+    let mut entry = commit_entry((name, transaction, after, base));
+    let id = UserId(20_000 + u32::from(name.as_bytes()[0]));
+    let op = if is_drop {
+        AccessOp::DropRole(id)
+    } else {
+        AccessOp::PutRole(User::new(id, name, ADMIN))
+    };
+    if let RingEntry::Draft(DraftEntry::Commit(commit)) = &mut entry {
+        commit.changes = vec![ResolvedChange::Access(vec![op])];
+    }
+    entry
+}
+
 /// Generates entries from a small set of names and IDs, so that they often conflict.
 pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
     let name = prop_oneof![Just("t"), Just("u"), Just("ann"), Just("bob")];
@@ -336,7 +384,6 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
         Just(InstanceState::Online),
         Just(InstanceState::Expelled)
     ];
-    let privilege = prop::sample::select(vec![Privileges::SELECT, Privileges::EXECUTE]);
     let transaction =
         (1..3u64).prop_map(|number| TransactionId { instance: InstanceId(1), number });
     prop_oneof![
@@ -346,11 +393,7 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
         (name.clone(), transaction.clone(), 0..8u64, 0..3u64).prop_map(commit_entry),
         transaction.clone().prop_map(|t| RingEntry::Draft(DraftEntry::Abort { transaction: t })),
         transaction.prop_map(|t| RingEntry::Draft(DraftEntry::Forget { transactions: vec![t] })),
-        name.clone().prop_map(user),
-        name.clone().prop_map(drop_user),
-        (name.clone(), name.clone()).prop_map(|(role, member)| grant_role(role, member)),
-        (privilege, 16_384..16_394u32, name)
-            .prop_map(|(privilege, table, grantee)| grant_on_table(privilege, table, grantee)),
+        (name, any::<bool>(), 0..8u64, 0..3u64).prop_map(role_entry),
         (
             id.clone(),
             proptest::option::of(instance_state.clone()),
@@ -373,7 +416,7 @@ pub(super) fn entries() -> impl Strategy<Value = RingEntry> {
                 failure_domain: FailureDomain::default(),
                 endpoints: endpoints(id),
                 version: "0.1.0".into(),
-                format_version: 1,
+                format_version: FormatVersion::FIRST,
             }),
             at: Wall(9),
         }),

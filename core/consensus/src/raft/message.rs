@@ -113,6 +113,12 @@ impl Message {
         LogIndex(self.0.commit)
     }
 
+    /// Returns the payloads of the message's entries, apart from membership changes.
+    pub fn commands(&self) -> impl Iterator<Item = &[u8]> {
+        let is_normal = |entry: &&raft::eraftpb::Entry| entry.entry_type == EntryType::EntryNormal;
+        self.0.entries.iter().filter(is_normal).map(|entry| &entry.data[..])
+    }
+
     /// Returns the total payload size of the message's entries in bytes.
     pub fn entry_bytes(&self) -> usize {
         self.0.entries.iter().map(|entry| entry.data.len()).sum()

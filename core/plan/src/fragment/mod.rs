@@ -138,7 +138,8 @@ impl EncodedFragment {
     /// # Errors
     /// Fails if the bytes are malformed or refer to a column or index that a table does not have.
     pub fn decode(&self, tables: &[TableRef]) -> CodecResult<Fragment> {
-        let mut decoder = Decoder::new(Reader::new(self.bytes.clone(), "query fragment"), tables);
+        let mut decoder =
+            Decoder::new(basalt_base::format::open(self.bytes.clone(), "query fragment")?, tables);
         let plan = Plan::get(&mut decoder)?;
         let (foreign_keys, output) = (Code::get(&mut decoder)?, Code::get(&mut decoder)?);
         let bindings = Bindings::read(&mut decoder.r)?;

@@ -94,10 +94,9 @@ fn segment_table(number: u64) -> TableRef {
 impl Segment {
     /// Stores `value` under `key`, as an effect of the committed entry at `index`.
     fn put(&mut self, store: &mut Store, index: LogIndex, key: Vec<u8>, value: &impl Wire) {
-        let mut w = Writer::with_capacity(256);
-        value.write(&mut w);
-        self.bytes += (key.len() + w.len()) as u64;
-        let (table, row) = (TableId::of_segment(self.number), Some(w.into_bytes()));
+        let record = basalt_base::format::append_frame(Vec::with_capacity(256), |w| value.write(w));
+        self.bytes += (key.len() + record.len()) as u64;
+        let (table, row) = (TableId::of_segment(self.number), Some(record.into()));
         store.ingest_rows(
             index,
             &[RowWrite { table, bucket: BucketId::GLOBAL, key: key.into(), row }],

@@ -264,6 +264,10 @@ impl ShardReplica {
                 }
                 1
             }
+            Ok(ShardEntry::Format(format)) => {
+                self.formats.switch(index, format);
+                1
+            }
             Ok(ShardEntry::Buckets(_) | ShardEntry::Schema { .. } | ShardEntry::Feed(_)) => 1,
             Err(error) => panic!("could not decode log entry {index}: {error}"),
         };
@@ -315,6 +319,7 @@ impl ShardReplica {
             if !basalt_runtime::canary!(KeepUncommittedPrepare) {
                 self.ledger.undo_above(keep);
             }
+            self.formats.undo_above(keep);
             self.rollback_target = Some(keep);
             self.continue_rollback();
         }

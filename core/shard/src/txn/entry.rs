@@ -1,10 +1,10 @@
 //! The entries of a replica set's Raft log. They contain row-level effects, never SQL.
 //!
 //! ```text
-//! version   u8       1
+//! format    u8       the first byte of every [frame](basalt_base::format)
 //! tag       u8       1 write · 2 schema · 3 intents · 4 decision · 5 prepare · 6 end · 7 forget ·
 //!                    8 buckets · 9 prepare intents · 20 forwarded · 60 staged intents ·
-//!                    210 fill · 211 feed
+//!                    210 fill · 211 feed · 212 format, which has no fields
 //! write     timestamp u64, writes
 //! schema    catalog version varint, change bytes (a `SchemaChange`)
 //! intents, staged intents    writes
@@ -31,7 +31,8 @@
 //! An empty entry is the no-op that starts a leader's term. Applying an entry cannot fail and
 //! depends only on state built from the log, so all replicas reach the same state.
 
-use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
+use basalt_base::codec::{CodecResult, Reader, Writer};
+use basalt_base::format::{self, FormatVersion};
 use basalt_base::{CatalogVersion, GroupId, Timestamp, TransactionId, Wire};
 use basalt_types::RowWrite;
 use bytes::Bytes;
@@ -40,11 +41,11 @@ use super::ledger::BucketChange;
 use super::receipts::Receipt;
 use crate::feed::FeedChange;
 
-const VERSION: u8 = 1;
 const FORWARDED: u8 = 20;
 const STAGED_INTENTS: u8 = 60;
 const FILL: u8 = 210;
 const FEED: u8 = 211;
+const FORMAT: u8 = 212;
 
 /// An entry of a replica set's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,11 +114,12 @@ pub enum ShardEntry {
         writes: Vec<RowWrite>,
     },
     Feed(FeedChange),
+    /// Switches the replica set to a newer format, which is that of the entry itself.
+    Format(FormatVersion),
 }
 
 fn write_header(tag: u8, capacity: usize) -> Writer {
-    let mut w = Writer::with_capacity(capacity);
-    w.u8(VERSION);
+    let mut w = format::begin_first_format(capacity);
     w.u8(tag);
     w
 }
@@ -155,8 +157,8 @@ impl ShardEntry {
         if bytes.get(1) != Some(&FORWARDED) {
             return None;
         }
-        let mut r = Reader::new(bytes.slice(2..), "shard entry");
-        r.u64().and_then(|_| Receipt::read(&mut r)).ok()
+        let mut r = format::open(bytes.clone(), "shard entry").ok()?;
+        r.u8().and_then(|_| r.u64()).and_then(|_| Receipt::read(&mut r)).ok()
     }
 
     /// Encodes a `StagedIntents` entry from borrowed writes.
@@ -237,6 +239,10 @@ impl ShardEntry {
                 writes.write(&mut w);
                 w.into_bytes()
             }
+            ShardEntry::Format(version) => format::frame(|w| {
+                w.require(*version);
+                w.u8(FORMAT);
+            }),
             ShardEntry::Feed(change) => {
                 let mut w = write_header(FEED, 24);
                 change.write(&mut w);
@@ -270,14 +276,7 @@ impl ShardEntry {
     }
 
     pub fn decode(bytes: Bytes) -> CodecResult<ShardEntry> {
-        let mut r = Reader::new(bytes, "shard entry");
-        let version = r.u8()?;
-        if version != VERSION {
-            return Err(CodecError::NewerVersion {
-                subject: "shard entry",
-                version: version.into(),
-            });
-        }
+        let mut r = format::open(bytes, "shard entry")?;
         let entry = match r.u8()? {
             1 => {
                 let timestamp = Timestamp(r.u64()?);
@@ -304,6 +303,7 @@ impl ShardEntry {
                 ShardEntry::Fill { timestamp, transaction, writes: Wire::read(&mut r)? }
             }
             FEED => ShardEntry::Feed(Wire::read(&mut r)?),
+            FORMAT if r.format() > FormatVersion::FIRST => ShardEntry::Format(r.format()),
             7 => ShardEntry::Forget { transactions: Wire::read(&mut r)? },
             8 => ShardEntry::Buckets(Wire::read(&mut r)?),
             9 => {
@@ -407,6 +407,9 @@ mod tests {
         let schema =
             ShardEntry::Schema { version: CatalogVersion(4), change: Bytes::from_static(b"x") };
         assert_eq!(ShardEntry::decode(schema.encode()).unwrap(), schema);
-        assert!(ShardEntry::decode(Bytes::from_static(&[2, 1])).is_err());
+        let switch = ShardEntry::Format(FormatVersion(2));
+        assert_eq!(switch.encode(), [2, 212][..]);
+        assert_eq!(ShardEntry::decode(switch.encode()).unwrap(), switch);
+        assert!(ShardEntry::decode(Bytes::from_static(&[3, 212])).is_err());
     }
 }

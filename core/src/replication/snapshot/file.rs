@@ -1,7 +1,8 @@
 //! The encoding of a snapshot's state, and loading of snapshot files during recovery.
 
-use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{CatalogVersion, GroupId, LogIndex, Timestamp, Wire};
+use basalt_base::codec::{CodecError, CodecResult};
+use basalt_base::format::{self, FormatVersion};
+use basalt_base::{GroupId, LogIndex, Wire};
 use basalt_cluster::RingState;
 use basalt_shard::ShardSnapshotState;
 use basalt_storage::snapshot::{SnapshotError, SnapshotLoad, SnapshotMeta, SnapshotReader};
@@ -116,31 +117,29 @@ pub fn begin_load(
     Ok((load, store, position))
 }
 
-/// Encodes a shard's state other than its rows in memory: the timestamp, schema version, table
-/// definitions, ledger, drafts, change feed and the manifests of cold tables.
+/// Encodes a shard's state other than its rows in memory as a frame: `position`, the table
+/// definitions and the manifests of cold tables.
 pub fn encode_position(position: &ShardSnapshotState, store: &Store) -> Bytes {
-    let mut w = Writer::new();
-    w.u64(position.applied_at.0);
-    w.varint(position.schema.0);
-    w.list(&store.tables_and_segments().collect::<Vec<_>>(), |w, table| table.write(w));
-    position.ledger.write(&mut w);
-    position.drafts.write(&mut w);
-    position.feed.write(&mut w);
-    store.write_cold_manifests(&mut w);
-    w.into_bytes()
+    format::frame(|w| {
+        position.write(w);
+        w.list(&store.tables_and_segments().collect::<Vec<_>>(), |w, table| table.write(w));
+        store.write_cold_manifests(w);
+    })
 }
 
 fn decode_position(bytes: Bytes, state: &State) -> CodecResult<(ShardSnapshotState, Store)> {
-    let mut r = Reader::new(bytes, "shard snapshot");
-    let applied_at = Timestamp(r.u64()?);
-    let schema = CatalogVersion(r.varint()?);
+    let subject = "shard snapshot";
+    if state.config.formats.check_frame(&bytes).is_err() {
+        let version = FormatVersion::of(&bytes).0.into();
+        return Err(CodecError::NewerVersion { subject, version });
+    }
+    let mut r = format::open(bytes, subject)?;
+    let position = Wire::read(&mut r)?;
     let mut store = Store::with_cold_tables(&state.work);
     for table in r.list(|r| Ok(TableRef::new(TableDef::read(r)?)))? {
         store.create_table(table);
     }
-    let ledger = Wire::read(&mut r)?;
-    let (drafts, feed) = Wire::read(&mut r)?;
     store.read_cold_manifests(&mut r, &state.cold.space)?;
     r.finish()?;
-    Ok((ShardSnapshotState { applied_at, schema, ledger, drafts, feed }, store))
+    Ok((position, store))
 }

@@ -68,6 +68,9 @@ pub fn on_snapshot_offer(
                     member.step(now, message);
                 }
             }
+            Err(newer @ SnapshotError::NewerVersion(_)) => {
+                instance.borrow_mut().stop(StopReason::IncompatibleRelease(newer.to_string()));
+            }
             Err(damage) => tracing::warn!(%group, %damage, "could not fetch snapshot"),
         }
         let state = &mut *instance.borrow_mut();

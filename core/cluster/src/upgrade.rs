@@ -1,0 +1,53 @@
+//! The ring's part in a rolling upgrade: it records the newest format of each member's release, and
+//! raises the cluster's format when an operator asks for it and no member would be left behind.
+
+use basalt_base::format::FormatVersion;
+use basalt_base::{SqlError, SqlState};
+
+use crate::ring::{Applied, ApplyOutcome, RingState};
+use crate::topology::Instance;
+
+/// The maximum number of instances that an error names.
+const NAMED_INSTANCES_MAX: usize = 5;
+
+impl RingState {
+    /// Returns the newest format that any instance may write.
+    pub fn format(&self) -> FormatVersion {
+        self.cluster.as_ref().map_or(FormatVersion::FIRST, |cluster| cluster.version)
+    }
+
+    /// Returns the format of the upgrade that has begun but is not finalized, if there is one.
+    pub fn pending_format(&self) -> Option<FormatVersion> {
+        let members = self.instances.values().filter(|instance| instance.is_member());
+        members.map(|member| member.format_version).max().filter(|newest| *newest > self.format())
+    }
+
+    /// Returns the members whose release does not support `format`, whether they are online or not.
+    pub fn members_before(&self, format: FormatVersion) -> impl Iterator<Item = &Instance> {
+        self.instances.values().filter(move |i| i.is_member() && i.format_version < format)
+    }
+
+    /// Raises the cluster's format to `format`. Fails with `55000` if a member does not support it.
+    pub(crate) fn finalize_upgrade(&mut self, format: FormatVersion) -> ApplyOutcome {
+        if format <= self.format() {
+            return Ok(Applied::NoChange(String::new()));
+        }
+        let is_counted =
+            |i: &&Instance| i.is_online() || !basalt_runtime::canary!(FinalizeIgnoresOffline);
+        let outdated = self.members_before(format).filter(is_counted);
+        let names: Vec<&str> = outdated.map(|instance| instance.name.as_str()).collect();
+        if !names.is_empty() {
+            let mut list = names[..names.len().min(NAMED_INSTANCES_MAX)].join(", ");
+            if names.len() > NAMED_INSTANCES_MAX {
+                list += &format!(" and {} more", names.len() - NAMED_INSTANCES_MAX);
+            }
+            let message = format!(
+                "cannot finalize the upgrade, because not all instances support format {format}: {list}"
+            );
+            return Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Restart those instances with the new release, or expel them."));
+        }
+        self.cluster.iter_mut().for_each(|cluster| cluster.version = format);
+        Ok(Applied::Done)
+    }
+}
