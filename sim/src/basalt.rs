@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use basalt_core::base::TierBuckets;
 use basalt_core::base::codec::CodecResult;
+use basalt_core::base::format::{FormatRange, FormatVersion};
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::cluster::placement::voter_count;
 use basalt_core::cluster::tiers::TierDefinition;
@@ -134,6 +135,10 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
 
     fn recovery_step(&self) -> Option<Bytes> {
         Some(operator_message(Body::Recover { request: 1, plan: self.instance.recovery_plan() }))
+    }
+
+    fn finalization(&self) -> Option<Bytes> {
+        Some(operator_message(Body::FinalizeUpgrade { request: 1 }))
     }
 
     fn leadership_transfer(&self, id: u64, group: GroupId, to: InstanceId) -> Option<Bytes> {
@@ -269,6 +274,14 @@ impl<W> Inspectable for Basalt<W> {
 
     fn is_required(&self, group: GroupId) -> bool {
         self.instance.may_hold_data(group)
+    }
+
+    fn cluster_format(&self) -> FormatVersion {
+        self.instance.cluster_format()
+    }
+
+    fn member_addresses(&self) -> Vec<String> {
+        self.instance.member_addresses()
     }
 
     fn entry(&self, group: GroupId, index: LogIndex) -> Option<(Term, u64)> {
@@ -442,6 +455,7 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         tiers: [(tier.to_owned(), definition)].into(),
         replication_factor: identity.replication_factor,
         failure_domain: [domain].into(),
+        formats: FormatRange::trial().filter(|_| identity.is_upgraded).unwrap_or_default(),
         limits: limits(identity),
         times: times(identity),
     }

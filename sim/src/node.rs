@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use basalt_core::base::codec::CodecResult;
+use basalt_core::base::format::FormatVersion;
 use basalt_core::base::{BucketId, GroupId, InstanceId, LogIndex, Term, TransactionId};
 use basalt_core::monitor::handover_view::HandoverView;
 use basalt_core::monitor::index_audit::IndexAudit;
@@ -40,6 +41,8 @@ pub struct NodeConfig {
     /// This is always true in a single-instance cluster. Otherwise it is true for the first
     /// instance until the cluster is set up or, in some plans, until its disk is wiped.
     pub may_bootstrap: bool,
+    /// Whether the instance runs the new release of a rolling upgrade.
+    pub is_upgraded: bool,
     pub limits: BTreeMap<String, u64>,
     pub canaries: Vec<String>,
     /// The blocks of all cold files of the run, from which the checks read cold tables.
@@ -121,6 +124,12 @@ pub trait Node: Inspectable + Sized {
     /// Returns the encoded operator message for the next step of a recovery from the loss of a
     /// quorum, or `None` if the system does not support that.
     fn recovery_step(&self) -> Option<Bytes> {
+        None
+    }
+
+    /// Returns the encoded operator message that finalizes an upgrade, or `None` if the system does
+    /// not support that.
+    fn finalization(&self) -> Option<Bytes> {
         None
     }
 
@@ -229,6 +238,16 @@ pub trait Inspectable {
     /// knows that the group owns no buckets.
     fn is_required(&self, _group: GroupId) -> bool {
         true
+    }
+
+    /// Returns the cluster's format, as far as this node knows.
+    fn cluster_format(&self) -> FormatVersion {
+        FormatVersion::CURRENT
+    }
+
+    /// Returns the peer addresses of the cluster's members, as far as this node knows.
+    fn member_addresses(&self) -> Vec<String> {
+        Vec::new()
     }
 
     /// Returns the term and digest of a log entry, or `None` if it is absent or has been compacted.

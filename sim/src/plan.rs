@@ -99,6 +99,9 @@ pub const FEED_FOCUS: &str = "feed_focus";
 /// instance measure the outage.
 pub const SITE_OUTAGE: &str = "site_outage";
 
+/// The [`Plan::limits`] key for a run in which the cluster is upgraded to the trial format.
+pub const UPGRADE: &str = "upgrade";
+
 /// The timeouts of the instances in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServerTimeouts {

@@ -430,6 +430,9 @@ pub fn plan_without(
     if capabilities.mix == WorkloadMix::Sql {
         follower_reads::add_to(&mut plan);
         cold_tables::add_to(&mut plan);
+        if Rng::from_u64(seed).fork(&format!("plan/{}/upgrade", scenario.name)).below(3) == 0 {
+            plan.limits.insert(crate::plan::UPGRADE.to_owned(), 1);
+        }
     }
     plan
 }

@@ -56,6 +56,7 @@ pub enum Check {
     Sql,
     Acks,
     Feed,
+    Upgrade,
     Liveness,
     ResponseTime,
     Resources,
@@ -80,6 +81,7 @@ impl Check {
         (Check::Sql, "every result is well formed and matches a simple model"),
         (Check::Acks, "acknowledged writes persist, failed ones never appear, errors have causes"),
         (Check::Feed, "subscribers get exactly the committed transactions, whole and in order"),
+        (Check::Upgrade, "the old release can run until every member has had the new one"),
         (Check::Liveness, "all clients finish once the cluster or a quorum has healed"),
         (
             Check::ResponseTime,
@@ -97,6 +99,7 @@ impl Check {
             Check::Serializability => "serializability",
             Check::Staleness => "staleness",
             Check::Invariants => "invariants",
+            Check::Upgrade => "upgrade",
             Check::Raft => "raft",
             Check::Leases => "leases",
             Check::Ownership => "ownership",

@@ -8,8 +8,8 @@ use crate::faults::FaultKind::{self, *};
 use crate::faults::steps::{ProtocolStep, StepTrigger};
 use crate::plan::{
     COLD_SPILL_BYTES, ENTRY_ROWS, FEED_BACKUP, FEED_FOCUS, FEED_SUBSCRIPTION, FLUSH_BYTES,
-    FOLLOWER_READS, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
-    SPILL_BYTES, SPREADS_ITEMS,
+    FOLLOWER_READS, Fault, GLOBAL_TABLES, IMPATIENT_MOVES, IN_DOUBT_MS, KEYLESS, Plan, SLICE_ROWS,
+    SPILL_BYTES, SPREADS_ITEMS, UPGRADE,
 };
 use crate::scenario::without_cold_tables;
 use crate::workload::Contention::{self, *};
@@ -52,6 +52,12 @@ impl Aim {
         let plans = plans.map(move |plan| {
             Some(without_cold_tables(plan.clone())).filter(self.accepts).unwrap_or(plan)
         });
+        let plans = plans.map(move |mut plan| {
+            if !is_needed(&plan, UPGRADE) {
+                plan.limits.remove(UPGRADE);
+            }
+            plan
+        });
         plans.filter(move |plan| is_needed(plan, GLOBAL_TABLES) && is_needed(plan, FOLLOWER_READS))
     }
 }
@@ -75,6 +81,24 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
             "BackupIgnoresChecksum",
             "RestoreKeepsBuckets",
         ],
+    ),
+    // A rolling upgrade.
+    (ordinary("everything", |plan| plan.limits.contains_key(UPGRADE)), &["SwitchFormatEarly"]),
+    (
+        ordinary("everything", |plan| {
+            let is_long_outage = |fault: &Fault| {
+                fault.kind == ProcessKill && fault.for_ms.is_some_and(|length| length > 3_000)
+            };
+            plan.limits.contains_key(UPGRADE) && plan.faults.iter().any(is_long_outage)
+        }),
+        &["FinalizeIgnoresOffline"],
+    ),
+    (
+        ordinary("everything", |plan| {
+            let log_bytes = plan.limits.get("log_before_snapshot_bytes");
+            plan.limits.contains_key(UPGRADE) && log_bytes.is_some_and(|bytes| *bytes < 50_000)
+        }),
+        &["SnapshotOmitsFormat"],
     ),
     // A plugin.
     (ordinary("plugin", |plan| plan.faults.is_empty()), &["JobOutlivesService"]),

@@ -57,6 +57,7 @@ impl Reference {
             has_arbiter: false,
             one_in_each_dc: true,
             may_bootstrap: true,
+            is_upgraded: false,
             // The default segment would take longer to allocate than the program takes to run.
             limits: BTreeMap::from([("wal_segment_bytes".to_owned(), 1 << 20)]),
             canaries: Vec::new(),

@@ -21,7 +21,7 @@ pub(super) fn is_crash_point_fault(kind: FaultKind) -> bool {
 }
 
 /// The source address of operator commands.
-const OPERATOR: &str = "operator:3301";
+pub(super) const OPERATOR: &str = "operator:3301";
 /// A migration fault splits a replica set's buckets into this many equal parts and moves one.
 const BUCKET_PARTS: usize = 3;
 

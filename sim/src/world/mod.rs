@@ -27,6 +27,7 @@ mod program_clients;
 mod shadow;
 mod step_faults;
 mod turns;
+mod upgrades;
 mod upstreams;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -210,6 +211,7 @@ pub struct World<'a, N: Node> {
     sought: Vec<Check>,
     phase: Phase,
     recovery: Recovery,
+    upgrade: Option<upgrades::Upgrade>,
     /// The simulated time at which the fault phase started.
     chaos_start_ns: u64,
     monitor: Monitor,
@@ -297,6 +299,7 @@ impl<'a, N: Node> World<'a, N> {
             sought: Vec::new(),
             phase: Phase::Setup,
             recovery: Recovery::default(),
+            upgrade: upgrades::Upgrade::of(plan, &root),
             chaos_start_ns: 0,
             monitor: Monitor::new(hosts.len(), Waivers::for_plan(plan)),
             waivers: Waivers::for_plan(plan),
@@ -397,6 +400,7 @@ impl<'a, N: Node> World<'a, N> {
         self.shadow_when_due();
         self.retry_expulsions();
         self.retry_recovery();
+        self.try_finalization();
         self.sample_disturbances();
         self.check_response_times();
         self.check_spared_response_times();
@@ -475,6 +479,7 @@ fn node_configs(plan: &Plan) -> Vec<NodeConfig> {
             has_arbiter: plan.topology.has_arbiter(),
             one_in_each_dc: plan.topology.has_one_in_each_dc(),
             may_bootstrap: node == 0,
+            is_upgraded: false,
             limits: plan.limits.clone(),
             canaries: plan.canaries.clone(),
             archive: archive.clone(),

@@ -17,10 +17,12 @@ const LONG_FULL_MS: u64 = 2_500;
 impl<N: Node> World<'_, N> {
     /// Starts a process on `host`, unless one is running or a fault keeps the machine off.
     pub(super) fn boot(&mut self, host: u16) {
-        let machine = &mut self.hosts[usize::from(host)];
+        let machine = &self.hosts[usize::from(host)];
         if machine.is_running() || machine.held_down > 0 {
             return;
         }
+        self.choose_release(host);
+        let machine = &mut self.hosts[usize::from(host)];
         machine.incarnation += 1;
         machine.stopped = None;
         let name = format!("node/{}/{}", machine.config.name, machine.incarnation);
@@ -78,6 +80,9 @@ impl<N: Node> World<'_, N> {
     /// Handles an instance that stops itself. Fails the run if no fault justifies the stop, and
     /// schedules a restart unless the reason is permanent.
     pub(super) fn instance_stopped(&mut self, host: u16, reason: StopReason) {
+        if self.replace_refused_release(host, &reason) {
+            return;
+        }
         let is_explained = self.explains_stop(host, &reason);
         self.kill(host, None);
         let machine = &mut self.hosts[usize::from(host)];
@@ -104,6 +109,10 @@ impl<N: Node> World<'_, N> {
                 let name = machine.config.name.clone();
                 self.fail(Check::Acks, format!("{name} lost entries on an undamaged disk: {text}"));
             }
+            StopReason::IncompatibleRelease(text) if !machine.is_damaged => {
+                let name = machine.config.name.clone();
+                self.fail(Check::Upgrade, format!("{name} refused to run its release: {text}"));
+            }
             // Follow the error's advice, as an operator would, and restart with a peer list.
             StopReason::NeedsPeer(_) => {
                 machine.config.may_bootstrap = false;
@@ -111,7 +120,8 @@ impl<N: Node> World<'_, N> {
                 self.queue.push(at_ns, SimEvent::Restart { host, incarnation });
             }
             // These need manual intervention, so the instance stays down.
-            StopReason::Unusable(_) | StopReason::Expelled => {}
+            StopReason::Unusable(_) | StopReason::IncompatibleRelease(_) | StopReason::Expelled => {
+            }
             StopReason::DiskFailed(_)
             | StopReason::LostEntries(_)
             | StopReason::Rejected(_)

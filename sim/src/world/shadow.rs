@@ -14,7 +14,7 @@ use super::host::Process;
 use super::phases::Phase;
 use crate::check::Check;
 use crate::disk::{Disk, PowerLoss};
-use crate::node::Node;
+use crate::node::{Node, NodeConfig};
 
 /// The number of periodic state checks between two shadow recoveries, each of which boots a copy of
 /// one machine's disk to test crash recovery.
@@ -141,7 +141,8 @@ impl<N: Node> World<'_, N> {
         disk.power_failed(PowerLoss::generate(&mut rng));
         let mut seed = [0; 32];
         rng.fill(&mut seed);
-        let mut node = N::boot(&machine.config, seed);
+        let is_upgraded = machine.config.is_upgraded || self.is_finalized();
+        let mut node = N::boot(&NodeConfig { is_upgraded, ..machine.config.clone() }, seed);
         let mut now = machine.clock.read(self.now_ns);
         let mut inbox = vec![Event::Boot];
         let mut effects = Vec::new();

@@ -101,7 +101,9 @@ impl<N: Node> World<'_, N> {
         process.inbox = events;
         self.monitor.check_turn(host, &work);
         self.check_groups(host);
+        self.observe_finalization(host);
         self.execute_effects(host, incarnation, cost_ns, &mut effects);
+        self.check_formats(host);
         effects.clear();
         self.effects = effects;
         self.checkpoint();
