@@ -8,6 +8,7 @@
 //! often starts before the cluster has recovered from the previous one.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::rng::SeededRng;
@@ -35,16 +36,19 @@ pub enum FaultKind {
     Disk,
     /// Expels a node or deletes its data, and starts a new node in its place.
     Member,
+    /// Upgrades the cluster, after rolling back a first attempt.
+    Upgrade,
 }
 
 impl FaultKind {
-    pub const ALL: [FaultKind; 6] = [
+    pub const ALL: [FaultKind; 7] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Partition,
         FaultKind::DataCenter,
         FaultKind::Disk,
         FaultKind::Member,
+        FaultKind::Upgrade,
     ];
 
     pub fn name(self) -> &'static str {
@@ -55,6 +59,7 @@ impl FaultKind {
             FaultKind::DataCenter => "dc",
             FaultKind::Disk => "disk",
             FaultKind::Member => "member",
+            FaultKind::Upgrade => "upgrade",
         }
     }
 }
@@ -78,7 +83,34 @@ pub enum Fault {
     Expel(usize),
     /// Kills the node and deletes its data.
     LoseData(usize),
+    /// Stops the nodes, with SIGTERM if `is_graceful` and otherwise with SIGKILL, and starts them
+    /// with `release`.
+    Restart {
+        nodes: BTreeSet<usize>,
+        release: Release,
+        is_graceful: bool,
+    },
+    /// Runs `basalt upgrade finalize`.
+    Finalize,
 }
+
+/// One of the two releases of an upgrade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Release {
+    Old,
+    New,
+}
+
+/// The restarts of an upgrade, each of one data center.
+const UPGRADE_RESTARTS: [(usize, Release); 7] = [
+    (0, Release::New),
+    (1, Release::New),
+    (0, Release::Old),
+    (1, Release::Old),
+    (2, Release::New),
+    (1, Release::New),
+    (0, Release::New),
+];
 
 /// A fault and the interval during which it is active, relative to the start of the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +137,9 @@ pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> V
     let quiet = (length / QUIET_SHARE).min(QUIET_MAX);
     let end = length - quiet;
     let mut rng = SeededRng::new(seed);
+    if kinds.contains(&FaultKind::Upgrade) {
+        return plan_upgrade(&mut rng, kinds, nodes, quiet..end);
+    }
     let mut episodes = Vec::new();
     let mut remaining_kinds = Vec::new();
     let mut at = quiet;
@@ -122,6 +157,39 @@ pub fn plan(seed: u64, kinds: &[FaultKind], nodes: usize, length: Duration) -> V
         let (fault, description) = random_fault(&mut rng, kind, nodes);
         episodes.push(Episode { begins: at, ends, fault, description });
         at = ends + random_duration(&mut rng, PAUSE_BETWEEN_MS, share_ms / 4);
+    }
+    episodes
+}
+
+/// Returns the steps of an upgrade, spread evenly over `period`. Each is followed by a fault of one
+/// of the other `kinds`, if there are any.
+fn plan_upgrade(
+    rng: &mut SeededRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    period: Range<Duration>,
+) -> Vec<Episode> {
+    let mut others = kinds.iter().filter(|kind| **kind != FaultKind::Upgrade).cycle();
+    let slot = (period.end - period.start) / (UPGRADE_RESTARTS.len() as u32 + 1);
+    let mut episodes = Vec::new();
+    for step in 0..=UPGRADE_RESTARTS.len() {
+        let at = |tenths: u32| period.start + slot * step as u32 + slot * tenths / 10;
+        let (fault, description) = match UPGRADE_RESTARTS.get(step) {
+            Some(&(center, release)) => {
+                let nodes = (0..nodes).filter(|&node| data_center(node) == center).collect();
+                let is_graceful = rng.below(2) == 0;
+                let action = if release == Release::New { "upgrade" } else { "downgrade" };
+                let signal = if is_graceful { "SIGTERM" } else { "SIGKILL" };
+                let description = format!("{action} {} after {signal}", names(&nodes));
+                (Fault::Restart { nodes, release, is_graceful }, description)
+            }
+            None => (Fault::Finalize, "finalize the upgrade".to_owned()),
+        };
+        episodes.push(Episode { begins: at(0), ends: at(3), fault, description });
+        if let Some(kind) = others.next() {
+            let (fault, description) = random_fault(rng, *kind, nodes);
+            episodes.push(Episode { begins: at(4), ends: at(8), fault, description });
+        }
     }
     episodes
 }
@@ -159,6 +227,7 @@ fn random_fault(rng: &mut SeededRng, kind: FaultKind, nodes: usize) -> (Fault, S
             let node = rng.below(nodes);
             (Fault::FillDisk(node), format!("fill the disk of n{} and restart it", node + 1))
         }
+        FaultKind::Upgrade => unreachable!("an upgrade has a schedule of its own"),
         FaultKind::Member => {
             let node = rng.below(nodes);
             match rng.below(2) {

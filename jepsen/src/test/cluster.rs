@@ -1,16 +1,15 @@
 //! A cluster of real `basalt` processes on the loopback interface, stored in a temporary directory.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use basalt_jepsen::nemesis::data_center;
+use basalt_jepsen::nemesis::{Release, data_center};
 use tempfile::TempDir;
 
 use super::disks::{self, Disks};
 use super::network::Network;
-use super::node::{Node, SECRET};
+use super::node::{Executables, Node, SECRET};
 use super::session::Session;
 
 /// Maximum time to wait for the nodes of a new cluster to come online.
@@ -19,8 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The configuration of a test cluster.
 pub struct ClusterConfig {
-    /// Path of the `basalt` executable.
-    pub basalt: PathBuf,
+    pub basalt: Executables,
     pub nodes: usize,
     /// Number of replicas of each row.
     pub replication_factor: u8,
@@ -35,9 +33,9 @@ pub struct Cluster {
     // Fields are dropped in order, so the processes are killed before their directory is removed.
     pub nodes: Vec<Node>,
     pub network: Network,
-    /// A message for each process that exited unexpectedly.
-    unexpected_exits: Vec<String>,
-    basalt: PathBuf,
+    /// A message for each process that exited unexpectedly, and for an upgrade that failed.
+    failures: Vec<String>,
+    basalt: Executables,
     disks: Disks,
     folder: TempDir,
 }
@@ -72,8 +70,7 @@ impl Cluster {
         });
         let nodes = nodes.collect();
         let disks = Disks::default();
-        let mut cluster =
-            Cluster { nodes, network, unexpected_exits: Vec::new(), basalt, disks, folder };
+        let mut cluster = Cluster { nodes, network, failures: Vec::new(), basalt, disks, folder };
         if has_disks {
             cluster.disks = disks::mount(&cluster.nodes)?;
         }
@@ -99,7 +96,7 @@ impl Cluster {
         let mut last = "no response".to_owned();
         while start.elapsed() < READY_TIMEOUT {
             self.record_exits();
-            if let Some(ended) = self.unexpected_exits.first() {
+            if let Some(ended) = self.failures.first() {
                 return Err(format!("{ended}:\n{}", log_tails(&self.nodes)));
             }
             if let Ok(session) = Session::open_admin(&self.nodes[0].folder).await {
@@ -151,15 +148,37 @@ impl Cluster {
         let session = Session::open_admin(&self.nodes[other].folder).await?;
         let uuid =
             session.query_texts(&uuid).await?.pop().ok_or("node not found in the cluster")?;
-        let mut command = Command::new(&self.basalt);
-        command.args(["expel", "--force", &uuid, "--peer", &advertised[other].to_string()]);
-        command.arg("--cluster-secret-file").arg(self.folder.path().join(SECRET));
         self.nodes[node].mark_expelled();
+        self.run_command(&["expel", "--force", &uuid], other).await.map(drop)
+    }
+
+    /// Runs `basalt upgrade finalize` until it succeeds, which takes all nodes to have registered
+    /// their release. Records a failure if it does not.
+    pub async fn finalize_upgrade(&mut self) {
+        let start = Instant::now();
+        loop {
+            match self.run_command(&["upgrade", "finalize"], 0).await {
+                Ok(reply) => return eprint!("           {reply}"),
+                Err(error) if start.elapsed() > READY_TIMEOUT => {
+                    return self.failures.push(format!("the upgrade failed: {error}"));
+                }
+                Err(_) => {}
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Runs the administration command with `arguments` against node `peer`. Returns its output, or
+    /// its error message.
+    async fn run_command(&self, arguments: &[&str], peer: usize) -> Result<String, String> {
+        let mut command = self.basalt.command(Release::Old);
+        command.args(arguments).arg("--peer").arg(self.network.advertised[peer].to_string());
+        command.arg("--cluster-secret-file").arg(self.folder.path().join(SECRET));
         let ended = tokio::task::spawn_blocking(move || command.output()).await;
         let output =
             ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         match output.status.success() {
-            true => Ok(()),
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             false => Err(String::from_utf8_lossy(&output.stderr).trim().to_owned()),
         }
     }
@@ -187,7 +206,7 @@ impl Cluster {
             let status = node.unexpected_exit()?;
             Some(format!("{} exited unexpectedly: {status}", node.name))
         });
-        self.unexpected_exits.extend(ended);
+        self.failures.extend(ended);
     }
 
     /// Returns a message for each unexpected process exit and for each node that logged a panic.
@@ -199,7 +218,7 @@ impl Cluster {
             Some(format!("{} panicked: {line}", node.name))
         };
         let panics = self.nodes.iter().filter_map(panic);
-        self.unexpected_exits.iter().cloned().chain(panics).collect()
+        self.failures.iter().cloned().chain(panics).collect()
     }
 
     /// Heals all injected faults: restores the network, frees disk space, and resumes or restarts

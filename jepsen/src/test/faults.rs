@@ -71,6 +71,12 @@ async fn inject(fault: &Fault, cluster: &mut Cluster, ends: Instant) -> Result<(
             wait_for_all_online(cluster, ends).await?;
             cluster.nodes[*node].lose_data();
         }
+        Fault::Restart { nodes, release, is_graceful } => {
+            for &node in nodes {
+                cluster.nodes[node].restart_with(*release, *is_graceful).await?;
+            }
+        }
+        Fault::Finalize => cluster.finalize_upgrade().await,
     }
     Ok(())
 }

@@ -19,8 +19,10 @@ mod faults;
 mod network;
 mod node;
 mod report;
+mod schema_changes;
 mod session;
 
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ use tokio::task::LocalSet;
 
 use clients::Run;
 use cluster::{Cluster, ClusterConfig};
+use node::Executables;
 use report::Report;
 use session::{Isolation, ReadPreference, SqlOptions};
 
@@ -67,8 +70,9 @@ pub struct Arguments {
     #[arg(long, conflicts_with = "replication_factor")]
     arbiter: bool,
     /// Comma-separated faults to inject: kill, pause, partition, dc (isolate a data center), disk
-    /// (fill a node's disk and restart it) or member (replace a node; requires a replication factor
-    /// of at least 3). By default no faults are injected.
+    /// (fill a node's disk and restart it), member (replace a node; requires a replication factor
+    /// of at least 3) or upgrade (upgrade, roll back, upgrade again and finalize, with concurrent
+    /// schema changes). By default no faults are injected.
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = fault)]
     nemesis: Vec<FaultKind>,
     /// Duration of the workload in seconds, from 5 to 86400.
@@ -98,6 +102,10 @@ pub struct Arguments {
     /// Path of the `basalt` executable. Defaults to the one in the same directory as this program.
     #[arg(long, value_name = "PATH")]
     basalt: Option<PathBuf>,
+    /// Path of the `basalt` executable that the upgrade fault upgrades to. By default, the old one
+    /// acts as the next release, which only the build of `cargo test` can do.
+    #[arg(long, value_name = "PATH")]
+    upgrade_to: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -128,7 +136,7 @@ fn fault(name: &str) -> Result<FaultKind, String> {
 /// Runs the test and prints a report for each run. Returns whether every history was valid and the
 /// cluster recovered each time.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let basalt = find_basalt(arguments)?;
+    let basalt = Executables { old: find_basalt(arguments)?, new: arguments.upgrade_to.clone() };
     let replicas = replication_factor(arguments)?;
     if arguments.nemesis.contains(&FaultKind::Disk) {
         disks::enter_mount_namespace()?;
@@ -229,6 +237,9 @@ async fn run_once(
     let clients = arguments.clients.map_or(2 * nodes, usize::from);
     run.start_clients(clients, &cluster);
     let node_dirs = cluster.nodes.iter().map(|node| node.folder.clone()).collect();
+    let server_dirs = cluster.servers().map(|node| node.folder.clone()).collect();
+    let (changes_schema, ddl_round) =
+        (arguments.nemesis.contains(&FaultKind::Upgrade), Cell::new(0));
     let is_interrupted = tokio::select! {
         biased;
         () = signals.next() => {
@@ -236,6 +247,7 @@ async fn run_once(
             true
         }
         never = faults::rebalance_in_bursts(node_dirs, length) => match never {},
+        never = schema_changes::run(server_dirs, &ddl_round), if changes_schema => match never {},
         () = faults::run_schedule(&mut episodes, &mut cluster, &run, length) => false,
     };
     let length = run.now();
@@ -245,7 +257,10 @@ async fn run_once(
         unavailable = run.end(&mut cluster) => unavailable,
     };
     let buckets = cluster.buckets().await.unwrap_or_else(|error| error);
-    let failures = [cluster.crashes(), unavailable].concat();
+    let mut failures = [cluster.crashes(), unavailable].concat();
+    if changes_schema {
+        failures.extend(schema_changes::check(&cluster, ddl_round.get()).await.err());
+    }
     let (history, errors) = run.take_history();
     episodes.retain(|episode| episode.begins < length);
     Ok(Report {
@@ -297,6 +312,9 @@ fn repeat_command(arguments: &Arguments, seed: u64) -> String {
     if !nemesis.is_empty() {
         let kinds: Vec<&str> = nemesis.iter().map(|kind| kind.name()).collect();
         command += &format!(" --nemesis {}", kinds.join(","));
+    }
+    if let Some(path) = &arguments.upgrade_to {
+        command += &format!(" --upgrade-to {}", path.display());
     }
     if let Some(clients) = clients {
         command += &format!(" --clients {clients}");

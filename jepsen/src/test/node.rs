@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
+use basalt_jepsen::nemesis::Release;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// A server process. It is killed when this is dropped, or by the kernel if the test process dies.
@@ -21,12 +23,35 @@ pub struct Node {
     /// The directory that holds the node's data directory and admin socket.
     pub folder: PathBuf,
     log: PathBuf,
-    basalt: PathBuf,
+    executables: Executables,
+    release: Release,
     flags: Vec<String>,
     /// The addresses passed as `--peer`. A new node without peers bootstraps a cluster.
     pub peers: Vec<SocketAddr>,
     process: Option<Child>,
     state: State,
+}
+
+/// The `basalt` executables of a test.
+#[derive(Clone)]
+pub struct Executables {
+    pub old: PathBuf,
+    /// The executable to upgrade to, or `None` to use the trial format of `old`.
+    pub new: Option<PathBuf>,
+}
+
+impl Executables {
+    pub fn command(&self, release: Release) -> Command {
+        match (release, &self.new) {
+            (Release::Old, _) => Command::new(&self.old),
+            (Release::New, Some(new)) => Command::new(new),
+            (Release::New, None) => {
+                let mut command = Command::new(&self.old);
+                command.env("BASALT_TRIAL_FORMAT", "1");
+                command
+            }
+        }
+    }
 }
 
 /// The fault last applied to a process, which determines how the node recovers.
@@ -46,16 +71,18 @@ enum State {
 const ADMIN_SOCKET: &str = ".s.PGSQL.5432";
 /// Name of the cluster secret file in the cluster's directory.
 pub const SECRET: &str = "cluster.secret";
+/// How long a process may take to exit after SIGTERM, before it is killed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Name of the data directory within the node's directory.
 const DATA: &str = "data";
 
 impl Node {
-    /// Creates a node without starting it. `basalt` is the executable, `cluster` is the cluster's
+    /// Creates a node without starting it. `cluster` is the cluster's
     /// directory, and `flags` are additional options for `basalt run`. The three addresses are for
     /// peers, PostgreSQL clients and HTTP.
     pub fn new(
         name: String,
-        basalt: &Path,
+        executables: &Executables,
         cluster: &Path,
         [listen, pg, http]: [SocketAddr; 3],
         mut flags: Vec<String>,
@@ -71,7 +98,6 @@ impl Node {
         ];
         flags.extend(own.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
         let log = cluster.join(format!("{name}.log"));
-        let basalt = basalt.to_owned();
         Node {
             name,
             pg,
@@ -79,7 +105,8 @@ impl Node {
             http,
             folder,
             log,
-            basalt,
+            executables: executables.clone(),
+            release: Release::Old,
             flags,
             peers: Vec::new(),
             process: None,
@@ -95,7 +122,7 @@ impl Node {
         std::fs::create_dir_all(&self.folder).map_err(failed)?;
         let log = OpenOptions::new().create(true).append(true).open(&self.log).map_err(failed)?;
         let errors: File = log.try_clone().map_err(failed)?;
-        let mut command = Command::new(&self.basalt);
+        let mut command = self.executables.command(self.release);
         command.arg("run").args(&self.flags).stdin(Stdio::null()).stdout(log).stderr(errors);
         if !self.peers.is_empty() {
             let peers: Vec<String> = self.peers.iter().map(SocketAddr::to_string).collect();
@@ -111,6 +138,25 @@ impl Node {
         self.process = Some(command.spawn().map_err(failed)?);
         self.state = State::Running;
         Ok(())
+    }
+
+    /// Starts `release` in place of the process, which first gets time to shut down if `is_graceful`.
+    pub async fn restart_with(
+        &mut self,
+        release: Release,
+        is_graceful: bool,
+    ) -> Result<(), String> {
+        let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+        self.state = State::MayExit;
+        self.signal(if is_graceful { Signal::TERM } else { Signal::KILL });
+        let is_running = |process: &mut Child| matches!(process.try_wait(), Ok(None));
+        while self.process.as_mut().is_some_and(is_running) && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        // The process has been reaped, so its ID must not get another signal.
+        self.process.take_if(|process| !is_running(process));
+        self.release = release;
+        self.start()
     }
 
     /// Sends SIGKILL to simulate a crash, without waiting for the process to exit.
