@@ -82,6 +82,12 @@ impl Instance {
         plugin::http::has_enabled_plugin(&self.state.borrow())
     }
 
+    /// Returns whether the turn that has just ended has sent replies whose statements are timed, so
+    /// that a host should report its end with [`Event::TurnEnded`].
+    pub fn measures_turn(&self) -> bool {
+        self.state.borrow().monitor.statements.has_released()
+    }
+
     /// Dispatches one event. Its effects are emitted no later than the next [`Instance::end_turn`].
     pub fn step(&mut self, now: Now, event: Event<Msg>, effects: &mut Effects<Msg>) {
         let state = &mut *self.state.borrow_mut();
@@ -89,7 +95,10 @@ impl Instance {
         if state.phase == Phase::Stopped {
             return;
         }
-        self.has_events |= !matches!(event, Event::Tick | Event::Flushed { .. } | Event::Memory(_));
+        self.has_events |= !matches!(
+            event,
+            Event::Tick | Event::Flushed { .. } | Event::Memory(_) | Event::TurnEnded(_)
+        );
         match event {
             Event::Boot => {
                 state.monitor.collector.booted(now);
@@ -134,6 +143,7 @@ impl Instance {
                 let body = state.inspect(subject);
                 effects.push(Effect::Inspected { request, body });
             }
+            Event::TurnEnded(at) => state.monitor.statements.turn_ended = at,
             Event::Memory(held) => state.record_memory_sample(held),
             Event::Shutdown => {
                 state.spawner.spawn(shutdown::shut_down(self.state.clone()));
@@ -162,6 +172,7 @@ impl Instance {
                 effects.append(&mut state.effects);
                 return;
             }
+            state.measure_statements();
             let has_events = std::mem::take(&mut self.has_events) || self.has_more_work;
             if !has_events && !self.executor.has_ready() && state.is_idle() {
                 state.end_idle_turn();

@@ -375,8 +375,16 @@ impl State {
     /// Records, for `pg_stat_activity`, that the session `pid` has started to wait for `event`. For
     /// a row lock wait, `transaction` is the waiting transaction.
     pub fn begin_wait(&mut self, pid: i32, event: WaitEvent, transaction: Option<TransactionId>) {
-        let since = self.now.wall.since_2000();
-        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, transaction });
+        let (since, began) = (self.now.wall.since_2000(), self.now.mono);
+        self.monitor.wait_events.0.insert(pid, SessionWait { event, since, began, transaction });
+    }
+
+    /// Records that the session `pid` has stopped waiting.
+    pub fn end_wait(&mut self, pid: i32) {
+        let ended = self.monitor.wait_events.0.remove(&pid);
+        if let Some(wait) = ended.filter(|wait| wait.event != WaitEvent::Sleep) {
+            self.monitor.collector.metrics.lock_wait_time.observe(self.now.mono.since(wait.began));
+        }
     }
 
     /// Returns `N` bytes from the instance's seeded random number generator.

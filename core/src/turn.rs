@@ -106,6 +106,7 @@ impl State {
         self.sync_schema();
         self.sync_degraded_writes();
         self.close_dropped_databases();
+        self.advance_statistics();
     }
 
     fn housekeeping_view(&self) -> HousekeepingView {
@@ -285,6 +286,7 @@ impl State {
     pub fn record_turn_metrics(&mut self) {
         let now = self.now.mono;
         self.monitor.collector.metrics.turns += 1;
+        self.monitor.statements.end_turn(now);
         if self.monitor.collector.is_period_over(now) {
             let statements = self.clients.counters().statements;
             self.monitor.collector.end_period(now, statements);

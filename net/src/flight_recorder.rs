@@ -144,6 +144,10 @@ where
         self.machine.counted_bytes()
     }
 
+    fn measures_turn(&self) -> bool {
+        self.machine.measures_turn()
+    }
+
     fn serves_http(&self) -> bool {
         self.machine.serves_http()
     }

@@ -28,6 +28,10 @@ impl Machine for Instance {
         Instance::counted_bytes(self)
     }
 
+    fn measures_turn(&self) -> bool {
+        Instance::measures_turn(self)
+    }
+
     fn serves_http(&self) -> bool {
         Instance::serves_http(self)
     }

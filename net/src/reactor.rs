@@ -235,6 +235,8 @@ struct Reactor<P: Platform, M: Machine> {
     timer: Timer,
     spin: SpinPolicy,
     memory: Option<MemoryShare>,
+    /// The end of the last turn, if the machine wants to know it.
+    turn_ended: Option<Mono>,
     /// The events collected so far for the next turn.
     events: Vec<Event<M::Msg>>,
     /// Scratch buffers that are empty between turns and kept to reuse their allocations.
@@ -269,6 +271,7 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             timer: Timer { at: Mono::NEVER, armed: None },
             spin: SpinPolicy { limit: config.spin, ..SpinPolicy::default() },
             memory: config.memory.clone().map(MemoryShare::new),
+            turn_ended: None,
             events,
             inputs: Vec::new(),
             completions: Vec::new(),
@@ -344,12 +347,14 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
             let held = memory.measure(now.mono, || self.machine.counted_bytes());
             self.events.extend(held.map(Event::Memory));
         }
+        self.events.extend(self.turn_ended.map(Event::TurnEnded));
         self.step_all(now);
         self.authenticator.learn_cluster(|| self.machine.cluster());
         let stop = self.execute_effects(now.mono);
         self.clients.flush(&mut self.events);
         self.links.flush(&mut self.events);
         let ended = self.platform.now().mono;
+        self.turn_ended = self.machine.measures_turn().then_some(ended);
         let work = self.machine.take_work();
         self.inbox.counters.stall_detector.borrow_mut().observe(
             ended,

@@ -33,6 +33,11 @@ pub trait Machine: 'static {
         false
     }
 
+    /// Returns whether the machine wants `Event::TurnEnded` for the turn that it has just ended.
+    fn measures_turn(&self) -> bool {
+        false
+    }
+
     /// Returns the ID of the machine's cluster, or `None` if it has not joined one.
     fn cluster(&self) -> Option<Uuid> {
         None

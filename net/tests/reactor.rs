@@ -136,7 +136,7 @@ impl Machine for Toy {
                 let body = format!(r#"{{"live":true,"ready":false,"turns":{}}}"#, self.turns);
                 effects.push(Effect::Inspected { request, body });
             }
-            Event::Memory(_) | Event::Plugin { .. } => {}
+            Event::Memory(_) | Event::TurnEnded(_) | Event::Plugin { .. } => {}
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
         }
     }

@@ -353,6 +353,7 @@ impl Plan {
             (SetupOption::Bulk, self.has_op(|op| op.is_bulk())),
             (SetupOption::SequenceAndForeignKey, self.has_op(|op| op.uses_sequence_or_fk())),
             (SetupOption::Events, self.has_op(|op| op.uses_notifications())),
+            (SetupOption::Statistics, self.has_op(|op| matches!(op, Op::Statistics { .. }))),
             (SetupOption::Keyless, self.limits.contains_key(KEYLESS)),
             (SetupOption::ShardedItems, self.limits.contains_key(SPREADS_ITEMS)),
             (SetupOption::GlobalTables, self.limits.contains_key(GLOBAL_TABLES)),

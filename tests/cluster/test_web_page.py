@@ -60,6 +60,8 @@ def test_page_follows_the_cluster_state(page, cluster, pytestconfig):
     expect(page.locator(".instance .tag")).to_have_text(["leader"] * 2)
     expect(page.get_by_text("2 of 2 online")).to_have_count(3)
     expect(page.locator("#attention")).to_have_text("Nothing needs attention.")
+    serving.admin('SELECT pg_sleep(0.5) AS "<b>bold</b>";')
+    expect(page.locator("td code", has_text='pg_sleep($1) AS "<b>bold</b>"')).to_be_visible()
     assert_fits("healthy")
     lost.kill()
     expect(page.locator(".instance.away")).to_have_count(1)

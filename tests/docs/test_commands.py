@@ -66,6 +66,7 @@ def run(command, directory):
         "docs/databases.md",
         "docs/plpgsql.md",
         "docs/text-search.md",
+        "docs/monitoring.md",
     ],
 )
 def test_sql_examples_print_the_documented_output(document, tmp_path):

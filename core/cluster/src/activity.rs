@@ -21,6 +21,7 @@ use basalt_types::bucket::BucketUsage;
 use basalt_types::lock_tag::{AdvisoryLock, TableLockMode};
 
 use crate::replication_activity::ReplicationActivity;
+use crate::statistics::Statistics;
 
 /// The activity report of one instance, or the merged reports of several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub struct Activity {
     /// The cold storage of each instance that has cold tables.
     pub cold: BTreeMap<InstanceId, ColdStatistics>,
     pub replication: ReplicationActivity,
+    /// The statistics of statements and buckets. They are empty unless they were requested.
+    pub statistics: Statistics,
 }
 
 /// The disk and memory use of one instance's cold tables, and its counters since it started.
@@ -183,6 +186,7 @@ pub static EMPTY: Activity = Activity {
     routing: BTreeMap::new(),
     cold: BTreeMap::new(),
     replication: ReplicationActivity::EMPTY,
+    statistics: Statistics::EMPTY,
 };
 
 /// A client session, as shown in `pg_stat_activity`. Times are in microseconds since 2000-01-01
@@ -208,6 +212,8 @@ pub struct Backend {
     pub transaction: Option<TransactionId>,
     pub transaction_started: Option<i64>,
     pub copy: Option<CopyProgress>,
+    /// The ID of the most recent statement in `pg_stat_statements`, or `None` until it is planned.
+    pub query_id: Option<i64>,
 }
 
 /// The progress of a running `COPY`.
@@ -341,6 +347,19 @@ impl AdvisoryLockStatus {
     }
 }
 
+/// A session that waits for a lock of any kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockWait {
+    pub pid: i32,
+    pub event: WaitEvent,
+    /// The table of the lock, if it has one.
+    pub table: Option<TableId>,
+    /// The start of the wait in microseconds since 2000-01-01 UTC.
+    pub since: i64,
+    /// The sessions that block it, starting with a holder of the lock.
+    pub blockers: Vec<i32>,
+}
+
 wire_struct!(Activity {
     backends,
     waits,
@@ -354,6 +373,7 @@ wire_struct!(Activity {
     migrations,
     cold,
     replication,
+    statistics,
 });
 wire_struct!(ColdStatistics {
     files,
@@ -415,6 +435,7 @@ wire_struct!(Backend {
     transaction,
     transaction_started,
     copy,
+    query_id,
 });
 wire_struct!(CopyProgress { table, is_from, bytes, rows, rows_excluded });
 wire_tags!(BackendState {
@@ -444,6 +465,7 @@ impl Activity {
         self.routing.extend(other.routing);
         self.cold.extend(other.cold);
         self.replication.merge(other.replication);
+        self.statistics.merge(other.statistics);
         for (database, more) in other.counts {
             let sum = self.counts.entry(database).or_default();
             sum.commits += more.commits;
@@ -475,6 +497,21 @@ impl Activity {
             merged.blockers.dedup();
         }
         distinct.into_values().collect()
+    }
+
+    /// Returns one wait for each session that waits for a lock, longest first.
+    pub fn lock_waits(&self) -> Vec<LockWait> {
+        let mut blocking = self.blocking_pids();
+        let table_waits = self.table_locks.iter().filter(|lock| lock.waits_since.is_some());
+        let tables: BTreeMap<_, _> = table_waits.map(|lock| (lock.pid, lock.table)).collect();
+        let waits = self.waits.iter().filter_map(|StatementWait { pid, event, since, lock }| {
+            let table = lock.as_ref().map(|lock| lock.table).or(tables.get(pid).copied());
+            let blockers = blocking.remove(pid)?;
+            Some(LockWait { pid: *pid, event: *event, table, since: *since, blockers })
+        });
+        let mut waits: Vec<_> = waits.collect();
+        waits.sort_by_key(|wait| (wait.since, wait.pid));
+        waits
     }
 
     /// Maps each session that waits for a lock to the sessions that block it, as `pg_blocking_pids`
@@ -539,6 +576,7 @@ mod tests {
             transaction: Some(transaction(1)),
             transaction_started: Some(0),
             copy: None,
+            query_id: None,
         };
         let mut all = Activity { backends: vec![backend], ..Activity::default() };
         // Session 20 is not in a transaction block, so only its wait links it to a transaction ID.

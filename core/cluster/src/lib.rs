@@ -25,6 +25,7 @@
 //! | [`placement`] | assignment of instances to replica sets, and the ring's voters |
 //! | [`governor`] | the planner that moves the actual state toward the desired state |
 //! | [`activity`] | sessions and lock waits across the cluster |
+//! | [`statistics`] | the statistics of statements and of hot buckets |
 //! | [`admin`] | the status report, the cluster as JSON, and Prometheus metrics |
 //! | `testing` | test fixtures |
 //!
@@ -56,6 +57,7 @@ pub mod ring;
 pub mod ring_entry;
 mod slot_entry;
 pub mod slots;
+pub mod statistics;
 pub mod tiers;
 pub mod topology;
 mod upgrade;

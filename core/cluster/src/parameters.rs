@@ -11,6 +11,8 @@ pub enum ValueKind {
     Bool,
     /// An integer within the given inclusive bounds.
     Number(u64, u64),
+    /// A number of milliseconds, which may be written with a unit, or -1 for none.
+    Milliseconds,
 }
 
 /// The definition of a configuration parameter.
@@ -43,6 +45,8 @@ pub const DEGRADED_WRITES: &str = "degraded_writes";
 pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
 /// Whether clients are prevented from writing, so that only subscriptions do.
 pub const READ_ONLY: &str = "read_only";
+/// The duration from which a statement is logged, unless its session has its own value.
+pub const LOG_MIN_DURATION: &str = "log_min_duration_statement";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
 pub const PASSWORD_LOWERCASE: &str = "auth_password_enforce_lowercase";
@@ -59,7 +63,7 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 14] = [
+pub static PARAMETERS: [Parameter; 15] = [
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,
@@ -133,6 +137,12 @@ pub static PARAMETERS: [Parameter; 14] = [
         "Enables automatic rebalancing of buckets across replica sets.",
     ),
     parameter(
+        LOG_MIN_DURATION,
+        ValueKind::Milliseconds,
+        "-1",
+        "Duration from which a statement is logged as slow; -1 disables the log.",
+    ),
+    parameter(
         SLOT_KEEP_SIZE_MAX,
         ValueKind::Number(0, 1 << 30),
         "10240",
@@ -183,6 +193,7 @@ impl Parameter {
                 Ok(n) if (low..=high).contains(&n) => Some(n.to_string()),
                 _ => None,
             },
+            ValueKind::Milliseconds => milliseconds(&text).map(|ms| ms.to_string()),
         };
         checked.ok_or_else(|| {
             SqlError::new(
@@ -191,12 +202,23 @@ impl Parameter {
             )
             .with_hint(match self.kind {
                 ValueKind::Bool => "Use true or false.".to_owned(),
+                ValueKind::Milliseconds => {
+                    "Use a duration such as '250ms' or '2s', or -1.".to_owned()
+                }
                 ValueKind::Number(low, high) => {
                     format!("Use an integer from {low} to {high}.")
                 }
             })
         })
     }
+}
+
+/// Parses a value of the kind [`ValueKind::Milliseconds`].
+fn milliseconds(text: &str) -> Option<i32> {
+    let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let units = [("", 1), ("ms", 1), ("s", 1_000), ("min", 60_000), ("h", 3_600_000)];
+    let (_, factor) = units.into_iter().find(|(name, _)| *name == unit)?;
+    number.trim_end().parse::<i32>().ok()?.checked_mul(factor).filter(|ms| *ms >= -1)
 }
 
 #[cfg(test)]

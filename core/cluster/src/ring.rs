@@ -269,6 +269,17 @@ impl RingState {
         self.tier_number(key, "")
     }
 
+    /// Returns the cluster-wide value of a duration parameter. Panics unless `key` is one.
+    pub fn config_milliseconds(&self, key: &str) -> i64 {
+        let value = self.config_value(key, "").expect("the parameter is defined");
+        value.parse().expect("values are checked when they are set")
+    }
+
+    /// Returns the name of the replica set that owns `bucket`, or `None` for that of global tables.
+    pub fn owner_name(&self, bucket: basalt_base::BucketId) -> Option<&str> {
+        Some(&self.replicasets.get(&self.buckets.range_of(bucket)?.owner)?.name)
+    }
+
     /// Returns the value of an integer parameter in `tier`. Panics as [`RingState::config_number`].
     pub fn tier_number(&self, key: &str, tier: &str) -> u64 {
         let value = self.config_value(key, tier).expect("the parameter is defined");

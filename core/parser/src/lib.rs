@@ -30,6 +30,7 @@
 //! | `natural_join` | the extent of a natural join in the text |
 //! | [`identifiers`] | case folding, truncation and qualified names |
 //! | `parameterize`, `cache` | automatic parameterization and the parse cache |
+//! | `normalize` | the text and ID of a statement without its constants |
 //!
 //! # Invariants
 //!
@@ -57,6 +58,7 @@ pub mod insert_overriding;
 mod lexer;
 mod natural_join;
 mod nested_inserts;
+mod normalize;
 mod parameterize;
 mod partition_clauses;
 mod plugin_ast;
@@ -84,6 +86,7 @@ pub use error::offset_error_position;
 pub use forward_option::ForwardMode;
 pub use identifiers::{fold, object_name};
 pub use natural_join::{NaturalJoinText, locate_natural_join};
+pub use normalize::{normalize, query_id};
 pub use parameterize::{Parameterized, parameterize};
 pub use partition_clauses::{AttachAction, AttachStmt, BoundClause, PartitionClauses};
 pub use plugin_ast::{PluginAction, PluginSetting, PluginStmt};

@@ -157,6 +157,7 @@ impl Prepared {
             matches!(&plan, Plan::Step(step) if matches!(**step, Step::Enforce { .. }));
         let mut internal = Prepared {
             text: self.text.clone(),
+            query_id: 0,
             declared_params: Vec::new(),
             plan,
             params: Vec::new(),

@@ -95,6 +95,8 @@ use row_security::{PolicyCheck, SecuredTable};
 pub struct Prepared {
     /// The statement text, which is sent when the statement is forwarded to another instance.
     pub text: Arc<str>,
+    /// The statement's ID in `pg_stat_statements`, or 0 if it is internal.
+    pub query_id: i64,
     /// The parameter types that the client declared, with `Unknown` for unspecified ones.
     pub declared_params: Vec<SqlType>,
     pub plan: Plan,

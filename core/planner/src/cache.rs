@@ -148,6 +148,7 @@ mod tests {
     fn plan() -> Arc<Prepared> {
         Arc::new(Prepared {
             text: "".into(),
+            query_id: 0,
             declared_params: vec![],
             plan: Plan::Session(SessionStmt::ShowAll),
             params: vec![],

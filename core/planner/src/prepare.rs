@@ -72,6 +72,7 @@ fn plan_statement(
     let search_path: Arc<[String]> = context.search_path.into();
     let without_rows = |plan: Plan, access: &mut TableAccess| Prepared {
         text: source.text().into(),
+        query_id: 0,
         declared_params: declared_params.clone(),
         plan,
         params: Vec::new(),
@@ -148,6 +149,7 @@ fn plan_statement(
     let subqueries = run_before.map(|subquery| planner.subquery(subquery)).collect();
     let prepared = Prepared {
         text: source.text().into(),
+        query_id: 0,
         declared_params,
         plan: Plan::Session(basalt_parser::SessionStmt::ShowAll),
         params,

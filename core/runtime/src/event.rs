@@ -6,6 +6,7 @@ use basalt_base::{ConnId, OpId};
 use bytes::Bytes;
 
 use super::disk::DiskResult;
+use super::time::Mono;
 
 /// The address of a peer: an instance's advertised `host:port`, or `client:N` for a peer connection
 /// that announced no address, such as a status query. A `client:N` address can only be used for
@@ -128,6 +129,10 @@ pub enum Event<M> {
     /// A memory usage sample, taken several times per second while the instance is active. Hosts
     /// that cannot measure memory never send it.
     Memory(AllocatorMemory),
+    /// The time at which the host finished the previous turn, including the writes to its sockets.
+    /// It accompanies the events of a turn and never causes one. Hosts whose turns take no time
+    /// never send it.
+    TurnEnded(Mono),
     /// A graceful shutdown request (SIGTERM). The instance transfers leadership, finishes
     /// acknowledged work, and then emits `Effect::Stop`. May arrive more than once.
     Shutdown,

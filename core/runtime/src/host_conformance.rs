@@ -299,7 +299,11 @@ impl<M: ConformanceMessage> ConformanceTest<M> {
                 effects.push(Effect::Inspected { request, body: String::new() });
             }
             Event::Shutdown => effects.push(Effect::Stop(StopReason::Shutdown)),
-            Event::Boot | Event::Flushed { .. } | Event::Memory(_) | Event::Plugin { .. } => {}
+            Event::Boot
+            | Event::Flushed { .. }
+            | Event::Memory(_)
+            | Event::TurnEnded(_)
+            | Event::Plugin { .. } => {}
         }
     }
 

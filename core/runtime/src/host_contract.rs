@@ -56,9 +56,12 @@ impl Contract {
         ensure(is_boot != self.has_booted, || "`Boot` must come first, and only once".into())?;
         self.has_booted = true;
         match event {
-            Event::Boot | Event::Tick | Event::Memory(_) | Event::Shutdown | Event::Peer { .. } => {
-                Ok(())
-            }
+            Event::Boot
+            | Event::Tick
+            | Event::Memory(_)
+            | Event::TurnEnded(_)
+            | Event::Shutdown
+            | Event::Peer { .. } => Ok(()),
             Event::Accepted { conn, .. } => {
                 let is_new = !self.closed.contains(conn) && self.open.insert(*conn, 0).is_none();
                 ensure(is_new, || format!("{conn:?} was accepted twice"))

@@ -186,6 +186,8 @@ canaries! {
     CommitEachStatement => "acks",
     /// A transaction-local setting stays in effect after the transaction ends.
     KeepLocalSetting => "sql",
+    /// The instance that runs a forwarded statement adds it to its own statistics too.
+    CountForwardedStatement => "sql",
     /// A routed `CALL` commits without a receipt, so it runs again if its response is lost.
     CallWithoutReceipt => "invariants",
     /// A routine commits its transaction although one of its statements had a conflict.

@@ -338,6 +338,10 @@ fn write_event<M: Recorded>(w: &mut Writer, event: &Event<M>) {
             w.bytes(message);
         }
         Event::Shutdown => w.u8(12),
+        Event::TurnEnded(at) => {
+            w.u8(16);
+            w.varint(at.0);
+        }
         Event::Memory(memory) => {
             w.u8(13);
             w.varint(memory.allocated);
@@ -380,6 +384,7 @@ fn read_event<M: Recorded>(r: &mut Reader) -> CodecResult<Event<M>> {
             Event::Plugin { exchange: PluginExchange::Outbound(r.varint()?), message: r.bytes()? }
         }
         12 => Event::Shutdown,
+        16 => Event::TurnEnded(Mono(r.varint()?)),
         13 => Event::Memory(AllocatorMemory { allocated: r.varint()?, resident: r.varint()? }),
         tag => return r.unknown_tag(tag),
     })
@@ -472,6 +477,7 @@ mod tests {
             Event::DiskDone { op: OpId(10), result: Ok(DiskOk::Names(vec!["x".into()])) },
             Event::Inspect { request: 1, subject: Inspect::Health },
             Event::Memory(AllocatorMemory { allocated: 300, resident: 1 << 40 }),
+            Event::TurnEnded(Mono(7)),
             Event::Shutdown,
         ]
     }

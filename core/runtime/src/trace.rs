@@ -161,6 +161,7 @@ impl Trace {
             }
             Event::Plugin { exchange, message } => self.plugin(14, *exchange, message),
             Event::Shutdown => self.number(12),
+            Event::TurnEnded(at) => self.numbers([16, at.0]),
             Event::Memory(memory) => self.numbers([13, memory.allocated, memory.resident]),
         }
     }

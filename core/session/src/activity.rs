@@ -24,6 +24,7 @@ pub(super) struct SessionActivity {
     changed: Cell<i64>,
     query: RefCell<String>,
     query_started: Cell<Option<i64>>,
+    query_id: Cell<Option<i64>>,
     /// The transaction of the current block. `None` outside a block, where each statement is its
     /// own transaction.
     transaction: RefCell<Option<Rc<Transaction>>>,
@@ -50,6 +51,7 @@ impl SessionActivity {
             changed: Cell::new(started),
             query: RefCell::default(),
             query_started: Cell::new(None),
+            query_id: Cell::new(None),
             transaction: RefCell::default(),
             copy: Cell::new(None),
         }
@@ -82,7 +84,14 @@ impl SessionActivity {
         query.clear();
         query.push_str(text_format::truncate_utf8(text, QUERY_BYTES_MAX));
         self.query_started.set(Some(now));
+        self.query_id.set(None);
         self.set_state(BackendState::Active, now);
+    }
+
+    /// Records the ID of the statement that is about to run.
+    #[inline]
+    pub fn set_query_id(&self, query_id: i64) {
+        self.query_id.set(Some(query_id));
     }
 
     /// Records a change of the session's state at time `now`.
@@ -142,6 +151,7 @@ impl SessionActivity {
                 .map(|(_, began)| began)
                 .or(query_started.filter(|_| is_active)),
             copy: self.copy.get(),
+            query_id: self.query_id.get(),
         })
     }
 }

@@ -64,6 +64,10 @@ pub(super) struct ClientStream {
     /// Whether an earlier response in the open block depended on a commit barrier. The block fails
     /// if that barrier fails.
     block_has_barrier: bool,
+    /// The number of rows that the current statement has returned or changed.
+    pub statement_rows: u64,
+    /// The last commit barrier of the current statement's reply.
+    pub statement_barrier: Option<CommitBarrier>,
     /// The error of a statement whose outcome was unknown when the session ended. It is reported
     /// instead of the termination reason, because it matters more to the client.
     unknown_outcome: Option<SqlError>,
@@ -89,6 +93,8 @@ impl ClientStream {
             idle_limit: None,
             has_barrier: false,
             block_has_barrier: false,
+            statement_rows: 0,
+            statement_barrier: None,
             unknown_outcome: None,
         }
     }
@@ -252,6 +258,7 @@ impl ClientStream {
     pub fn add_barrier(&mut self, rows: usize, barrier: &CommitBarrier) {
         self.out.add_barrier(self.preamble_start.unwrap_or(rows), barrier);
         self.has_barrier = true;
+        self.statement_barrier = Some(barrier.clone());
     }
 
     /// Returns whether the current response depends on a commit barrier, and so may still fail or

@@ -490,6 +490,7 @@ mod tests {
         rows.push_last(&b"D\0\0\0\x06\0\0".repeat(count));
         let prepared = Prepared {
             text: "".into(),
+            query_id: 0,
             declared_params: vec![],
             plan: Plan::Session(basalt_parser::SessionStmt::ShowAll),
             params: vec![],

@@ -175,6 +175,16 @@ pub trait Engine: 'static {
         rows: &'a mut dyn RowSink,
     ) -> impl Future<Output = Outcome> + 'a;
 
+    /// Adds a client's statement to the statistics, and logs it if it turns out to be slow.
+    fn record_statement(&self, statement: crate::FinishedStatement<'_>) {
+        let _ = statement;
+    }
+
+    /// Returns the cluster's value of `log_min_duration_statement`, if it has one.
+    fn log_threshold(&self) -> Option<crate::settings::ClusterLogThreshold> {
+        None
+    }
+
     /// Starts a multi-statement transaction. No replica set learns of it until its first statement.
     fn begin(&self) -> Transaction;
 

@@ -269,6 +269,7 @@ fn apply_outcome(client: &mut ClientStream, outcome: Outcome, mark: usize) -> Sq
 /// Appends `CommandComplete`.
 pub(super) fn complete(client: &mut ClientStream, tag: Tag) {
     client.sessions.counters.borrow_mut().statements += 1;
+    client.statement_rows = client.statement_rows.max(tag.rows.unwrap_or(0));
     backend::command_complete(&mut client.out.bytes, tag.command, tag.rows);
     client.end_reply();
 }

@@ -177,27 +177,40 @@ impl<E: Engine> Session<E> {
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
         self.enter_transaction(&prepared, is_last).await?;
+        let start = self.start_timing(&prepared);
+        let result = self.run_bound(name, &prepared, max_rows, is_last).await;
+        self.end_timing(start, &prepared, &prepared.text, &result);
+        result
+    }
+
+    /// Runs `prepared`, the statement of the portal `name`. `is_last` is whether `Sync` follows.
+    async fn run_bound(
+        &mut self,
+        name: &str,
+        prepared: &Arc<Prepared>,
+        max_rows: u32,
+        is_last: bool,
+    ) -> SqlResult<()> {
         if let Plan::Session(stmt) = &prepared.plan {
             let portal = self.portals.get_mut(name)?;
             let (formats, params) = (portal.formats.clone(), portal.params.clone());
-            self.check_block(&prepared)?;
-            let tag = self.session_statement(stmt, &prepared, &params, &formats).await?;
+            self.check_block(prepared)?;
+            let tag = self.session_statement(stmt, prepared, &params, &formats).await?;
             complete(&mut self.client, tag);
             return Ok(());
         }
         if let Plan::Copy(copy) = &prepared.plan {
-            let tag = self.copy(&prepared, copy).await?;
+            let tag = self.copy(prepared, copy).await?;
             if is_last {
                 self.commit_implicit_keeping_portals().await?;
             }
             complete(&mut self.client, tag);
             return Ok(());
         }
-        let mut prepared = prepared;
         let mut retry = ReplanDeadline::default();
         let timeout = self.settings.borrow().timeouts().statement;
         loop {
-            prepared = self.revalidate(&prepared).await?;
+            let prepared = self.revalidate(prepared).await?;
             match self.run_plan(name, &prepared, max_rows).await {
                 Err(error) if retry.should_retry(&error, self.engine.now(), timeout) => {
                     self.refresh_catalog(&error).await?;
@@ -241,6 +254,7 @@ impl<E: Engine> Session<E> {
         let to = RowDestination::Portal(&mut rows);
         let execution = execution(&self.context, &self.settings, prepared, params, formats);
         let tag = execution::run(&mut self.client, &*self.engine, execution, to).await?;
+        self.client.statement_rows = tag.rows.unwrap_or(0);
         *state = PortalState::Suspended { rows, tag };
         self.queue_channel_actions(None).await
     }

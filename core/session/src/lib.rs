@@ -27,6 +27,7 @@
 //! | `planning`, `execution`, [`result_rows`], `spooled_rows` | planning, execution, and the encoding and buffering of results |
 //! | `replication`, `replication_client` | the commands of the replication protocol |
 //! | `statement_metadata` | the routing metadata for shard-aware drivers |
+//! | `statement_timing` | the reporting of statements for statistics and the slow statement log |
 //! | `transaction_block` | transaction blocks and savepoints |
 //! | [`follower_reads`] | the followers that a session and its transactions use |
 //! | `utility`, [`settings`] | utility statements and run-time parameters |
@@ -84,6 +85,7 @@ pub mod settings;
 mod simple_query;
 mod spooled_rows;
 mod statement_metadata;
+mod statement_timing;
 pub mod temporary_tables;
 #[cfg(test)]
 mod tests;
@@ -108,4 +110,5 @@ pub use sequences::SessionSequences;
 pub use session_changes::SessionChanges;
 pub use sessions::{SessionCounters, SessionLimits, Sessions};
 pub use settings::SERVER_VERSION;
+pub use statement_timing::FinishedStatement;
 pub use utility::{check_changes_view, check_follower_snapshot, check_read_only, write_command};

@@ -78,7 +78,10 @@ impl<E: Engine> Session<E> {
     ) -> Session<E> {
         let AuthenticatedClient { user, startup, credentials } = login;
         let superuser = credentials.superuser;
-        let settings = Settings::new(&LoginInfo { user: &user, superuser });
+        let mut settings = Settings::new(&LoginInfo { user: &user, superuser });
+        if let Some(threshold) = engine.log_threshold() {
+            settings.follow_log_threshold(threshold);
+        }
         let settings = Rc::new(RefCell::new(settings));
         let user: Arc<str> = user.into();
         let values = session_values(&user, key.pid.cast_signed(), FormatSettings::defaults());
@@ -132,7 +135,8 @@ impl<E: Engine> Session<E> {
             }
         }
         for (name, value) in std::mem::take(&mut self.startup_settings) {
-            match self.set_startup(&name, &value) {
+            let allowed = self.settings.borrow().check_privilege(&name);
+            match allowed.and_then(|()| self.set_startup(&name, &value)) {
                 Ok(None) => {}
                 Ok(Some(warning)) => self.client.notice(&Notice::warning(warning)),
                 Err(error) => {

@@ -109,7 +109,7 @@ impl CommitBarrier {
     }
 
     /// Returns whether the barrier's outcome is still undecided.
-    fn is_unresolved(&self) -> bool {
+    pub fn is_unresolved(&self) -> bool {
         matches!(self.state(), BarrierState::Pending | BarrierState::InDoubt)
     }
 

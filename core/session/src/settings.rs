@@ -18,6 +18,7 @@ mod ignored;
 mod replicas;
 mod routines;
 mod system_view;
+mod tracking;
 mod value;
 
 use std::borrow::Cow;
@@ -26,6 +27,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
 use basalt_sysviews::virtual_table::SettingRow;
@@ -36,6 +38,7 @@ use definitions::{SETTINGS, Setting};
 
 pub use definitions::SERVER_VERSION;
 pub use routines::CallerSettings;
+pub use tracking::{ClusterLogThreshold, TrackingSettings};
 pub use value::split_list;
 
 /// The value of the `role` setting after `SET ROLE NONE`.
@@ -81,6 +84,7 @@ pub struct Settings {
     reported: Vec<String>,
     timeouts: Timeouts,
     routing: RoutingSettings,
+    tracking: TrackingSettings,
     read_only: bool,
     is_read_committed: bool,
     is_replica_session: bool,
@@ -172,6 +176,7 @@ impl Settings {
             reported: Vec::new(),
             timeouts: Timeouts::default(),
             routing: RoutingSettings::default(),
+            tracking: TrackingSettings::DEFAULT,
             read_only: false,
             is_read_committed: false,
             is_replica_session: false,
@@ -228,10 +233,7 @@ impl Settings {
         let at = find(name)?;
         // The `transaction_*` settings always apply to the current transaction only.
         let scope = if is_transaction_mode(name) { SetScope::Local } else { scope };
-        if SETTINGS[at].name == definitions::REPLICATION_ROLE && !self.superuser {
-            let message = format!("permission denied to set parameter \"{}\"", SETTINGS[at].name);
-            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
-        }
+        self.check_privilege(name)?;
         let value = self.check(at, values)?;
         self.check_mode_change(at, &value)?;
         self.check_standby_change(at, &value)?;
@@ -242,6 +244,17 @@ impl Settings {
         Ok(())
     }
 
+    /// Fails with SQLSTATE 42501 if only a superuser may change the setting `name`, and the current
+    /// user is not one.
+    pub fn check_privilege(&self, name: &str) -> SqlResult<()> {
+        let mut restricted = definitions::SUPERUSER_SETTINGS.iter().filter(|_| !self.superuser);
+        let Some(name) = restricted.find(|known| known.eq_ignore_ascii_case(name)) else {
+            return Ok(());
+        };
+        let message = format!("permission denied to set parameter \"{name}\"");
+        Err(SqlError::new(SqlState::InsufficientPrivilege, message))
+    }
+
     /// Validates the `SET` arguments `values` for the setting at index `at` of the settings table,
     /// and returns the canonical value to store.
     fn check(&self, at: usize, values: &[String]) -> SqlResult<String> {
@@ -250,6 +263,9 @@ impl Settings {
             || value == NO_ROLE || value == self.user || Some(&value) == self.allowed_role.as_ref();
         if SETTINGS[at].name == "role" && !is_allowed() {
             return Err(SqlError::unsupported("SET ROLE to another role"));
+        }
+        if SETTINGS[at].name == definitions::TRACK && value == "all" {
+            return Err(SqlError::unsupported("tracking of nested statements"));
         }
         let may_authorize = self.is_login_superuser || value == self.user;
         if SETTINGS[at].name == SESSION_AUTHORIZATION && !may_authorize {
@@ -430,6 +446,7 @@ impl Settings {
         }
         let at = find(name)?;
         SETTINGS[at].check_changeable()?;
+        self.check_privilege(name)?;
         if is_transaction_mode(SETTINGS[at].name) {
             self.check_mode_change(at, &self.default_mode(SETTINGS[at].name))?;
         }
@@ -596,6 +613,7 @@ impl Settings {
         let setting = &SETTINGS[at];
         match setting.name {
             SESSION_AUTHORIZATION => return Cow::Borrowed(self.session_user()),
+            LOG_MIN_DURATION => return Cow::Owned(self.tracking.threshold_ms().to_string()),
             "is_superuser" => return Cow::Borrowed(if self.superuser { "on" } else { "off" }),
             IN_HOT_STANDBY | "transaction_read_only" if self.is_hot_standby => {
                 return Cow::Borrowed("on");
@@ -661,6 +679,7 @@ impl Settings {
         self.style = style;
         self.encoding = encoding;
         self.refresh_replica_settings();
+        self.refresh_tracking();
     }
 }
 
@@ -691,7 +710,9 @@ fn split_values(setting: &Setting, text: &str) -> Vec<String> {
 
 fn is_custom(name: &str) -> bool {
     name.split_once('.').is_some_and(|(prefix, _)| {
-        !["plpgsql", "pg_trgm"].iter().any(|known| known.eq_ignore_ascii_case(prefix))
+        !["plpgsql", "pg_stat_statements", "pg_trgm"]
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(prefix))
     })
 }
 

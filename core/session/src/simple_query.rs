@@ -85,7 +85,26 @@ impl<E: Engine> Session<E> {
             }
         };
         self.enter_transaction(&prepared, is_last).await?;
-        let mut done = self.execute_simple(&prepared, &constants).await.map_err(|mut error| {
+        let timing = self.start_timing(&prepared);
+        let tag = self.run_replanning(text, &prepared, &constants).await;
+        let result = match tag {
+            Ok(tag) if is_last => self.commit_implicit().await.map(|()| tag),
+            tag => tag.map_err(|error| basalt_parser::offset_error_position(error, sql, start)),
+        };
+        let result = result.map(|tag| complete(&mut self.client, tag));
+        self.end_timing(timing, &prepared, text, &result);
+        result
+    }
+
+    /// Executes `prepared`, the plan of `text` with its extracted `constants`, and plans the text
+    /// again if its tables have changed. The position of an error refers to `text`.
+    async fn run_replanning(
+        &mut self,
+        text: &str,
+        prepared: &Arc<Prepared>,
+        constants: &[Datum],
+    ) -> SqlResult<Tag> {
+        let mut done = self.execute_simple(prepared, constants).await.map_err(|mut error| {
             if !constants.is_empty() {
                 // The position refers to the parameterized text, not to the client's.
                 error.fields.position = None;
@@ -104,12 +123,7 @@ impl<E: Engine> Session<E> {
                 Err(error) => Err(error),
             };
         }
-        let tag = done.map_err(|error| basalt_parser::offset_error_position(error, sql, start))?;
-        if is_last {
-            self.commit_implicit().await?;
-        }
-        complete(&mut self.client, tag);
-        Ok(())
+        done
     }
 
     /// Executes a statement whose only parameters are its extracted `constants`, and sends its row

@@ -21,6 +21,7 @@
 //! | [`txn`] | the clock, log entries, read sets, two-phase commit records and bucket ownership |
 //! | [`sequences`] | allocation of sequence values |
 //! | [`bucket_copy`] | the rows that a migration sends |
+//! | [`bucket_load`] | the sampled accesses to each bucket |
 //! | [`feed`] | the committed changes that replication slots need |
 //! | [`index_build`] | incremental index builds |
 //!
@@ -38,6 +39,7 @@
 //! This crate must not know about sessions, RPCs or routing.
 
 pub mod bucket_copy;
+pub mod bucket_load;
 pub mod feed;
 pub mod index_build;
 pub mod reader;

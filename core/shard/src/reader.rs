@@ -219,7 +219,7 @@ impl<'a> StoreReader<'a> {
         sink: &mut dyn RowSink,
     ) -> SqlResult<u64> {
         let Some(bucket) = point_query::locate(plan, params, buffer)? else { return Ok(0) };
-        let store = &self.owner_of(&plan.table, bucket)?.store;
+        let ShardReplica { store, load, .. } = self.owner_of(&plan.table, bucket)?;
         let (table, key) = (plan.table.id, buffer.key());
         if store.is_cold(table) {
             // Record the read only if it succeeds, because another path repeats it otherwise.
@@ -229,6 +229,7 @@ impl<'a> StoreReader<'a> {
             }
             return point_query::send(plan, row.as_deref(), sink);
         }
+        load.record_read(table, bucket);
         if let Some(own) = self.overlay {
             own.reads.borrow_mut().add_key(table, bucket, key, self.columns_of(table));
             if let Some(seen) = own.writes.get(table, bucket, key, Timestamp::MAX) {
@@ -319,7 +320,8 @@ impl Reader for StoreReader<'_> {
         bucket: BucketId,
         key: &[u8],
     ) -> SqlResult<Option<Bytes>> {
-        let store = &self.owner_of(table, bucket)?.store;
+        let ShardReplica { store, load, .. } = self.owner_of(table, bucket)?;
+        load.record_read(table.id, bucket);
         if let Some(own) = self.overlay
             && let Some(seen) = own.writes.get(table.id, bucket, key, Timestamp::MAX)
         {
@@ -362,6 +364,7 @@ impl Reader for StoreReader<'_> {
             own.reads.borrow_mut().add_buckets(bucket);
         }
         let table = request.table.id;
+        bucket.into_iter().for_each(|bucket| shard.load.record_read(table, bucket));
         if request.inverted_index().is_some() {
             return self.scan_inverted(shard, request, position, limit, rows);
         }

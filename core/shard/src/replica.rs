@@ -45,6 +45,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::index_build::IndexBuild;
+use crate::bucket_load::BucketLoad;
 use crate::feed::{FeedLog, ReplacedRowReads};
 use crate::schema_change::ShardDraft;
 use crate::txn::ledger::{BucketChange, PreparedTransaction};
@@ -76,6 +77,7 @@ pub struct ShardReplica {
     pub ledger: Ledger,
     pub clock: HybridClock,
     pub receipts: Receipts,
+    pub load: BucketLoad,
     /// The change feed as of `applied`.
     pub feed: FeedLog,
     /// The disk reads that the feed needs before the next entry can be applied.
@@ -241,6 +243,7 @@ impl ShardReplica {
             ledger: position.ledger,
             clock,
             receipts: Receipts::default(),
+            load: BucketLoad::default(),
             feed: position.feed,
             replaced_rows: ReplacedRowReads::default(),
             applied,
@@ -317,6 +320,7 @@ impl ShardReplica {
     pub fn write(&mut self, now: Now, writes: &[RowWrite]) -> Result<LogIndex, ProposeError> {
         let timestamp = self.clock.tick(now.wall);
         let index = self.append(now, ShardEntry::encode_write(timestamp, writes))?;
+        self.load.record_writes(writes);
         self.store.apply(index, timestamp, writes);
         Ok(index)
     }
@@ -356,6 +360,7 @@ impl ShardReplica {
         }
         let timestamp = self.clock.tick(now.wall);
         let index = self.append(now, ShardEntry::encode_forwarded(timestamp, receipt, writes))?;
+        self.load.record_writes(writes.unwrap_or_default());
         match writes {
             Some(writes) => self.store.apply(index, timestamp, writes),
             None => self.store.decide_intents(index, Some(timestamp)),
@@ -375,6 +380,7 @@ impl ShardReplica {
         writes: &[RowWrite],
     ) -> Result<LogIndex, ProposeError> {
         let index = self.append(now, ShardEntry::encode_intents(writes))?;
+        self.load.record_writes(writes);
         self.intents_term = self.group.term();
         self.store.put_intents(index, writes);
         Ok(index)
@@ -390,6 +396,7 @@ impl ShardReplica {
         writes: &[RowWrite],
     ) -> Result<LogIndex, ProposeError> {
         let index = self.append(now, ShardEntry::encode_staged_intents(writes))?;
+        self.load.record_writes(writes);
         self.intents_term = self.group.term();
         self.store.put_staged_intents(index, writes);
         Ok(index)
@@ -424,6 +431,7 @@ impl ShardReplica {
         let index = self.append(now, entry.encode())?;
         self.last_prepare = index;
         let ShardEntry::Prepare { writes, .. } = entry else { return Ok(index) };
+        self.load.record_writes(&writes);
         let prepared = PreparedTransaction { primary, writes, intents: BTreeSet::new() };
         self.ledger.prepare(index, transaction, prepared);
         Ok(index)

@@ -264,7 +264,7 @@ impl PendingClaim<'_> {
         if let Some(claim) = self.claim.take() {
             let state = &mut *self.instance.borrow_mut();
             state.advisory.claims.resolve(claim, Some(scope));
-            state.monitor.wait_events.end(claim.pid);
+            state.end_wait(claim.pid);
         }
     }
 }
@@ -276,7 +276,7 @@ impl Drop for PendingClaim<'_> {
         // release.
         let Ok(mut state) = self.instance.try_borrow_mut() else { return };
         state.advisory.claims.resolve(claim, None);
-        state.monitor.wait_events.end(claim.pid);
+        state.end_wait(claim.pid);
         let instance = self.instance.clone();
         state.spawner.spawn(async move { release(&instance, vec![claim.number]).await });
     }

@@ -231,7 +231,7 @@ impl Owners<'_> {
         self.transaction.next_attempt();
         self.instance.borrow_mut().begin_wait(pid, WaitEvent::TableLock, None);
         let acquired = self.acquire(pid, table, mode, wait).await;
-        self.instance.borrow_mut().monitor.wait_events.end(pid);
+        self.instance.borrow_mut().end_wait(pid);
         let Some(schema) = acquired? else { return Ok(false) };
         // A rollback releases only the locks of earlier attempts.
         self.transaction.next_attempt();

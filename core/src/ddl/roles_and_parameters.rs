@@ -176,6 +176,7 @@ impl Translator<'_> {
     /// normalized name, and the normalized value unless the parameter is reset.
     fn setting(&self, name: &str, value: &SetValue) -> SqlResult<(String, Option<String>)> {
         let mut session = Settings::new(&LoginInfo { user: PUBLIC_NAME, superuser: false });
+        session.set_superuser(self.ring.catalog.is_superuser(self.context.user));
         let name = name.to_lowercase();
         let SetValue::Values(values) = value else {
             session.reset(SetScope::Session, &name)?;

@@ -13,21 +13,27 @@ use crate::rpc::broadcast;
 use crate::rpc::message::{RequestKind, ResponseKind};
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::state::{InstanceHandle, State};
-use crate::wait::unless_interrupted;
+use crate::wait::{self, unless_interrupted};
 
 /// The timeout for another instance to report its activity.
 const ACTIVITY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of reported statements above which a report is large. It then gets more time, and is
+/// merged in a turn of its own.
+pub const SMALL_REPORT_STATEMENTS: u32 = 50;
+const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the combined activity of all online instances, and a warning that names any that did not
-/// respond in time.
+/// respond in time. `statements` is as for [`collect`].
 ///
 /// # Errors
 /// The error of `interrupt`.
 pub async fn collect_activity(
     instance: &InstanceHandle,
+    statements: Option<u32>,
     interrupt: &Interrupt,
 ) -> SqlResult<(Activity, Option<SqlError>)> {
-    let Some((all, unresponsive)) = unless_interrupted(interrupt, collect_from_all(instance)).await
+    let Some((all, unresponsive)) =
+        unless_interrupted(interrupt, collect(instance, statements)).await
     else {
         interrupt.check()?;
         return Err(SqlError::internal("interrupted without a reason"));
@@ -38,26 +44,51 @@ pub async fn collect_activity(
     basalt_runtime::sometimes!("activity: an instance did not respond");
     let names = broadcast::instance_names(instance, &unresponsive).join(", ");
     let message = format!("some instances did not answer in time: {names}");
-    let warning = SqlError::new(SqlState::Warning, message)
-        .with_detail("Their sessions and the row locks that they manage are not shown.");
-    Ok((all, Some(warning)))
+    let detail = match statements {
+        Some(_) => "Their statistics are not included.",
+        None => "Their sessions and the row locks that they manage are not shown.",
+    };
+    Ok((all, Some(SqlError::new(SqlState::Warning, message).with_detail(detail))))
 }
 
 /// Returns the combined activity of the instances that respond in time, and the online instances
 /// that did not.
 pub async fn collect_from_all(shared: &InstanceHandle) -> (Activity, BTreeSet<InstanceId>) {
-    let deadline = shared.borrow().now.mono + ACTIVITY_TIMEOUT;
+    collect(shared, None).await
+}
+
+/// Like [`collect_from_all`]. Unless `statements` is `None`, each instance adds its hot buckets and
+/// up to that many statements.
+pub async fn collect(
+    shared: &InstanceHandle,
+    statements: Option<u32>,
+) -> (Activity, BTreeSet<InstanceId>) {
+    let is_large = statements > Some(SMALL_REPORT_STATEMENTS);
+    let timeout = if is_large { LARGE_REPORT_TIMEOUT } else { ACTIVITY_TIMEOUT };
+    let deadline = shared.borrow().now.mono + timeout;
+    let request = statements
+        .map_or(RequestKind::Activity, |statements| RequestKind::Statistics { statements });
     let mut unresponsive = broadcast::online_peers(shared);
-    let outcomes =
-        broadcast::broadcast(shared, &unresponsive, &RequestKind::Activity, deadline).await;
-    let mut all = shared.borrow().activity();
+    let outcomes = broadcast::broadcast(shared, &unresponsive, &request, deadline).await;
+    let mut all = match statements {
+        Some(statements) => shared.borrow_mut().activity_with_statistics(statements),
+        None => shared.borrow().activity(),
+    };
     for (instance, outcome) in outcomes {
         if let RpcOutcome::Response(ResponseKind::Activity(activity)) = outcome {
+            if is_large_report(&activity) {
+                wait::next_turn(shared).await;
+            }
             all.merge(*activity);
             unresponsive.remove(&instance);
         }
     }
     (all, unresponsive)
+}
+
+/// Returns whether `activity` has more than [`SMALL_REPORT_STATEMENTS`] statements.
+pub fn is_large_report(activity: &Activity) -> bool {
+    activity.statistics.statements.len() > SMALL_REPORT_STATEMENTS as usize
 }
 
 impl State {
@@ -94,6 +125,7 @@ impl State {
             routing: [(self.instance_id(), self.monitor.collector.metrics.routing)].into(),
             waits: self.monitor.wait_events.0.iter().map(wait).collect(),
             backends: self.clients.backends(),
+            statistics: Default::default(),
             holders: self.transactions.lock_holders(),
             table_locks: self.transactions.table_locks.status(),
             advisory: advisory_table

@@ -7,14 +7,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use basalt_base::{CatalogVersion, DatabaseId, GroupId, LogIndex};
-use basalt_catalog::ddl::PUBLIC_SCHEMA;
+use basalt_base::{CatalogVersion, GroupId, LogIndex};
 use basalt_cluster::admin::metrics::{FeedMetrics, GroupMetrics, Metrics, TableMetrics, render};
-use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text};
+use basalt_cluster::admin::{ClusterView, activity_json, cluster_json, status_text, table_label};
 use basalt_cluster::governor::ObservedGroup;
 use basalt_consensus::group::Group;
 use basalt_runtime::{Effect, Inspect, Lane, PeerAddr};
-use basalt_types::schema::TableDef;
 
 use super::activity;
 use crate::membership::phase::Phase;
@@ -39,10 +37,11 @@ pub async fn handle_cluster_page(instance: InstanceHandle, request: u64) {
     let mut body = describe_cluster(&instance, DescribeFormat::Cluster).await;
     let is_member = instance.borrow().ring.is_some();
     if is_member && body.ends_with('}') {
-        let (activity, _) = activity::collect_from_all(&instance).await;
+        let (activity, _) =
+            activity::collect(&instance, Some(activity::SMALL_REPORT_STATEMENTS)).await;
         let state = instance.borrow();
         if let Some(ring) = &state.ring {
-            let json = activity_json(&activity, &ring.state.catalog, state.now.wall.since_2000());
+            let json = activity_json(&activity, &ring.state, state.now.wall.since_2000());
             body.pop();
             body.push_str(&format!(",\"activity\":{json}}}"));
         }
@@ -182,6 +181,8 @@ impl State {
             memory: self.memory_use(),
             cold: self.cold_statistics().unwrap_or_default(),
             statements: sessions.statements,
+            slow_statements: self.monitor.statements.slow_statements,
+            lock_waiters: self.monitor.wait_events.lock_waiters() as u64,
             errors: sessions.errors,
             transactions: self.transactions.count() as u64,
             locked_rows: self.transactions.locks.count() as u64,
@@ -208,22 +209,13 @@ impl State {
                 let bytes = stored().map(|id| shard.store.table_bytes(id)).sum();
                 let disk_bytes = stored().map(|id| shard.store.table_size(id)).sum::<u64>() - bytes;
                 let rows = shard.store.table_keys(table.id);
-                if let Some(name) = self.table_label(table) {
+                if let Some(name) =
+                    self.ring.as_ref().and_then(|ring| table_label(&ring.state.catalog, table.id))
+                {
                     metrics.tables.insert(name, TableMetrics { rows, bytes, disk_bytes });
                 }
             }
         }
         metrics
-    }
-
-    /// Returns the name of `table`, qualified unless its schema and database are the default ones.
-    /// Returns `None` if the catalog does not have the table.
-    fn table_label(&self, table: &TableDef) -> Option<String> {
-        let databases = &self.ring.as_ref()?.state.catalog.databases;
-        Some(match (databases.database_of(table.id)?, &*table.schema) {
-            (DatabaseId::DEFAULT, PUBLIC_SCHEMA) => table.name.clone(),
-            (DatabaseId::DEFAULT, schema) => format!("{schema}.{}", table.name),
-            (database, schema) => format!("{}.{schema}.{}", databases.name(database), table.name),
-        })
     }
 }

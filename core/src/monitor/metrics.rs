@@ -179,7 +179,9 @@ impl MetricsCollector {
 /// Returns whether a message is a request or a response, other than one that collects the counters.
 fn serves_statement(body: &Body) -> bool {
     match body {
-        Body::Request(request) => !matches!(request.kind, RequestKind::Activity),
+        Body::Request(request) => {
+            !matches!(request.kind, RequestKind::Activity | RequestKind::Statistics { .. })
+        }
         Body::Response(response) => !matches!(response.kind, ResponseKind::Activity(_)),
         Body::CancelRequest { .. } => true,
         _ => false,

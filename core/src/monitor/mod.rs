@@ -2,7 +2,8 @@
 //!
 //! [`inspect`] and [`metrics`] serve the host's HTTP endpoints and `basalt status`. [`activity`]
 //! and [`wait_events`] supply `pg_stat_activity` and `pg_locks`, and [`signals`] cancels or
-//! terminates the sessions listed there. [`sim_view`], [`handover_view`] and [`outcome_view`]
+//! terminates the sessions listed there. [`statements`] and [`statistics`] supply
+//! `pg_stat_statements` and the hot buckets. [`sim_view`], [`handover_view`] and [`outcome_view`]
 //! expose internal state to the simulator's checks.
 
 pub(crate) mod activity;
@@ -14,4 +15,6 @@ pub mod outcome_view;
 pub(crate) mod signals;
 pub mod sim_view;
 pub(crate) mod state;
+pub(crate) mod statements;
+pub(crate) mod statistics;
 pub(crate) mod wait_events;

@@ -3,6 +3,7 @@
 use basalt_base::TransactionId;
 
 use super::metrics::MetricsCollector;
+use super::statements::StatementTracker;
 use super::wait_events::WaitEvents;
 
 /// An instance's metrics and the wait events of its sessions.
@@ -11,6 +12,7 @@ pub struct MonitorState {
     /// The metrics served at `/metrics`.
     pub collector: MetricsCollector,
     pub wait_events: WaitEvents,
+    pub statements: StatementTracker,
     /// The reported outcomes of two-phase commits that the simulator has yet to check.
     pub commit_replies: Vec<(TransactionId, bool)>,
 }

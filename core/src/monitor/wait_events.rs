@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use basalt_base::TransactionId;
 use basalt_cluster::activity::WaitEvent;
+use basalt_runtime::Mono;
 
 /// The current wait event of each statement that is blocked on this instance, by its session's
 /// process ID.
@@ -11,8 +12,9 @@ use basalt_cluster::activity::WaitEvent;
 pub struct WaitEvents(pub BTreeMap<i32, SessionWait>);
 
 impl WaitEvents {
-    pub fn end(&mut self, pid: i32) {
-        self.0.remove(&pid);
+    /// Returns the number of statements that are waiting for a lock.
+    pub fn lock_waiters(&self) -> usize {
+        self.0.values().filter(|wait| wait.event != WaitEvent::Sleep).count()
     }
 }
 
@@ -21,6 +23,7 @@ pub struct SessionWait {
     pub event: WaitEvent,
     /// When the wait began, in microseconds since 2000-01-01 UTC.
     pub since: i64,
+    pub began: Mono,
     /// The waiting transaction, if the wait is for a row lock.
     pub transaction: Option<TransactionId>,
 }

@@ -209,6 +209,16 @@ impl Engine for InstanceEngine {
         })
     }
 
+    fn record_statement(&self, statement: basalt_session::FinishedStatement<'_>) {
+        self.instance.borrow_mut().monitor.statements.record(statement);
+    }
+
+    fn log_threshold(&self) -> Option<basalt_session::settings::ClusterLogThreshold> {
+        let state = &mut *self.instance.borrow_mut();
+        state.advance_statistics();
+        Some(state.monitor.statements.log_threshold.clone())
+    }
+
     fn begin(&self) -> Transaction {
         let state = &mut *self.instance.borrow_mut();
         let own_id = state.instance_id();

@@ -91,6 +91,7 @@ impl State {
                 let mut plan = prepare(&parsed.stmt, &source, bind, types.to_vec())?;
                 ring.catalog.check_statement(context.user, &plan.access.required)?;
                 plan.text = key.text.clone();
+                plan.query_id = basalt_parser::query_id(sql);
                 plan.access.forward = parsed.forward;
                 plan.access.is_replica_session = is_replica_session;
                 let plan = Arc::new(plan);

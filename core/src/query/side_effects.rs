@@ -139,15 +139,17 @@ impl SideEffects {
     }
 
     /// Collects the session activity of all instances, and keeps it for the current attempt.
+    /// `statements` is as for [`collect_activity`].
     ///
     /// # Errors
     /// The error of `interrupt`.
     pub async fn collect_activity(
         &self,
         instance: &InstanceHandle,
+        statements: Option<u32>,
         interrupt: &Interrupt,
     ) -> SqlResult<Rc<ActivitySnapshot>> {
-        let (activity, warning) = collect_activity(instance, interrupt).await?;
+        let (activity, warning) = collect_activity(instance, statements, interrupt).await?;
         let blocking_pids = activity.blocking_pids();
         let mut current = self.current();
         current.warnings.extend(warning);

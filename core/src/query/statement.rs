@@ -1,9 +1,13 @@
 //! A statement that is ready to execute, and the catalog that it runs against.
 
 use basalt_base::{SqlResult, TableId};
+use basalt_cluster::statistics::STATEMENTS_MAX;
 use basalt_plan::Prepared;
 use basalt_session::{Interrupt, SessionContext};
-use basalt_sysviews::virtual_table::{ACTIVITY_TABLE_OIDS, PG_SETTINGS, SettingRow};
+use basalt_sysviews::virtual_table::{
+    ACTIVITY_TABLE_OIDS, BASALT_STAT_HOT_BUCKETS, PG_SETTINGS, PG_STAT_STATEMENTS,
+    PG_STAT_STATEMENTS_INFO, SettingRow,
+};
 use basalt_types::Datum;
 
 use super::receipt_source::ReceiptSource;
@@ -36,7 +40,7 @@ impl Statement<'_> {
         self.side_effects.roll_back(instance, self.context).await?;
         self.side_effects.random.rewind();
         if self.reads_activity() {
-            self.side_effects.collect_activity(instance, interrupt).await?;
+            self.side_effects.collect_activity(instance, self.statements_read(), interrupt).await?;
         }
         Ok(())
     }
@@ -44,6 +48,17 @@ impl Statement<'_> {
     /// Returns whether the statement reads a view of the sessions on all instances.
     pub fn reads_activity(&self) -> bool {
         self.prepared.access.reads.iter().any(|table| ACTIVITY_TABLE_OIDS.contains(&table.0))
+    }
+
+    /// Returns the number of statements that each instance must report, or `None` if the statement
+    /// reads no view of the statistics.
+    fn statements_read(&self) -> Option<u32> {
+        let needed = self.prepared.access.reads.iter().map(|table| match table.0 {
+            PG_STAT_STATEMENTS => Some(STATEMENTS_MAX as u32),
+            PG_STAT_STATEMENTS_INFO | BASALT_STAT_HOT_BUCKETS => Some(0),
+            _ => None,
+        });
+        needed.max().flatten()
     }
 
     /// Returns the rows of `pg_settings` if the statement reads that view, and no rows otherwise.

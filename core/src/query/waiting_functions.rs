@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_cluster::activity::WaitEvent;
+use basalt_cluster::statistics::StatementFilter;
 use basalt_types::Datum;
 
 use super::call_context::CallContext;
@@ -12,9 +13,8 @@ use super::fiber::FiberHost;
 use crate::advisory::functions::{LockCall, lock_call_result, parse_lock_call};
 use crate::advisory::service;
 use crate::feed::{self, service::Caller};
-use crate::monitor::signals;
+use crate::monitor::{signals, statistics};
 use crate::rpc::message::Signal;
-use crate::state::State;
 
 /// The longest sleep, in seconds (about 30 years).
 const SLEEP_SECONDS_MAX: f64 = 1e9;
@@ -34,6 +34,7 @@ impl CallContext<'_> {
                 self.sleep(until.saturating_sub(now) as f64 / 1e6)
             }
             ("basalt_replicate", [Datum::Bytea(request)]) => self.replicate(request),
+            ("pg_stat_statements_reset", _) => self.reset_statements(args),
             ("pg_blocking_pids", [Datum::Int4(pid)]) => self.blocking_pids(*pid),
             ("pg_cancel_backend", [Datum::Int4(pid)]) => self.signal(*pid, Signal::Cancel { by }),
             ("pg_terminate_backend", [Datum::Int4(pid)]) => {
@@ -91,13 +92,43 @@ impl CallContext<'_> {
         Ok(Datum::Bool(succeeded))
     }
 
+    fn is_superuser(&self) -> bool {
+        let user = self.statement.context.user;
+        self.with_state(|state| state.ring.iter().any(|ring| ring.state.catalog.is_superuser(user)))
+    }
+
+    /// Executes `pg_stat_statements_reset`, for which a missing argument or 0 matches any value.
+    fn reset_statements(&self, args: &[Datum]) -> SqlResult<Datum> {
+        if !self.is_superuser() {
+            let message = "permission denied for function pg_stat_statements_reset";
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        let mut filter = StatementFilter::default();
+        for (at, arg) in args.iter().enumerate() {
+            match (at, arg) {
+                (_, Datum::Oid(0) | Datum::Object { oid: 0, .. } | Datum::Int8(0)) => {}
+                (0, Datum::Oid(oid) | Datum::Object { oid, .. }) => {
+                    filter.user = Some(UserId(*oid))
+                }
+                (_, Datum::Oid(oid) | Datum::Object { oid, .. }) => {
+                    filter.database = Some(DatabaseId(*oid))
+                }
+                (_, Datum::Int8(id)) => filter.query_id = Some(*id),
+                _ => return Err(SqlError::internal("unexpected argument of a statistics reset")),
+            }
+        }
+        self.require_all_buckets()?;
+        let fiber = self.begin_irreversible_call()?;
+        let warning =
+            fiber.wait(async { Ok(statistics::reset(fiber.host.instance, filter).await) })?;
+        self.statement.side_effects.current().warnings.extend(warning);
+        Ok(Datum::text(""))
+    }
+
     /// Executes a request of a backup, a restore or another cluster.
     fn replicate(&self, request: &[u8]) -> SqlResult<Datum> {
         let context = self.statement.context;
-        let is_superuser = |state: &State| {
-            state.ring.iter().any(|ring| ring.state.catalog.is_superuser(context.user))
-        };
-        if !self.with_state(is_superuser) {
+        if !self.is_superuser() {
             let message = "must be superuser to back up, restore or copy a cluster";
             return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
         }
@@ -113,9 +144,11 @@ impl CallContext<'_> {
         let (fiber, effects) = (self.fiber()?, self.statement.side_effects);
         let snapshot = match effects.activity() {
             Some(snapshot) => snapshot,
-            None => {
-                fiber.wait(effects.collect_activity(fiber.host.instance, fiber.host.interrupt))?
-            }
+            None => fiber.wait(effects.collect_activity(
+                fiber.host.instance,
+                None,
+                fiber.host.interrupt,
+            ))?,
         };
         let pids = snapshot.blocking_pids.get(&pid).into_iter().flatten();
         Ok(Datum::Array(pids.map(|pid| Datum::Int4(*pid)).collect()))
@@ -140,7 +173,7 @@ impl CallContext<'_> {
             }
             Ok(Datum::text(""))
         });
-        instance.borrow_mut().monitor.wait_events.end(pid);
+        instance.borrow_mut().end_wait(pid);
         slept
     }
 }

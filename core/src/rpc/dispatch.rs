@@ -18,6 +18,7 @@ use crate::advisory::service;
 use crate::ddl::{self, decision};
 use crate::errors::outcome_unknown;
 use crate::follower;
+use crate::monitor::activity::is_large_report;
 use crate::monitor::signals;
 use crate::query::distributed::apply_writes;
 use crate::query::forward;
@@ -43,11 +44,12 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
     instance.borrow_mut().rpc.inflight.end(&from, id);
     // A long result must not delay heartbeats and commits.
-    let lane = match kind {
+    let lane = match &kind {
         ResponseKind::Batch(_)
         | ResponseKind::FileChunk(_)
         | ResponseKind::FeedPage(_)
         | ResponseKind::CopiedRows(_) => Lane::Bulk,
+        ResponseKind::Activity(report) if is_large_report(report) => Lane::Bulk,
         _ => Lane::Fast,
     };
     instance.borrow_mut().send(from, lane, Body::Response(Response { id, kind }));
@@ -152,6 +154,14 @@ pub async fn dispatch(
             forced.map_or_else(ResponseKind::Failed, |()| ResponseKind::Done)
         }
         RequestKind::Activity => ResponseKind::Activity(Box::new(instance.borrow().activity())),
+        RequestKind::Statistics { statements } => {
+            let activity = instance.borrow_mut().activity_with_statistics(statements);
+            ResponseKind::Activity(Box::new(activity))
+        }
+        RequestKind::ResetStatements(filter) => {
+            instance.borrow_mut().reset_statements(filter);
+            ResponseKind::Done
+        }
         RequestKind::Shard { group, .. } if !instance.borrow().serves_group(group) => {
             not_leader(instance, group)
         }

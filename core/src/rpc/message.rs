@@ -378,6 +378,19 @@ mod tests {
         }
     }
 
+    fn statistics() -> basalt_cluster::statistics::Statistics {
+        use basalt_cluster::statistics::*;
+        let key = StatementKey { query_id: -7, user: UserId(10), database: DatabaseId::DEFAULT };
+        let totals = ExecutionTotals::of_one(1 << 40, 2);
+        let rates = BucketRates { reads: 1, writes: 2, lock_waits: 3 };
+        Statistics {
+            statements: [(key, StatementStatistics { text: "select $1".into(), totals })].into(),
+            evictions: 1,
+            reset_at: 2,
+            buckets: [((TableId(16_384), basalt_base::BucketId(7)), rates)].into(),
+        }
+    }
+
     fn activity() -> ResponseKind {
         let transaction = progress().id;
         let lock =
@@ -385,6 +398,7 @@ mod tests {
         let event = WaitEvent::TransactionEnd;
         ResponseKind::Activity(Box::new(Activity {
             replication: Default::default(),
+            statistics: statistics(),
             table_locks: Vec::new(),
             migrations: Vec::new(),
             cold: [(InstanceId(2), Default::default())].into(),
@@ -403,6 +417,7 @@ mod tests {
                 transaction: Some(transaction),
                 transaction_started: None,
                 copy: None,
+                query_id: None,
             }],
             waits: vec![StatementWait { pid: 7, event, since: 3, lock: Some(lock) }],
             advisory: vec![AdvisoryLockStatus {
@@ -560,6 +575,10 @@ mod tests {
         let kind = ResponseKind::SignalOutcome(SignalOutcome::TimedOut);
         round_trip(Body::Response(Response { id: 6, kind }));
         round_trip(Body::Request(Request { id: 6, boot: None, kind: RequestKind::Activity }));
+        let filter = RequestKind::ResetStatements(Default::default());
+        for kind in [RequestKind::Statistics { statements: 50 }, filter] {
+            round_trip(Body::Request(Request { id: 6, boot: None, kind }));
+        }
         crate::advisory::message::examples().into_iter().for_each(|kind| {
             let kind = RequestKind::Advisory(kind);
             round_trip(Body::Request(Request { id: 6, boot: None, kind }));

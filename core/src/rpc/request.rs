@@ -145,6 +145,12 @@ pub enum RequestKind {
     Stream(StreamRequest),
     /// Asks another replica for the files of cold tables.
     Cold(ColdRequest),
+    /// Like `Activity`, but adds the recipient's hot buckets and up to this many of its statements.
+    Statistics {
+        statements: u32,
+    },
+    /// Discards the matching statement statistics of the recipient.
+    ResetStatements(basalt_cluster::statistics::StatementFilter),
 }
 
 impl RequestKind {
@@ -246,6 +252,14 @@ impl RequestKind {
                 group.write(w);
                 request.write(w);
             }
+            RequestKind::Statistics { statements } => {
+                w.u8(150);
+                statements.write(w);
+            }
+            RequestKind::ResetStatements(filter) => {
+                w.u8(151);
+                filter.write(w);
+            }
             RequestKind::NotificationsLost => w.u8(30),
             RequestKind::Call { group, statement, arguments } => {
                 w.u8(50);
@@ -307,6 +321,8 @@ impl RequestKind {
             61 => RequestKind::Follower { group: Wire::read(r)?, request: Wire::read(r)? },
             62 => RequestKind::Stream(Wire::read(r)?),
             139 => RequestKind::Cold(Wire::read(r)?),
+            150 => RequestKind::Statistics { statements: Wire::read(r)? },
+            151 => RequestKind::ResetStatements(Wire::read(r)?),
             30 => RequestKind::NotificationsLost,
             50 => RequestKind::Call {
                 group: Wire::read(r)?,

@@ -67,7 +67,7 @@ fn pg_sleep_is_interruptible() {
 
 /// Opens the PostgreSQL connection `conn` to node `at`, authenticates as `user` with a password,
 /// and returns the client, ready for queries.
-fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
+pub(super) fn log_in(world: &mut World, at: usize, conn: ConnId, user: &str) -> Client {
     let accepted =
         Event::Accepted { conn, kind: ConnKind::Postgres, remote: "10.0.0.9:40000".into() };
     world.push(at, 0, NodeInput::Event(Box::new(accepted)));

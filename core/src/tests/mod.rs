@@ -65,6 +65,7 @@ mod snapshot_files;
 mod snapshot_interval;
 mod spill;
 mod stale_catalog;
+mod statistics;
 mod suspension;
 mod temporary_tables;
 mod tiers;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use basalt_base::{SqlError, SqlResult, SqlState, Timestamp, TransactionId, TransactionProgress};
 use basalt_cluster::activity::WaitEvent;
+use basalt_exec::constraint_locks::is_pseudo_bucket;
 use basalt_runtime::Mono;
 use basalt_session::Interrupt;
 use basalt_shard::row_locks::{LockRequest, LockWaitOutcome, Locker, deadlock};
@@ -146,6 +147,10 @@ pub async fn wait_for_row(
         let state = &mut *instance.borrow_mut();
         let timeout = waiter.timeout_ms.map(Duration::from_millis);
         let deadline = timeout.map_or(Mono::NEVER, |timeout| state.now.mono + timeout);
+        let (table, bucket, _) = row.key;
+        if let Some(shard) = state.shard.as_ref().filter(|_| !is_pseudo_bucket(bucket)) {
+            shard.load.record_lock_wait(table, bucket);
+        }
         let granted = state.transactions.locks.wait(&state.spawner, row, locker)?;
         state.begin_wait(waiter.pid, WaitEvent::TransactionEnd, Some(locker.id));
         (granted, deadline)
@@ -177,7 +182,7 @@ pub async fn wait_for_row(
             deadlocks::search_if_new(instance);
         }
     }
-    instance.borrow_mut().monitor.wait_events.end(waiter.pid);
+    instance.borrow_mut().end_wait(waiter.pid);
     if result.is_none() {
         instance.borrow_mut().transactions.locks.stop_waiting(locker.id);
     }

@@ -115,7 +115,7 @@ pub async fn wait_for_tables(
     };
     let state = &mut *instance.borrow_mut();
     state.transactions.table_locks.stop_waiting(id);
-    state.monitor.wait_events.end(waiter.pid);
+    state.end_wait(waiter.pid);
     waited
 }
 

@@ -12,6 +12,7 @@
 use std::sync::Arc;
 
 use basalt_base::UserId;
+use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
 use basalt_cluster::activity::Activity;
@@ -64,6 +65,10 @@ pub const ACTIVITY_TABLE_OIDS: &[u32] = &[
     BASALT_STAT_DISTRIBUTION,
     BASALT_STAT_COLD_STORAGE,
     BASALT_STAT_BACKUP,
+    BASALT_STAT_LOCK_WAITS,
+    BASALT_STAT_HOT_BUCKETS,
+    PG_STAT_STATEMENTS,
+    PG_STAT_STATEMENTS_INFO,
 ];
 pub const PG_STAT_ACTIVITY: u32 = 12_222;
 pub const PG_STAT_PROGRESS_COPY: u32 = 12_322;
@@ -81,6 +86,10 @@ pub const BASALT_STAT_ROUTING: u32 = 15_500;
 pub const BASALT_STAT_DISTRIBUTION: u32 = 15_510;
 pub const BASALT_STAT_COLD_STORAGE: u32 = 15_570;
 pub const BASALT_STAT_BACKUP: u32 = 15_575;
+pub const BASALT_STAT_LOCK_WAITS: u32 = 15_580;
+pub const BASALT_STAT_HOT_BUCKETS: u32 = 15_585;
+pub const PG_STAT_STATEMENTS: u32 = 11_810;
+pub const PG_STAT_STATEMENTS_INFO: u32 = 11_811;
 
 /// The OIDs of the tables that list the current session's own objects.
 pub const SESSION_TABLE_OIDS: [u32; 2] = [PG_PREPARED_STATEMENTS, PG_CURSORS];
@@ -151,9 +160,24 @@ pub struct VirtualTable {
     pub rows: fn(&VirtualTableContext<'_>) -> Vec<Vec<Datum>>,
 }
 
-/// Returns all virtual tables.
+/// Returns all virtual tables, except those of extensions.
 pub fn all() -> impl Iterator<Item = &'static VirtualTable> {
     system_tables::TABLES.iter().chain(pg_catalog::tables())
+}
+
+/// Returns the views of all extensions. The OID of a view tells its extension, whose schema takes
+/// the place of its own.
+pub fn of_extensions() -> impl Iterator<Item = &'static VirtualTable> {
+    pg_catalog::EXTENSION_TABLES.iter()
+}
+
+/// Returns the virtual tables that exist in the database of `catalog`, each with its schema.
+pub(super) fn in_database(
+    catalog: &Catalog,
+) -> impl Iterator<Item = (&str, &'static VirtualTable)> {
+    let installed = of_extensions()
+        .filter_map(|table| Some((catalog.extension_of(table.oid)?.schema.as_str(), table)));
+    all().map(|table| (table.schema, table)).chain(installed)
 }
 
 /// Looks up a virtual table by name. The schema defaults to `pg_catalog`.
@@ -168,7 +192,7 @@ pub fn find(schema: Option<&str>, name: &str) -> Option<&'static VirtualTable> {
 
 /// Looks up a virtual table by OID.
 pub fn by_oid(oid: u32) -> Option<&'static VirtualTable> {
-    all().find(|t| t.oid == oid)
+    all().chain(of_extensions()).find(|t| t.oid == oid)
 }
 
 /// Returns no rows. Used for the system tables of features that Basalt lacks.

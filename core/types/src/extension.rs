@@ -1,7 +1,7 @@
 //! The extensions that `CREATE EXTENSION` can install.
 //!
-//! Their types, functions, operators and operator classes are compiled in, with fixed OIDs. Installing
-//! an extension makes these objects visible in one database.
+//! Their types, functions, operators, operator classes and views are compiled in, with fixed OIDs.
+//! Installing an extension makes these objects visible in one database.
 
 use basalt_base::{wire_struct, wire_tags};
 
@@ -23,6 +23,7 @@ pub enum Extension {
     BtreeGin,
     BtreeGist,
     Unaccent,
+    PgStatStatements,
 }
 
 wire_tags!(Extension {
@@ -34,10 +35,11 @@ wire_tags!(Extension {
     BtreeGin = 5,
     BtreeGist = 6,
     Unaccent = 7,
+    PgStatStatements = 8,
 });
 
 impl Extension {
-    pub const ALL: [Extension; 8] = [
+    pub const ALL: [Extension; 9] = [
         Extension::Citext,
         Extension::Hstore,
         Extension::PgTrgm,
@@ -46,6 +48,7 @@ impl Extension {
         Extension::BtreeGin,
         Extension::BtreeGist,
         Extension::Unaccent,
+        Extension::PgStatStatements,
     ];
 
     /// Returns the name, the version that PostgreSQL 15 has, and a description.
@@ -59,6 +62,9 @@ impl Extension {
             Extension::BtreeGin => ["btree_gin", "1.3", "scalar columns in GIN indexes"],
             Extension::BtreeGist => ["btree_gist", "1.7", "scalar columns in GiST indexes"],
             Extension::Unaccent => ["unaccent", "1.1", "removal of accents from text"],
+            Extension::PgStatStatements => {
+                ["pg_stat_statements", "1.10", "statistics of the statements of the whole cluster"]
+            }
         }
     }
 
@@ -72,6 +78,19 @@ impl Extension {
 
     pub fn description(self) -> &'static str {
         self.info()[2]
+    }
+
+    /// Returns whether a role other than a superuser may install the extension, as in PostgreSQL.
+    pub fn is_trusted(self) -> bool {
+        self != Extension::PgStatStatements
+    }
+
+    /// Returns the names of the extension's views.
+    pub fn views(self) -> &'static [&'static str] {
+        match self {
+            Extension::PgStatStatements => &["pg_stat_statements", "pg_stat_statements_info"],
+            _ => &[],
+        }
     }
 
     pub fn from_name(name: &str) -> Option<Extension> {

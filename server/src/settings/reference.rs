@@ -57,6 +57,7 @@ fn render() -> String {
     for parameter in &PARAMETERS {
         let values = match parameter.kind {
             ValueKind::Bool => "Boolean".to_owned(),
+            ValueKind::Milliseconds => "Milliseconds, or a duration such as `'2s'`".to_owned(),
             ValueKind::Number(min, max) => format!("{min} to {max}"),
         };
         let (name, default) = (parameter.name, parameter.default);

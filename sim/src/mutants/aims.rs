@@ -408,6 +408,13 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
         }),
         &["TemplateSkipsIndexTables", "PlanCacheIgnoresDatabase", "DropUsedDatabase"],
     ),
+    // Statement statistics.
+    (
+        ordinary("everything", |plan| {
+            plan.faults.is_empty() && plan.has_op(|op| matches!(op, Op::Statistics { .. }))
+        }),
+        &["CountForwardedStatement"],
+    ),
     // Distributed transactions.
     (
         hot("hot-calm", Bank, |plan| is_sharded(plan) && is_plain(plan)),

@@ -510,8 +510,10 @@ fn message(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
     Op::Message { first, message: *rng.choose(&Message::ALL).expect("not empty") }
 }
 
-fn settings(_: u16, _: u64, _: u64, rng: &mut Rng) -> Op {
-    Op::Settings { steps: generate_settings(rng) }
+/// Generates an operation on the state of a session: its settings or its statistics.
+fn settings(client: u16, k: u64, _: u64, rng: &mut Rng) -> Op {
+    let steps = generate_settings(rng);
+    if k % 4 == 3 { Op::Statistics { id: unique(client, k) } } else { Op::Settings { steps } }
 }
 
 fn next_value(_: u16, _: u64, _: u64, _: &mut Rng) -> Op {

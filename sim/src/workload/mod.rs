@@ -28,6 +28,7 @@ mod protocol;
 mod read_committed;
 mod settings;
 mod snapshot_read;
+mod statistics;
 mod transaction;
 
 pub use batched_statements::{MESSAGE_IDS, Message};

@@ -197,6 +197,10 @@ pub enum Op {
         part: u8,
         ends: bool,
     },
+    /// Runs a statement that is unique to `id` several times, and checks its statistics.
+    Statistics {
+        id: i64,
+    },
     /// Reads the ID and schema version of every table from the catalog.
     CatalogRead,
     /// Creates, drops or uses one of several databases.
@@ -332,6 +336,7 @@ impl Op {
             Op::PairWrite { pair, value } => Op::PairWrite { pair, value: value + mark },
             Op::Insert { id } => Op::Insert { id: id + mark },
             Op::ExportSnapshot { name } => Op::ExportSnapshot { name: name + mark },
+            Op::Statistics { id } => Op::Statistics { id: id + mark },
             Op::Notify { id } => Op::Notify { id: id + mark },
             Op::NotifyBlock { id, commits } => Op::NotifyBlock { id: id + mark, commits },
             Op::ScratchInsert { id } => Op::ScratchInsert { id: id + mark },
@@ -376,6 +381,7 @@ impl Op {
                 | Op::ScratchRead
                 | Op::ScratchListed
                 | Op::Settings { .. }
+                | Op::Statistics { .. }
                 | Op::Cancel { .. }
                 | Op::CatalogRead
         )
@@ -395,6 +401,7 @@ impl Op {
                 | Op::NotifyBlock { .. }
                 | Op::Listen
                 | Op::Settings { .. }
+                | Op::Statistics { .. }
         )
     }
 

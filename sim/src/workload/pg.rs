@@ -48,6 +48,7 @@ use super::protocol::{
 use super::read_committed::{self, RaceScript};
 use super::settings::SettingsOp;
 use super::snapshot_read::SnapshotScript;
+use super::statistics::{self, StatisticsScript};
 use super::transaction::{SETUP_LISTS, Step, Transaction, TransactionDriver, group_of};
 
 /// The maximum number of clients that have private rows.
@@ -142,6 +143,8 @@ pub enum Value {
     Text(String),
     /// A string that must be part of the SQL text, because its statement takes no parameters.
     Literal(String),
+    /// A name that is inserted into the SQL text.
+    Identifier(String),
 }
 
 impl Value {
@@ -149,7 +152,9 @@ impl Value {
         match self {
             Value::Null => None,
             Value::Number(number) => Some(number.to_string()),
-            Value::Text(text) | Value::Literal(text) => Some(text.clone()),
+            Value::Text(text) | Value::Literal(text) | Value::Identifier(text) => {
+                Some(text.clone())
+            }
         }
     }
 
@@ -157,6 +162,7 @@ impl Value {
         match self {
             Value::Null => "NULL".to_owned(),
             Value::Number(number) => number.to_string(),
+            Value::Identifier(name) => name.clone(),
             Value::Text(text) | Value::Literal(text) => format!("'{text}'"),
         }
     }
@@ -333,7 +339,9 @@ impl PgWire {
     /// statement. The choice depends on the client ID, so that a run exercises all three.
     fn encode_statement(&mut self, client: u16, statement: Statement, out: &mut BytesMut) {
         let Statement { sql, parameters, is_read } = statement;
-        let has_literal = parameters.iter().any(|value| matches!(value, Value::Literal(_)));
+        let has_literal = parameters
+            .iter()
+            .any(|value| matches!(value, Value::Literal(_) | Value::Identifier(_)));
         match if has_literal { 0 } else { client % 4 } {
             0 => client::query(out, &inline(sql, &parameters)),
             1 | 2 => {
@@ -420,6 +428,7 @@ fn start_multi_statement(
         Op::NotifyBlock { id, commits } => {
             Box::new(ScriptedTransaction::new(NotifyScript { id, commits }))
         }
+        Op::Statistics { id } => Box::new(ScriptedTransaction::new(StatisticsScript { id })),
         Op::Listen => Box::new(ScriptedTransaction::new(ListenScript::default())),
         Op::Settings { steps } => Box::new(SettingsOp::new(steps)),
         other => unreachable!("{other:?} is a single request"),
@@ -489,6 +498,7 @@ fn setup() -> Vec<(Option<SetupOption>, String)> {
         (SetupOption::ImpatientMoves, "ALTER SYSTEM SET governor_handover_timeout = 0"),
         (SetupOption::FixedLeaders, "ALTER SYSTEM SET governor_balance_leaders_period = 0"),
         (SetupOption::Events, notifications::SETUP),
+        (SetupOption::Statistics, statistics::SETUP),
     ];
     let always = always.into_iter().map(|step| (None, step));
     // These run first, so that `IF NOT EXISTS` skips the default definitions.
@@ -628,6 +638,7 @@ fn statement(client: u16, op: Op) -> (&'static str, Vec<Value>) {
         | Op::Race { .. }
         | Op::Snapshot
         | Op::Settings { .. }
+        | Op::Statistics { .. }
         | Op::Message { .. } => unreachable!("not a single-statement operation"),
         Op::CatalogRead => ("SELECT id, schema_version FROM _pico_table ORDER BY id", vec![]),
     };

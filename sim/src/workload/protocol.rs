@@ -12,6 +12,8 @@ pub enum SetupOption {
     SequenceAndForeignKey,
     /// Creates the table that records notifications.
     Events,
+    /// Installs `pg_stat_statements`.
+    Statistics,
     /// Creates the insert-only table without a primary key.
     Keyless,
     /// Shards the `items` table across all replica sets.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::constraints::disable_unused_expression_columns;
 use super::drop::describe_trigger;
+use super::relation_names::duplicate_relation;
 use super::{Comment, PG_EXTENSION, Resolver, SchemaOp, describe_relation, namespaces};
 use crate::catalog::Access;
 use crate::databases::DatabaseObjects;
@@ -145,12 +146,17 @@ impl<'a> Resolver<'a> {
             );
             return Err(SqlError::new(SqlState::InvalidParameterValue, message));
         }
-        // All extensions are trusted, as these are in PostgreSQL.
-        if !self.catalog.rights(self.requester).allows(Access::CreateNamespace) {
-            let message = format!("permission denied to create extension \"{name}\"");
-            return Err(SqlError::new(SqlState::InsufficientPrivilege, message).with_hint(
+        let rights = self.catalog.rights(self.requester);
+        let (is_allowed, hint) = match extension.is_trusted() {
+            true => (
+                rights.allows(Access::CreateNamespace),
                 "Must have CREATE privilege on current database to create this extension.",
-            ));
+            ),
+            false => (rights.is_superuser(), "Must be superuser to create this extension."),
+        };
+        if !is_allowed {
+            let message = format!("permission denied to create extension \"{name}\"");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message).with_hint(hint));
         }
         let (oid, schema) = (self.allocate_oid(), schema.to_owned());
         let def = ExtensionDef { oid, extension, schema, owner: self.requester };
@@ -160,10 +166,15 @@ impl<'a> Resolver<'a> {
         Ok(SchemaOp::batch(vec![SchemaOp::PutExtension(def), SchemaOp::PutComment(comment)]))
     }
 
-    /// Checks that the schema of `def` exists and has no type with the name of the extension's.
+    /// Checks that the schema of `def` exists and has no type or relation with the name of one of
+    /// the extension's.
     fn check_extension_schema(&self, def: &ExtensionDef) -> SqlResult<()> {
         if !namespaces::is_built_in(&def.schema) {
             self.catalog.namespaces.require(&def.schema)?;
+        }
+        let is_taken = |name: &&&str| self.catalog.tables.relation(&def.schema, name).is_some();
+        if let Some(name) = def.extension.views().iter().find(is_taken) {
+            return Err(duplicate_relation(name));
         }
         let name = def.extension.name();
         let has_type = SqlType::from_oid(def.extension.first_oid()).is_some();

@@ -35,6 +35,12 @@ pub struct Metrics {
     /// Statement latency, from the turn in which the statement arrived to the turn in which its
     /// reply can be sent.
     pub statement_time: Histogram,
+    /// The number of statements that reached `log_min_duration_statement`.
+    pub slow_statements: u64,
+    /// The durations of the waits for row, table and advisory locks that have ended.
+    pub lock_wait_time: Histogram,
+    /// The number of statements that are waiting for a lock. This is a gauge.
+    pub lock_waiters: u64,
     /// The number of errors sent to clients, by SQLSTATE.
     pub errors: BTreeMap<SqlState, u64>,
     pub plan_cache_hits: u64,
@@ -157,7 +163,7 @@ const fn gauge(
     UnlabeledMetric { kind: "gauge", name, help, value }
 }
 
-static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
+static UNLABELED_METRICS: [UnlabeledMetric; 39] = [
     gauge("uptime_seconds", "Time since the process started.", |m| m.uptime_seconds),
     counter("turns_total", "Event loop iterations.", |m| m.turns),
     gauge("memory_limit_bytes", "Memory limit of this instance.", |m| m.memory.limit),
@@ -172,6 +178,7 @@ static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
     counter("connections_opened_total", "Client connections accepted.", |m| m.connections_opened),
     counter("connections_refused_total", "Client connections rejected.", |m| m.connections_refused),
     counter("statements_total", "Statements completed.", |m| m.statements),
+    counter("statements_slow_total", "Statements logged as slow.", |m| m.slow_statements),
     counter("statements_local_total", "Statements on tables that ran on this instance.", |m| {
         m.routing.local_statements
     }),
@@ -193,6 +200,7 @@ static UNLABELED_METRICS: [UnlabeledMetric; 37] = [
     }),
     gauge("transactions", "Open transactions held by this instance's replica.", |m| m.transactions),
     gauge("locked_rows", "Rows locked by open transactions.", |m| m.locked_rows),
+    gauge("lock_waiters", "Statements that are waiting for a lock.", |m| m.lock_waiters),
     counter("plan_cache_hits_total", "Plan cache hits.", |m| m.plan_cache_hits),
     counter("plan_cache_misses_total", "Plan cache misses.", |m| m.plan_cache_misses),
     counter("wal_batches_total", "Batches written to the WAL.", |m| m.wal_batches),
@@ -313,6 +321,12 @@ pub fn render(metrics: &Metrics) -> String {
         "commit_duration_seconds",
         "Latency of writing statements, from arrival to commit.",
         &metrics.commit_time,
+    );
+    histogram(
+        &mut out,
+        "lock_wait_duration_seconds",
+        "Duration of waits for row, table and advisory locks.",
+        &metrics.lock_wait_time,
     );
     histogram(&mut out, "wal_sync_duration_seconds", "WAL sync latency.", &metrics.wal_sync_time);
     histogram(

@@ -20,7 +20,7 @@ use crate::topology::{Replicaset, ReplicasetState};
 
 pub use cluster_json::cluster_json;
 pub use metrics::Metrics;
-pub use sessions_json::activity_json;
+pub use sessions_json::{activity_json, table_label};
 pub use status::status_text;
 
 /// The ring's replicated state, together with the live status of instances and Raft groups. The

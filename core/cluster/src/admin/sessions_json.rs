@@ -1,18 +1,26 @@
 //! Session activity across all instances, as JSON for the cluster page.
 //!
-//! The output omits query texts, user names and client addresses, because any client that can reach
-//! the HTTP port can read it.
+//! The output omits client addresses and the texts of running queries. Statements appear only in
+//! their normalized form, which has no constants.
 
+use basalt_base::{DatabaseId, TableId};
 use basalt_catalog::catalog::Catalog;
+use basalt_catalog::ddl::PUBLIC_SCHEMA;
+use basalt_types::text_format::truncate_utf8;
 use serde_json::{Value, json};
 
 use super::alerts::{Alert, cold_storage_alerts, session_alerts, skew_alerts};
+use crate::RingState;
 use crate::activity::{Activity, Backend, BackendState, ColdStatistics, LOAD_PERIOD, LoadSample};
 
 /// Age in seconds at which a session's transaction or statement counts as long-running.
 const LONG_RUNNING_SECONDS: u64 = 5;
 /// The maximum number of long-running sessions reported. The oldest are kept.
 const LONG_RUNNING_MAX: usize = 20;
+/// The maximum number of top statements, of lock waits and of hot buckets reported.
+const TOP_MAX: usize = 10;
+/// The maximum length of a reported statement text in bytes.
+const TEXT_BYTES_MAX: usize = 500;
 
 /// A session whose current transaction or statement has run for at least [`LONG_RUNNING_SECONDS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +62,10 @@ pub fn long_running(activity: &Activity, now: i64) -> Vec<LongRunningSession> {
     sessions
 }
 
-/// Renders session counts, alerts, long-running sessions, load and cold storage as one JSON
-/// object. `now` is in microseconds since 2000-01-01 UTC.
-pub fn activity_json(activity: &Activity, catalog: &Catalog, now: i64) -> String {
+/// Renders session counts, alerts, long-running sessions, load, cold storage, top statements, lock
+/// waits and hot buckets as one JSON object. `now` is in microseconds since 2000-01-01 UTC.
+pub fn activity_json(activity: &Activity, ring: &RingState, now: i64) -> String {
+    let catalog = &ring.catalog;
     let mut alerts = [session_alerts(activity, now), skew_alerts(activity, catalog)].concat();
     alerts.extend(cold_storage_alerts(activity));
     let cold = activity.cold.iter().map(|(id, cold)| (id.0.to_string(), cold_storage(cold)));
@@ -70,8 +79,69 @@ pub fn activity_json(activity: &Activity, catalog: &Catalog, now: i64) -> String
         "load_seconds": LOAD_PERIOD.as_secs(),
         "load": loads.collect::<serde_json::Map<_, _>>(),
         "cold": cold.collect::<serde_json::Map<_, _>>(),
+        "top_statements": top_statements(activity, catalog),
+        "lock_waits": lock_waits(activity, catalog, now),
+        "hot_buckets": hot_buckets(activity, ring),
     })
     .to_string()
+}
+
+/// Returns the name of the table `id`, qualified unless its schema and database are the default
+/// ones. Returns `None` if the catalog does not have the table.
+pub fn table_label(catalog: &Catalog, id: TableId) -> Option<String> {
+    let (databases, table) = (&catalog.databases, catalog.databases.table(id)?);
+    Some(match (databases.database_of(id)?, &*table.schema) {
+        (DatabaseId::DEFAULT, PUBLIC_SCHEMA) => table.name.clone(),
+        (DatabaseId::DEFAULT, schema) => format!("{schema}.{}", table.name),
+        (database, schema) => format!("{}.{schema}.{}", databases.name(database), table.name),
+    })
+}
+
+fn top_statements(activity: &Activity, catalog: &Catalog) -> Vec<Value> {
+    let top = activity.statistics.top_statements(TOP_MAX).into_iter();
+    let top = top.map(|(key, statement)| {
+        json!({
+            // A JavaScript number cannot hold every 64-bit integer.
+            "query_id": key.query_id.to_string(),
+            "query": truncate_utf8(&statement.text, TEXT_BYTES_MAX),
+            "user": catalog.users.get(key.user).map(|user| &user.name),
+            "database": catalog.databases.get(key.database).map(|def| &def.name),
+            "calls": statement.totals.calls,
+            "rows": statement.totals.rows,
+            "total_us": statement.totals.total_us,
+            "max_us": statement.totals.max_us,
+        })
+    });
+    top.collect()
+}
+
+fn lock_waits(activity: &Activity, catalog: &Catalog, now: i64) -> Vec<Value> {
+    let waits = activity.lock_waits().into_iter().take(TOP_MAX).map(|wait| {
+        json!({
+            "pid": wait.pid,
+            "lock": wait.event.names().1,
+            "table": wait.table.and_then(|id| table_label(catalog, id)),
+            "waited_us": now.saturating_sub(wait.since).max(0),
+            "blocking_pids": wait.blockers,
+        })
+    });
+    waits.collect()
+}
+
+fn hot_buckets(activity: &Activity, ring: &RingState) -> Vec<Value> {
+    let buckets = activity.statistics.hot_buckets().into_iter();
+    let buckets = buckets.filter_map(|(table, bucket, rates)| {
+        let [reads, writes, lock_waits] = rates.per_second();
+        Some(json!({
+            "table": table_label(&ring.catalog, table)?,
+            "bucket": bucket.0,
+            "replicaset": ring.owner_name(bucket),
+            "reads": reads,
+            "writes": writes,
+            "lock_waits": lock_waits,
+        }))
+    });
+    buckets.take(TOP_MAX).collect()
 }
 
 fn cold_storage(cold: &ColdStatistics) -> Value {

@@ -147,6 +147,7 @@ impl EncodedFragment {
         let mut statement = Prepared {
             hosted: None,
             text: "".into(),
+            query_id: 0,
             declared_params: Vec::new(),
             plan,
             params: vec![SqlType::Unknown; bindings.params.len()],

@@ -19,6 +19,7 @@ const PARAMETERS: &[(&str, &[&str])] = &[
     ("make_timestamp", &["year", "month", "mday", "hour", "min", "sec"]),
     ("make_timestamptz", &["year", "month", "mday", "hour", "min", "sec", "timezone"]),
     ("pg_create_logical_replication_slot", &["slot_name", "plugin", "temporary", "twophase"]),
+    ("pg_stat_statements_reset", &["userid", "dbid", "queryid"]),
     ("jsonb_path_exists", JSONPATH_PARAMETERS),
     ("jsonb_path_match", JSONPATH_PARAMETERS),
     ("jsonb_path_query", JSONPATH_PARAMETERS),
@@ -185,6 +186,7 @@ impl<'q> Arguments<'q> {
         };
         let filled = slots.into_iter().enumerate().map(|(at, arg)| match arg {
             None if has_defaults => Some(zero(at)),
+            None if function == "pg_stat_statements_reset" => Some(Expr::literal("0")),
             None if JSONPATH_PARAMETERS.get(at) == Some(&"vars")
                 && parameters == JSONPATH_PARAMETERS =>
             {

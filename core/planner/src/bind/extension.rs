@@ -8,11 +8,14 @@ use basalt_expr::function;
 use basalt_parser::ExtensionStmt;
 use basalt_parser::identifiers::QualifiedName;
 use basalt_plan::Ddl;
+use basalt_plan::catalog::Relation;
+use basalt_sysviews::virtual_table;
 use basalt_types::SqlType;
 use basalt_types::extension::{Extension, ExtensionDef};
 use sqlparser::tokenizer::Span;
 
 use super::Binder;
+use crate::system_relation;
 
 impl Binder<'_> {
     pub(super) fn extension_statement(&mut self, stmt: &ExtensionStmt) -> SqlResult<Ddl> {
@@ -73,6 +76,13 @@ impl Binder<'_> {
         let ty = ty.filter(|_| self.is_in_extension(name, extension))?;
         self.record_reference(name, ty.info().oid);
         Some(ty)
+    }
+
+    /// Resolves `name` to a view of an installed extension, if it is one.
+    pub(super) fn extension_view(&self, name: &QualifiedName) -> Option<Relation> {
+        let view = virtual_table::of_extensions().find(|view| view.name == name.name)?;
+        let extension = Extension::of_oid(view.oid).filter(|of| self.is_in_extension(name, *of))?;
+        Some(system_relation::relation(view, &self.installed_extension(extension)?.schema))
     }
 
     /// Returns the OID of a function called `name` that exists only because its extension is installed.

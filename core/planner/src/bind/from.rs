@@ -13,6 +13,8 @@
 //!       └── Scan u  a = $outer
 //! ```
 
+use std::borrow::Cow;
+
 use basalt_base::limits::RELATIONS_MAX;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::{CastContext, Expr, overload};
@@ -21,6 +23,8 @@ use basalt_parser::{Stmt, fold, object_name, parse_cached};
 use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};
 use basalt_plan::{Logical, ResultColumn};
+use basalt_sysviews::virtual_table;
+use basalt_types::stored_name;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
     self, Ident, Join as AstJoin, JoinConstraint, JoinOperator, Query, TableAlias, TableFactor,
@@ -230,7 +234,7 @@ impl Binder<'_> {
         }
         self.count_relation()?;
         if let Some((name, query)) = find_query_function(factor) {
-            return self.query_function(name, query, alias_of(factor));
+            return self.query_function(name, &query, alias_of(factor));
         }
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
@@ -782,13 +786,34 @@ const QUERY_FUNCTIONS: &[(&str, &str)] = &[
     ("pg_get_keywords", include_str!("keywords.sql")),
 ];
 
-/// Returns the entry of [`QUERY_FUNCTIONS`] that a `FROM` item calls, if any.
-fn find_query_function(factor: &TableFactor) -> Option<(&'static str, &'static str)> {
+/// Returns the name and the query of the function that a `FROM` item calls, if a query defines it.
+fn find_query_function(factor: &TableFactor) -> Option<(&'static str, Cow<'static, str>)> {
     let TableFactor::Table { name, args: Some(args), with_ordinality: false, .. } = factor else {
         return None;
     };
-    let name = object_name(name).ok().filter(|_| args.args.is_empty())?.name;
-    QUERY_FUNCTIONS.iter().find(|(known, _)| *known == name).copied()
+    let name = object_name(name).ok()?.name;
+    let found = match args.args.as_slice() {
+        [] => QUERY_FUNCTIONS.iter().find(|(known, _)| *known == name),
+        [shows_text] if name == "pg_stat_statements" => return statements_query(shows_text),
+        _ => None,
+    };
+    found.map(|(name, query)| (*name, Cow::Borrowed(*query)))
+}
+
+/// Returns the name and the query of `pg_stat_statements(showtext)`, or `None` unless the argument
+/// is a Boolean literal.
+fn statements_query(argument: &ast::FunctionArg) -> Option<(&'static str, Cow<'static, str>)> {
+    let argument = argument.to_string().to_ascii_lowercase();
+    let value = argument.strip_prefix("showtext").unwrap_or(&argument);
+    let shows_text: bool = value.trim_start_matches([' ', ':', '=', '>']).parse().ok()?;
+    let view = virtual_table::by_oid(virtual_table::PG_STAT_STATEMENTS)?;
+    let columns = view.columns.iter().map(|(name, _)| match *name {
+        "query" if !shows_text => "NULL::text AS query".to_owned(),
+        name => format!("\"{name}\""),
+    });
+    let (columns, source) =
+        (columns.collect::<Vec<_>>(), stored_name::reference(view.oid, view.name));
+    Some((view.name, Cow::Owned(format!("SELECT {} FROM {source}", columns.join(", ")))))
 }
 
 /// Returns the function call that a `FROM` item consists of, or `None` if the item is not a call or

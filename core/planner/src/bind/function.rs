@@ -25,22 +25,24 @@ use super::{
 };
 
 /// The name prefixes of the built-in functions that wait for another session or a timer.
-const WAITING_FUNCTIONS: [&str; 8] = [
+const WAITING_FUNCTIONS: [&str; 9] = [
     "basalt_replicate",
     "pg_advisory_",
     "pg_blocking_pids",
     "pg_cancel_backend",
     "pg_current_wal_",
     "pg_sleep",
+    "pg_stat_statements_reset",
     "pg_terminate_backend",
     "pg_try_advisory_",
 ];
 
 /// The name prefixes of the functions whose effects outlast a statement that fails.
-const LASTING_FUNCTIONS: [&str; 6] = [
+const LASTING_FUNCTIONS: [&str; 7] = [
     "basalt_replicate",
     "pg_advisory_",
     "pg_cancel_backend",
+    "pg_stat_statements_reset",
     "pg_terminate_backend",
     "pg_try_advisory_",
     "setval",

@@ -468,10 +468,11 @@ impl<'a> Binder<'a> {
     fn find_relation(&self, name: &QualifiedName) -> Option<Relation> {
         let catalog = self.context.catalog;
         self.require_schema_usage(name);
-        if let Some(schema) = &name.schema {
-            return catalog.relation(self.resolve_schema_alias(schema), &name.name);
-        }
-        self.schemas().find_map(|schema| catalog.relation(schema, &name.name))
+        let found = match &name.schema {
+            Some(schema) => catalog.relation(self.resolve_schema_alias(schema), &name.name),
+            None => self.schemas().find_map(|schema| catalog.relation(schema, &name.name)),
+        };
+        found.or_else(|| self.extension_view(name))
     }
 
     /// Returns the schemas to search for an unqualified name, in order. Skips those on which the

@@ -24,6 +24,7 @@ use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Source, locate_natural_join, parse_expression, parse_name};
 use basalt_plan::catalog::Relation;
+use basalt_types::extension::Extension;
 use basalt_types::{SqlType, quote_identifier, stored_name};
 use sqlparser::ast::{self, Spanned, Value};
 use sqlparser::tokenizer::Span;
@@ -79,6 +80,9 @@ impl Binder<'_> {
 
     /// Records an edit that adds the schema of `relation` to its unqualified `name`.
     pub(super) fn qualify_relation_name(&mut self, name: &QualifiedName, relation: &Relation) {
+        if Extension::of_oid(relation.id().0).is_some() {
+            return self.record_reference(name, relation.id().0);
+        }
         self.remove_database(name);
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;

@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_types::text_search::THRESHOLD_SETTINGS;
 
 use super::ignored::INERT_SETTINGS;
@@ -77,8 +78,13 @@ pub struct Setting {
     pub description: &'static str,
 }
 
-/// The setting that disables foreign keys and triggers. Only a superuser may change it.
+/// The setting that disables foreign keys and triggers.
 pub const REPLICATION_ROLE: &str = "session_replication_role";
+pub const TRACK: &str = "pg_stat_statements.track";
+pub const TRACK_UTILITY: &str = "pg_stat_statements.track_utility";
+/// The settings that only a superuser may change.
+pub const SUPERUSER_SETTINGS: [&str; 4] =
+    [LOG_MIN_DURATION, REPLICATION_ROLE, TRACK, TRACK_UTILITY];
 
 /// The reported server version. Drivers parse the leading number, and the rest is informational.
 pub const SERVER_VERSION: &str = concat!("15.0 (Basalt ", env!("CARGO_PKG_VERSION"), ")");
@@ -256,10 +262,10 @@ static COMMON_SETTINGS: &[Setting] = &[
     row("lock_timeout", "0", MILLISECONDS, "Maximum time to wait for a lock."),
     row("log_duration", "off", SettingKind::Bool, "Not used: see the server's log settings."),
     row(
-        "log_min_duration_statement",
+        LOG_MIN_DURATION,
         "-1",
         SettingKind::Int { min: -1, max: i32::MAX as i64, unit: Unit::Milliseconds },
-        "Not used: see the server's log settings.",
+        "Duration from which a statement is logged as slow; -1 disables the log.",
     ),
     row(
         "log_statement",
@@ -294,6 +300,21 @@ static COMMON_SETTINGS: &[Setting] = &[
         SettingKind::Only { accepted: &["scram-sha-256"], canonical: "scram-sha-256" },
         "How new passwords are stored.",
     ),
+    row("pg_stat_statements.max", "5000", SettingKind::Fixed, "Statements tracked per instance."),
+    row(
+        "pg_stat_statements.save",
+        "off",
+        SettingKind::Fixed,
+        "Statistics do not survive a restart.",
+    ),
+    row(TRACK, "top", SettingKind::Enum(&["none", "top", "all"]), "Which statements are tracked."),
+    row(
+        "pg_stat_statements.track_planning",
+        "off",
+        SettingKind::Only { accepted: &["off", "false", "0", "no"], canonical: "off" },
+        "Planning is not measured separately.",
+    ),
+    row(TRACK_UTILITY, "on", SettingKind::Bool, "Whether utility statements are tracked."),
     row(THRESHOLD_SETTINGS[0], "0.3", SettingKind::Fraction, "Threshold of the operator %."),
     row(THRESHOLD_SETTINGS[2], "0.5", SettingKind::Fraction, "Threshold of the operator <<%."),
     row(THRESHOLD_SETTINGS[1], "0.6", SettingKind::Fraction, "Threshold of the operator <%."),

@@ -223,7 +223,7 @@ pub static INERT_SETTINGS: &[Setting] = &[
     row("shared_memory_size", "0", SettingKind::Fixed),
     row("shared_memory_size_in_huge_pages", "-1", SettingKind::Fixed),
     row("shared_memory_type", "mmap", RESTART),
-    row("shared_preload_libraries", "", RESTART),
+    row("shared_preload_libraries", "pg_stat_statements", RESTART),
     row("ssl", "off", CONFIG_FILE_ONLY),
     row("ssl_ca_file", "", CONFIG_FILE_ONLY),
     row("ssl_cert_file", "", CONFIG_FILE_ONLY),

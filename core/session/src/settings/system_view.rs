@@ -2,7 +2,7 @@
 
 use basalt_sysviews::virtual_table::SettingRow;
 
-use super::definitions::{REPLICATION_ROLE, Setting, SettingKind, Unit};
+use super::definitions::{SUPERUSER_SETTINGS, Setting, SettingKind, Unit};
 
 /// Returns the row of `setting`, whose value `SHOW` displays as `shown`.
 pub(super) fn row(setting: &Setting, shown: &str) -> SettingRow {
@@ -66,7 +66,7 @@ fn context(setting: &Setting) -> &'static str {
         SettingKind::Locked(reason) if reason.contains("restarting") => "postmaster",
         SettingKind::Locked(reason) if reason.contains("connection") => "backend",
         SettingKind::Locked(_) => "sighup",
-        _ if setting.name == REPLICATION_ROLE => "superuser",
+        _ if SUPERUSER_SETTINGS.contains(&setting.name) => "superuser",
         _ => "user",
     }
 }

@@ -11,12 +11,13 @@ use basalt_types::text_search::{Configuration, Dictionary, PARSER_OID, TokenKind
 use basalt_types::{Datum, SqlType};
 
 use super::{PG_CATALOG_OID, operator_classes, schema_oid};
-use crate::virtual_table::{VirtualTableContext, text};
+use crate::virtual_table::{self, VirtualTableContext, text};
 
 type Rows = Vec<Vec<Datum>>;
 
 const PG_TYPE: u32 = 1247;
 const PG_PROC: u32 = 1255;
+const PG_CLASS: u32 = 1259;
 const PG_OPCLASS: u32 = 2616;
 const PG_TS_DICT: u32 = 3600;
 const SIMPLE_TEMPLATE: u32 = 3727;
@@ -40,14 +41,16 @@ pub(super) fn members() -> impl Iterator<Item = (u32, u32)> {
         functions.chain(super::types_and_functions::io_functions_of_types().map(|of| of.oid));
     let classes = operator_classes::of_extensions().map(|oid| (PG_OPCLASS, oid));
     let all = types.chain(functions.map(|oid| (PG_PROC, oid))).chain(classes);
+    let all = all.chain(virtual_table::of_extensions().map(|view| (PG_CLASS, view.oid)));
     all.chain([(PG_TS_DICT, Dictionary::Unaccent.oid())])
         .filter(|(_, oid)| Extension::of_oid(*oid).is_some())
 }
 
-/// Returns the unqualified name of the type, function or operator class `oid` of an extension.
+/// Returns the unqualified name of the type, function, view or operator class `oid` of an extension.
 pub(super) fn member_name(oid: u32) -> Option<String> {
     let name = SqlType::from_oid(oid).map(|ty| ty.info().sql_name);
     let name = name.or_else(|| function::by_oid(oid).map(|found| found.name));
+    let name = name.or_else(|| Some(virtual_table::of_extensions().find(|of| of.oid == oid)?.name));
     name.map(str::to_owned).or_else(|| operator_classes::inverted_name(oid))
 }
 
@@ -103,7 +106,8 @@ pub(super) fn available_versions(view: &VirtualTableContext<'_>) -> Rows {
     let row = |of: Available| {
         let is_relocatable = of.name != PLPGSQL.0;
         let mut row = vec![text(of.name), text(of.version)];
-        row.extend([of.is_installed, true, true, is_relocatable].map(Datum::Bool));
+        let is_trusted = Extension::from_name(of.name).is_none_or(Extension::is_trusted);
+        row.extend([of.is_installed, true, is_trusted, is_relocatable].map(Datum::Bool));
         let schema = if is_relocatable { Datum::Null } else { text("pg_catalog") };
         row.extend([schema, Datum::Null, text(of.description)]);
         row

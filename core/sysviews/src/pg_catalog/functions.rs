@@ -362,7 +362,8 @@ impl RingFunctions<'_> {
         if let Some(def) = composite {
             return Some((&def.schema, def.name()));
         }
-        virtual_table::by_oid(oid).map(|t| (t.schema, t.name))
+        let mut system = virtual_table::in_database(&self.ring.catalog);
+        system.find(|(_, t)| t.oid == oid).map(|(schema, t)| (schema, t.name))
     }
 
     /// Returns whether a relation can be referenced by its unqualified name, or NULL if it does not
@@ -417,7 +418,12 @@ impl RingFunctions<'_> {
             return Some(index.0);
         }
         let composite = catalog.types.get(schema, name).and_then(|def| def.relation_oid());
-        composite.or_else(|| virtual_table::find(Some(schema), name).map(|t| t.oid))
+        let is_in_schema = |oid| catalog.extension_of(oid).is_some_and(|def| def.schema == schema);
+        let of_extension =
+            || virtual_table::of_extensions().find(|t| t.name == name && is_in_schema(t.oid));
+        composite.or_else(|| {
+            virtual_table::find(Some(schema), name).or_else(of_extension).map(|t| t.oid)
+        })
     }
 }
 

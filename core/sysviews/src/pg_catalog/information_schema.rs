@@ -21,8 +21,8 @@ use super::privilege_views::PrivilegeView;
 use super::relations::is_view;
 use super::{IndexInfo, SchemaInfo, schemas, visible_indexes};
 use crate::virtual_table::{
-    VirtualColumn, VirtualTable, VirtualTableContext, all, int, text, text_or_null, user_sequences,
-    user_tables, user_views,
+    VirtualColumn, VirtualTable, VirtualTableContext, in_database, int, text, text_or_null,
+    user_sequences, user_tables, user_views,
 };
 
 const fn table(
@@ -291,10 +291,13 @@ fn can_see_constraints(rights: &Rights<'_>, table: &TableDef) -> bool {
         || rights.on_any_column(table).intersects(AclKind::Table.all() - Privileges::SELECT)
 }
 
-/// Returns the system tables that the current user may read.
-fn system_tables(view: &VirtualTableContext<'_>) -> impl Iterator<Item = &'static VirtualTable> {
+/// Returns the system tables that the current user may read, each with its schema.
+fn system_tables<'a>(
+    view: &VirtualTableContext<'a>,
+) -> impl Iterator<Item = (&'a str, &'static VirtualTable)> {
     let reads_all = rights(view).includes(READ_ALL_DATA);
-    all().filter(move |table| reads_all || restricted_catalog(TableId(table.oid)).is_none())
+    in_database(&view.ring.catalog)
+        .filter(move |(_, table)| reads_all || restricted_catalog(TableId(table.oid)).is_none())
 }
 
 /// Returns the rows of `information_schema.sequences`. As in PostgreSQL, the sequences of identity
@@ -352,7 +355,8 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
         let is_view = t.view().is_some();
         row(&t.schema, &t.name, is_view, !is_view || tables.is_updatable(t))
     });
-    own.chain(system_tables(view).map(|t| row(t.schema, t.name, is_view(t), false))).collect()
+    own.chain(system_tables(view).map(|(schema, t)| row(schema, t.name, is_view(t), false)))
+        .collect()
 }
 
 fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
@@ -387,12 +391,12 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             )
         }));
     }
-    for table in system_tables(view) {
+    for (schema, table) in system_tables(view) {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
             column(
                 view,
                 &ColumnRow {
-                    schema: table.schema,
+                    schema,
                     table: table.name,
                     name,
                     number: k + 1,
@@ -757,8 +761,8 @@ fn views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     });
     own.chain(
         system_tables(view)
-            .filter(|t| is_view(t))
-            .map(|t| row(t.schema, t.name, Datum::Null, false)),
+            .filter(|(_, t)| is_view(t))
+            .map(|(schema, t)| row(schema, t.name, Datum::Null, false)),
     )
     .collect()
 }

@@ -17,6 +17,7 @@
 //! - [`server_objects`]: databases, schemas, roles, settings and access methods
 //! - [`sessions`]: sessions, locks, prepared statements and cursors
 //! - [`cumulative_stats`]: the cumulative statistics views
+//! - `statement_stats`: `pg_stat_statements`, lock waits and hot buckets
 //! - [`publications`], [`subscriptions`], [`replication_slots`]: the catalogs and statistics of logical replication
 //! - [`acl`]: the text form of access control lists
 //! - [`privilege_views`]: the rows of the `information_schema` views of privileges and roles
@@ -47,6 +48,7 @@ mod replication_slots;
 mod sequences;
 mod server_objects;
 mod sessions;
+mod statement_stats;
 mod stubs;
 mod subscriptions;
 mod triggers;
@@ -63,6 +65,7 @@ use basalt_types::{Datum, SqlType};
 use super::virtual_table::{VirtualColumn, VirtualTable, VirtualTableContext};
 
 pub use publications::record_text;
+pub(crate) use statement_stats::EXTENSION_TABLES;
 
 /// The OID of the `pg_catalog` schema.
 pub const PG_CATALOG_OID: u32 = 11;
@@ -83,6 +86,7 @@ pub(super) fn tables() -> impl Iterator<Item = &'static VirtualTable> {
         .chain([&operator_classes::TABLE])
         .chain(&server_objects::TABLES)
         .chain(&sessions::TABLES)
+        .chain(&statement_stats::TABLES)
         .chain([&rebalance_progress::TABLE, &cold_storage::TABLE])
         .chain(&cumulative_stats::TABLES)
         .chain(&sequences::TABLES)

@@ -13,6 +13,7 @@ use basalt_types::SqlType::{
     TextArray,
 };
 use basalt_types::composite::CompositeDef;
+use basalt_types::extension::Extension;
 use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{ColumnIndex, Distribution, Identity, RelationKind, TableDef};
 use basalt_types::user_type::{TypeDef, TypeKind};
@@ -27,8 +28,8 @@ use super::{
     table, visible_indexes,
 };
 use crate::virtual_table::{
-    VirtualTable, VirtualTableContext, all, array, int, letter, small, text, text_or_null,
-    user_relations, user_tables, user_views,
+    VirtualTable, VirtualTableContext, all, array, in_database, int, letter, small, text,
+    text_or_null, user_relations, user_tables, user_views,
 };
 
 pub(super) static TABLES: [VirtualTable; 10] = [
@@ -345,11 +346,11 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             bound: None,
         })
     }));
-    rows.extend(all().map(|t| {
+    rows.extend(in_database(&view.ring.catalog).map(|(schema, t)| {
         class(&ClassRow {
             oid: t.oid,
             name: t.name,
-            schema: schema_oid(&view.ring.catalog, t.schema),
+            schema: schema_oid(&view.ring.catalog, schema),
             owner: ADMIN.0,
             access_method: if is_view(t) { 0 } else { HEAP },
             kind: if is_view(t) { 'v' } else { 'r' },
@@ -410,7 +411,7 @@ fn composites<'a>(
 /// Returns whether a virtual table is reported as a view. Those that are tables in PostgreSQL are
 /// reported as tables.
 pub(super) fn is_view(table: &VirtualTable) -> bool {
-    table.schema != PG_CATALOG || table.oid >= 12_000
+    table.schema != PG_CATALOG || table.oid >= 12_000 || Extension::of_oid(table.oid).is_some()
 }
 
 fn class(c: &ClassRow<'_>) -> Vec<Datum> {
@@ -537,7 +538,7 @@ fn attributes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             })
         }));
     }
-    for table in all() {
+    for (_, table) in in_database(&view.ring.catalog) {
         rows.extend(table.columns.iter().enumerate().map(|(k, (name, ty))| {
             attribute(&AttributeRow {
                 relation: table.oid,
@@ -812,7 +813,7 @@ fn pg_views(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             text(default_display(view.ring, &view_definition(v))),
         ]
     });
-    let system = all().filter(|t| is_view(t));
-    own.chain(system.map(|t| vec![text(t.schema), text(t.name), name(ADMIN), Datum::Null]))
+    let system = in_database(&view.ring.catalog).filter(|(_, t)| is_view(t));
+    own.chain(system.map(|(schema, t)| vec![text(schema), text(t.name), name(ADMIN), Datum::Null]))
         .collect()
 }

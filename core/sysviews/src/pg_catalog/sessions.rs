@@ -259,7 +259,7 @@ fn session(
         text(backend.state.name()),
         transaction.map_or(Datum::Null, xid_datum),
         Datum::Null,
-        Datum::Null,
+        backend.query_id.map_or(Datum::Null, Datum::Int8),
         text(backend.query.as_str()),
         text(if is_sender { "walsender" } else { "client backend" }),
     ]);

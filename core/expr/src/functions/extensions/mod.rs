@@ -20,13 +20,14 @@ pub(crate) use citext::{FOLD, FOLD_ARRAY};
 const TEXT: SqlType = SqlType::Text;
 
 /// The operators and the functions of each extension that has any.
-pub(crate) static TABLES: [(TypeOperators, &[Function]); 6] = [
+pub(crate) static TABLES: [(TypeOperators, &[Function]); 7] = [
     (citext::OPERATORS, citext::ROWS),
     (hstore::OPERATORS, hstore::ROWS),
     (trigram::OPERATORS, trigram::ROWS),
     (&[], pgcrypto::ROWS),
     (&[], uuid::ROWS),
     (&[], UNACCENT),
+    (&[], STATEMENT_STATISTICS),
 ];
 
 // PostgreSQL declares these stable, because its rules are in a file. Here they can be indexed.
@@ -40,3 +41,15 @@ static UNACCENT: &[Function] = &[
         })
     }),
 ];
+
+// PostgreSQL has a single function, whose arguments default to 0.
+static STATEMENT_STATISTICS: &[Function] = &[
+    reset(11_800, &[]),
+    reset(11_801, &[SqlType::Oid]),
+    reset(11_802, &[SqlType::Oid, SqlType::Oid]),
+    reset(11_803, &[SqlType::Oid, SqlType::Oid, SqlType::Int8]),
+];
+
+const fn reset(oid: u32, args: &'static [SqlType]) -> Function {
+    Function::catalog(oid, "pg_stat_statements_reset", args, SqlType::Void).volatile()
+}

@@ -1,0 +1,292 @@
+//! The statistics of this instance's client statements, and the slow statement log.
+//!
+//! The core reads no clock, so a statement that begins and ends in one turn would seem to take no
+//! time. A statement is therefore measured until the end of the turn that releases its reply, which
+//! the host reports in the next turn:
+//!
+//! ```text
+//!   session finishes ──► held ── commit barrier resolves ──► released ── next turn ──► totals
+//!           └──────────────────── no barrier ───────────────────▲                      and log
+//! ```
+//!
+//! The number of entries and the size of their texts are bounded. As in PostgreSQL, each entry has a
+//! usage that grows with every call and decays with every eviction, which removes the least used.
+//! Time counts toward the usage too, so that a flood of cheap statements spares a rare, slow one.
+
+use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use basalt_base::{LogIndex, SqlState};
+use basalt_cluster::statistics::{
+    ExecutionTotals, STATEMENTS_MAX, StatementFilter, StatementKey, StatementStatistics, Statistics,
+};
+use basalt_cluster::{RingState, parameters};
+use basalt_runtime::Mono;
+use basalt_session::settings::ClusterLogThreshold;
+use basalt_session::{CommitBarrier, FinishedStatement};
+
+/// The maximum total size of the texts of all entries.
+const TEXT_BYTES_MAX: usize = 4 << 20;
+/// The maximum number of executions that wait for a commit. Older ones are measured without it.
+const HELD_MAX: usize = 100_000;
+/// The usage of one call, which equals that of this many microseconds of execution.
+const CALL_USAGE: u64 = 1_000;
+/// An eviction frees the limits divided by this number, and reduces each usage in the same ratio.
+const EVICTION_DIVISOR: usize = 16;
+
+#[derive(Debug)]
+struct Entry {
+    key: StatementKey,
+    text: Arc<str>,
+    totals: RefCell<ExecutionTotals>,
+    usage: Cell<u64>,
+}
+
+impl Entry {
+    fn new(statement: &FinishedStatement<'_>) -> Rc<Entry> {
+        let text = basalt_parser::normalize(statement.text).into();
+        Rc::new(Entry { key: statement.key, text, totals: RefCell::default(), usage: Cell::new(0) })
+    }
+
+    fn add_usage(&self, usage: u64) {
+        self.usage.set(self.usage.get().saturating_add(usage));
+    }
+}
+
+/// An execution whose duration is not known yet.
+#[derive(Debug)]
+struct Execution {
+    /// The entry that receives the totals. It is not in the table if the statement is only to be
+    /// logged, or if it has since been evicted or reset.
+    entry: Rc<Entry>,
+    pid: i32,
+    began: Mono,
+    result: Result<u64, SqlState>,
+    log_threshold: Option<Duration>,
+}
+
+/// The statistics of the statements that this instance's clients have run since it started.
+#[derive(Debug, Default)]
+pub struct StatementTracker {
+    entries: BTreeMap<StatementKey, Rc<Entry>>,
+    text_bytes: usize,
+    evictions: u64,
+    /// The time of the last complete reset, in microseconds since 2000-01-01 UTC.
+    reset_at: i64,
+    /// The executions whose replies wait for a commit, oldest first.
+    held: VecDeque<(CommitBarrier, Execution)>,
+    /// The executions whose replies are sent by the end of the current turn, or were in the last.
+    released: Vec<Execution>,
+    /// The end of the last turn that released replies, or its start if the host does not tell.
+    pub turn_ended: Mono,
+    pub log_threshold: ClusterLogThreshold,
+    /// The index of the ring's log from which `log_threshold` was read.
+    log_threshold_index: Option<LogIndex>,
+    /// The number of statements that were logged as slow.
+    pub slow_statements: u64,
+}
+
+impl StatementTracker {
+    pub fn record(&mut self, statement: FinishedStatement<'_>) {
+        let entry = match self.entries.get(&statement.key) {
+            _ if !statement.is_tracked && statement.log_threshold.is_none() => return,
+            _ if !statement.is_tracked => Entry::new(&statement),
+            Some(entry) => entry.clone(),
+            None => self.insert(&statement),
+        };
+        entry.add_usage(CALL_USAGE);
+        let FinishedStatement { pid, began, result, barrier, log_threshold, .. } = statement;
+        let execution = Execution { entry, pid, began, result, log_threshold };
+        match barrier {
+            Some(barrier) => self.held.push_back((barrier, execution)),
+            None => self.released.push(execution),
+        }
+    }
+
+    #[cold]
+    fn insert(&mut self, statement: &FinishedStatement<'_>) -> Rc<Entry> {
+        let entry = Entry::new(statement);
+        if self.entries.len() >= STATEMENTS_MAX
+            || self.text_bytes + entry.text.len() > TEXT_BYTES_MAX
+        {
+            self.evict();
+        }
+        self.text_bytes += entry.text.len();
+        self.entries.insert(entry.key, entry.clone());
+        entry
+    }
+
+    fn evict(&mut self) {
+        let mut all: Vec<(u64, &Entry)> =
+            self.entries.values().map(|entry| (entry.usage.get(), &**entry)).collect();
+        all.sort_by_key(|(usage, _)| Reverse(*usage));
+        let reduced = |limit: usize| limit - limit / EVICTION_DIVISOR;
+        let (mut bytes, mut evicted) = (0, Vec::new());
+        for (rank, (usage, entry)) in all.into_iter().enumerate() {
+            entry.usage.set(usage - usage / EVICTION_DIVISOR as u64);
+            bytes += entry.text.len();
+            if rank >= reduced(STATEMENTS_MAX) || bytes > reduced(TEXT_BYTES_MAX) {
+                evicted.push(entry.key);
+            }
+        }
+        for key in evicted {
+            self.text_bytes -= self.entries.remove(&key).map_or(0, |entry| entry.text.len());
+        }
+        self.evictions += 1;
+    }
+
+    /// Ends the turn that began at `now`. Barriers resolve in log order, so only the oldest are
+    /// checked.
+    pub fn end_turn(&mut self, now: Mono) {
+        self.turn_ended = now;
+        while self.held.len() > HELD_MAX
+            || self.held.front().is_some_and(|(barrier, _)| !barrier.is_unresolved())
+        {
+            self.released.extend(self.held.pop_front().map(|(_, execution)| execution));
+        }
+    }
+
+    /// Returns whether some statements are measured until the end of this turn.
+    pub fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Adds the released executions to their totals, and logs the slow ones with names from `ring`.
+    pub fn measure_released(&mut self, ring: &RingState) {
+        for execution in self.released.drain(..) {
+            let duration = self.turn_ended.since(execution.began);
+            let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+            let totals = ExecutionTotals::of_one(us, execution.result.unwrap_or(0));
+            execution.entry.totals.borrow_mut().add(&totals);
+            execution.entry.add_usage(us);
+            if execution.log_threshold.is_some_and(|threshold| duration >= threshold) {
+                self.slow_statements += 1;
+                log_slow(&execution, us, ring);
+            }
+        }
+    }
+
+    /// Applies the cluster's value of `log_min_duration_statement` to the sessions.
+    pub fn sync_log_threshold(&mut self, ring: &RingState) {
+        if self.log_threshold_index.replace(ring.applied) != Some(ring.applied) {
+            self.log_threshold.set(ring.config_milliseconds(parameters::LOG_MIN_DURATION));
+        }
+    }
+
+    /// Discards the entries that match `filter` at `now`, in microseconds since 2000-01-01 UTC.
+    pub fn reset(&mut self, filter: StatementFilter, now: i64) {
+        self.entries.retain(|key, _| !filter.matches(key));
+        self.text_bytes = self.entries.values().map(|entry| entry.text.len()).sum();
+        if filter == StatementFilter::default() {
+            (self.evictions, self.reset_at) = (0, now);
+        }
+    }
+
+    /// Returns the `count` statements with the greatest total time. The executions that have ended
+    /// in the current turn, which began at `now`, are measured until then.
+    pub fn report(&mut self, ring: &RingState, now: Mono, count: usize) -> Statistics {
+        self.end_turn(now);
+        self.measure_released(ring);
+        let all = self.entries.values().map(|entry| (entry, *entry.totals.borrow()));
+        let mut all: Vec<_> = all.filter(|(_, totals)| totals.calls > 0).collect();
+        if all.len() > count {
+            all.select_nth_unstable_by_key(count, |(of, totals)| {
+                (Reverse(totals.total_us), of.key)
+            });
+        }
+        let statements = all.into_iter().take(count).map(|(entry, totals)| {
+            (entry.key, StatementStatistics { text: entry.text.clone(), totals })
+        });
+        let (evictions, reset_at) = (self.evictions, self.reset_at);
+        Statistics {
+            statements: statements.collect(),
+            evictions,
+            reset_at,
+            ..Statistics::default()
+        }
+    }
+}
+
+#[cold]
+fn log_slow(execution: &Execution, us: u64, ring: &RingState) {
+    let (Entry { key, text, .. }, catalog) = (&*execution.entry, &ring.catalog);
+    tracing::info!(
+        duration_ms = us as f64 / 1e3,
+        pid = execution.pid,
+        user = catalog.users.get(key.user).map(|user| user.name.as_str()),
+        database = catalog.databases.get(key.database).map(|def| def.name.as_str()),
+        rows = execution.result.ok(),
+        sqlstate = execution.result.as_ref().err().map(|state| state.code()),
+        query_id = key.query_id,
+        statement = &**text,
+        "slow statement"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use basalt_base::{DatabaseId, UserId};
+
+    const MS: u64 = 1_000_000;
+
+    fn statement(query_id: i64, text: &str) -> FinishedStatement<'_> {
+        FinishedStatement {
+            key: StatementKey { query_id, user: UserId(1), database: DatabaseId::DEFAULT },
+            text,
+            pid: 1,
+            began: Mono(0),
+            result: Ok(1),
+            barrier: None,
+            is_tracked: true,
+            log_threshold: None,
+        }
+    }
+
+    fn total_us(tracker: &mut StatementTracker, query_id: i64) -> Option<u64> {
+        let report = tracker.report(&RingState::new(), Mono(0), STATEMENTS_MAX);
+        report.statements.get(&statement(query_id, "").key).map(|of| of.totals.total_us)
+    }
+
+    #[test]
+    fn statement_lasts_until_the_end_of_the_turn_that_releases_its_reply() {
+        let (mut tracker, ring) = (StatementTracker::default(), RingState::new());
+        let (barrier, log_threshold) = (CommitBarrier::new(), Some(Duration::from_millis(5)));
+        tracker.record(FinishedStatement { log_threshold, ..statement(1, "select") });
+        let write = FinishedStatement { log_threshold, ..statement(2, "update") };
+        tracker.record(FinishedStatement { barrier: Some(barrier.clone()), ..write });
+        tracker.end_turn(Mono(0));
+        tracker.turn_ended = Mono(MS);
+        tracker.measure_released(&ring);
+        assert_eq!((total_us(&mut tracker, 1), total_us(&mut tracker, 2)), (Some(1_000), None));
+        barrier.open();
+        tracker.end_turn(Mono(5 * MS));
+        tracker.measure_released(&ring);
+        assert_eq!((total_us(&mut tracker, 2), tracker.slow_statements), (Some(5_000), 1));
+    }
+
+    #[test]
+    fn eviction_keeps_the_limits_and_spares_frequent_and_slow_statements() {
+        for (text, count) in [("a".to_owned(), 3 * STATEMENTS_MAX), ("a".repeat(4_000), 3_000)] {
+            let mut tracker = StatementTracker::default();
+            tracker.record(statement(-1, "slow"));
+            tracker.end_turn(Mono(100 * MS));
+            tracker.measure_released(&RingState::new());
+            for query_id in 0..count as i64 {
+                tracker.record(statement(query_id, &text));
+                tracker.record(statement(-2, "frequent"));
+                assert!(tracker.entries.len() <= STATEMENTS_MAX);
+                assert!(tracker.text_bytes <= TEXT_BYTES_MAX);
+            }
+            assert_eq!(total_us(&mut tracker, -1), Some(100_000));
+            assert_eq!(tracker.entries[&statement(-2, "").key].totals.borrow().calls, count as u64);
+            assert!(tracker.evictions > 0 && total_us(&mut tracker, 0).is_none());
+            tracker.reset(StatementFilter::default(), 7);
+            assert_eq!((tracker.text_bytes, tracker.evictions, tracker.reset_at), (0, 0, 7));
+        }
+    }
+}

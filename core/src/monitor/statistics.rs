@@ -1,0 +1,74 @@
+//! The reporting and resetting of the statistics of statements and buckets.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlState};
+use basalt_cluster::activity::Activity;
+use basalt_cluster::statistics::StatementFilter;
+
+use crate::rpc::broadcast;
+use crate::rpc::message::{RequestKind, ResponseKind};
+use crate::rpc::pending_requests::RpcOutcome;
+use crate::state::{InstanceHandle, State};
+
+/// The number of buckets that each instance reports.
+const HOT_BUCKETS: usize = 20;
+const RESET_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Discards the statements that match `filter` on all online instances. Returns a warning that
+/// names any that did not respond in time.
+pub async fn reset(instance: &InstanceHandle, filter: StatementFilter) -> Option<SqlError> {
+    instance.borrow_mut().reset_statements(filter);
+    let deadline = instance.borrow().now.mono + RESET_TIMEOUT;
+    let (peers, request) =
+        (broadcast::online_peers(instance), RequestKind::ResetStatements(filter));
+    let mut outcomes = broadcast::broadcast(instance, &peers, &request, deadline).await;
+    outcomes.retain(|_, outcome| !matches!(outcome, RpcOutcome::Response(ResponseKind::Done)));
+    let unresponsive: BTreeSet<_> = outcomes.into_keys().collect();
+    let names = broadcast::instance_names(instance, &unresponsive).join(", ");
+    let message = format!("some instances did not answer in time: {names}");
+    let detail = "Their statement statistics may not have been reset.";
+    (!names.is_empty()).then(|| SqlError::new(SqlState::Warning, message).with_detail(detail))
+}
+
+impl State {
+    pub fn reset_statements(&mut self, filter: StatementFilter) {
+        self.monitor.statements.reset(filter, self.now.wall.since_2000());
+    }
+
+    /// Returns this instance's activity, with its hot buckets and up to `statements` statements.
+    pub fn activity_with_statistics(&mut self, statements: u32) -> Activity {
+        let (mut activity, now) = (self.activity(), self.now.mono);
+        let Some(ring) = &self.ring else { return activity };
+        let mut statistics = self.monitor.statements.report(&ring.state, now, statements as usize);
+        statistics.reset_at = statistics.reset_at.max(self.monitor.collector.started);
+        if let Some(shard) = &self.shard {
+            for ((table, bucket), rates) in shard.load.rates(now, HOT_BUCKETS) {
+                // The accesses to a global index are shown as accesses to its table.
+                let indexed = shard.store.table(table).and_then(|table| table.indexed_table());
+                let key = (indexed.unwrap_or(table), bucket);
+                statistics.buckets.entry(key).or_default().add(&rates);
+            }
+        }
+        activity.statistics = statistics;
+        activity
+    }
+
+    /// Measures the statements whose replies the last turn has sent.
+    pub fn measure_statements(&mut self) {
+        if let Some(ring) = &self.ring {
+            self.monitor.statements.measure_released(&ring.state);
+        }
+    }
+
+    /// Applies the cluster's logging parameter, and ages the load of the buckets.
+    pub fn advance_statistics(&mut self) {
+        if let Some(ring) = &self.ring {
+            self.monitor.statements.sync_log_threshold(&ring.state);
+        }
+        if let Some(shard) = &mut self.shard {
+            shard.load.advance(self.now.mono);
+        }
+    }
+}
