@@ -20,6 +20,7 @@ use basalt_runtime::{
     DiskError, DiskOk, Effect, Effects, Event, Executor, Inspect, Lane, Mono, Now, PeerAddr, Rng,
     StopReason, TurnWork,
 };
+use basalt_session::audit::AuditLog;
 use basalt_storage::wal::{Wal, WalEvent};
 use uuid::Uuid;
 
@@ -77,7 +78,13 @@ impl Instance {
         self
     }
 
-    /// Returns whether a plugin is enabled, so that a host must deliver inbound [`Event::Plugin`].
+    /// Makes the instance record logins, schema changes and privilege changes in `log`, if given.
+    pub fn with_audit_log(self, log: Option<Rc<dyn AuditLog>>) -> Instance {
+        self.state.borrow_mut().security.audit = log;
+        self
+    }
+
+    /// Returns whether a plugin is enabled, so that a host must deliver requests for its routes.
     pub fn serves_http(&self) -> bool {
         plugin::http::has_enabled_plugin(&self.state.borrow())
     }

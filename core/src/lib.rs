@@ -12,6 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `clients` | admission of client connections, and their input and output |
+//! | [`security`] | limits on failed logins, the passwords of HTTP clients, and the audit log |
 //! | `query` | planning, routing, and local, forwarded or distributed execution |
 //! | `txn` | commits, lock waits, two-phase commit and global snapshots |
 //! | `follower` | reads on followers: read indexes, the choice of a replica, and fallback |
@@ -75,6 +76,7 @@ pub mod replay;
 mod replication;
 mod routine;
 pub mod rpc;
+pub mod security;
 mod state;
 mod term_scoped;
 #[cfg(test)]

@@ -47,6 +47,7 @@ use crate::replication::witness::Witness;
 use crate::rpc::message::{Body, BootId, Envelope, Msg, RequestKind, ResponseKind};
 use crate::rpc::relay_state::Interest;
 use crate::rpc::state::RpcState;
+use crate::security::state::SecurityState;
 use crate::term_scoped::TermScoped;
 use crate::timers::Timers;
 use crate::txn::leader_state::LeaderState;
@@ -111,6 +112,7 @@ pub struct State {
     pub leader: TermScoped<LeaderState>,
     pub timers: Timers,
     pub clients: Clients,
+    pub security: SecurityState,
     /// The governor of the term in which this instance leads the ring.
     pub governor: TermScoped<GovernorState>,
     /// The commits and cleanups of drafts in the term in which this instance leads the ring.
@@ -185,6 +187,7 @@ impl State {
             leader: TermScoped::default(),
             timers: Timers::default(),
             clients: Clients::default(),
+            security: SecurityState::default(),
             governor: TermScoped::default(),
             decisions: TermScoped::default(),
         }

@@ -20,6 +20,7 @@ use basalt_core::rpc::message::{
     Body, FollowerRequest, Request, RequestKind, ResponseKind, ShardRequest,
 };
 use basalt_core::runtime::{Effects, Event, Now, TurnWork};
+use basalt_core::session::audit::{AuditLog, AuditRecord};
 use basalt_core::storage::lsm::COLD_DIR;
 use basalt_core::storage::wal::WAL_DIR;
 use basalt_core::types::{Datum, SqlType, bucket};
@@ -97,7 +98,7 @@ impl<W: SubjectProtocol> Node for Basalt<W> {
     fn boot(identity: &NodeConfig, seed: [u8; 32]) -> Basalt<W> {
         let config = config(identity);
         let wal_segment = config.limits.wal_segment;
-        let mut instance = Instance::new(config, seed);
+        let mut instance = Instance::new(config, seed).with_audit_log(Some(Rc::new(SecretCheck)));
         instance.archive_cold_files(&identity.archive);
         if let Some(spec) = identity.plugin.as_ref().filter(|spec| !spec.plugin.is_empty()) {
             instance = instance.with_plugins(Rc::new(SimLoader::new(spec, seed)));
@@ -458,6 +459,17 @@ pub(crate) fn config(identity: &NodeConfig) -> Config {
         formats: FormatRange::trial().filter(|_| identity.is_upgraded).unwrap_or_default(),
         limits: limits(identity),
         times: times(identity),
+    }
+}
+
+/// An audit log that only checks that no record has the superuser's password.
+#[derive(Debug)]
+struct SecretCheck;
+
+impl AuditLog for SecretCheck {
+    fn write(&self, record: &AuditRecord) {
+        let text = format!("{record:?}");
+        assert!(!text.contains(crate::workload::PASSWORD), "the audit log has a password: {text}");
     }
 }
 

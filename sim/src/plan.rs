@@ -92,6 +92,8 @@ pub const FEED_BACKUP: &str = "feed_backup";
 pub const FEED_READERS: &str = "feed_readers";
 pub const FEED_SCHEMA_CHANGES: &str = "feed_schema_changes";
 pub const FEED_SUBSCRIPTION: &str = "feed_subscription";
+/// The key that adds a client that guesses passwords, if the other clients use them.
+pub const INTRUDER: &str = "intruder";
 /// The [`Plan::limits`] key for the number of a workload in which the clocks of replica sets drift apart.
 pub const FEED_FOCUS: &str = "feed_focus";
 

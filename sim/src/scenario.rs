@@ -545,6 +545,10 @@ fn mixed_plan(scenario: &Scenario, seed: u64, capabilities: Capabilities) -> Pla
         server_limits::add_small_sizes(&mut plan, &mut root.fork("sizes"));
         server_limits::add_short_timeouts(&mut plan, &mut root.fork("timeouts"));
         server_limits::add_step_faults(&mut plan, &mut root.fork("step faults"));
+        // The intruder would take one of a limited number of connections from the other clients.
+        if plan.passwords && !plan.limits.contains_key("connections") {
+            plan.limits.insert(crate::plan::INTRUDER.to_owned(), 1);
+        }
     }
     plan
 }

@@ -47,6 +47,10 @@ pub const SLOT_KEEP_SIZE_MAX: &str = "max_slot_wal_keep_size";
 pub const READ_ONLY: &str = "read_only";
 /// The duration from which a statement is logged, unless its session has its own value.
 pub const LOG_MIN_DURATION: &str = "log_min_duration_statement";
+/// The number of wrong passwords for one role from one address that start a lockout. 0 disables it.
+pub const LOGIN_ATTEMPTS_MAX: &str = "auth_login_attempt_max";
+/// The number of seconds over which failed logins are counted, and for which a lockout lasts.
+pub const LOGIN_LOCKOUT_TIME: &str = "auth_login_lockout_time";
 pub const PASSWORD_LENGTH_MIN: &str = "auth_password_length_min";
 pub const PASSWORD_UPPERCASE: &str = "auth_password_enforce_uppercase";
 pub const PASSWORD_LOWERCASE: &str = "auth_password_enforce_lowercase";
@@ -63,7 +67,19 @@ const fn parameter(
 }
 
 /// All parameters, sorted by name.
-pub static PARAMETERS: [Parameter; 15] = [
+pub static PARAMETERS: [Parameter; 17] = [
+    parameter(
+        LOGIN_ATTEMPTS_MAX,
+        ValueKind::Number(0, 1_000_000),
+        "10",
+        "Number of wrong passwords for one role after which a client's address is locked out of it; 0 disables lockouts.",
+    ),
+    parameter(
+        LOGIN_LOCKOUT_TIME,
+        ValueKind::Number(1, 86_400),
+        "60",
+        "Seconds over which failed logins are counted, and for which a lockout lasts.",
+    ),
     parameter(
         PASSWORD_DIGITS,
         ValueKind::Bool,

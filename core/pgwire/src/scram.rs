@@ -39,6 +39,9 @@ const KEY_BYTES: usize = 32;
 
 type Key = [u8; KEY_BYTES];
 
+/// A keyed hash of a text. See [`Verifier::fingerprint`].
+pub type Fingerprint = [u8; KEY_BYTES];
+
 /// A SCRAM verifier: the salted hash of a password that the catalog stores.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Verifier {
@@ -76,6 +79,17 @@ impl Verifier {
         key.iter().zip(&self.server_key).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
     }
 
+    /// Returns the iteration count, to which the cost of [`Verifier::accepts`] is proportional.
+    pub fn iterations(&self) -> u32 {
+        self.iterations
+    }
+
+    /// Returns a cheap hash of `text` that changes with the verifier, and that a client cannot
+    /// compute without the password.
+    pub fn fingerprint(&self, text: &str) -> Fingerprint {
+        hmac(&self.server_key, &[b"Fingerprint", text.as_bytes()])
+    }
+
     /// Parses a verifier in its stored format. Returns `None` if `text` is not a valid verifier.
     pub fn parse(text: &str) -> Option<Verifier> {
         let rest = text.strip_prefix("SCRAM-SHA-256$")?;
@@ -105,7 +119,7 @@ impl Verifier {
     /// Returns a verifier that no password matches. Its salt is derived from `user` and the
     /// server's `secret`, so that repeated attempts see the same salt, as they would for a real
     /// user.
-    fn mock(user: &str, secret: &[u8; 32]) -> Verifier {
+    pub fn mock(user: &str, secret: &[u8; 32]) -> Verifier {
         let salt = Sha256::new().chain_update(secret).chain_update(user).finalize();
         Verifier {
             iterations: DEFAULT_ITERATIONS,
@@ -117,7 +131,7 @@ impl Verifier {
 }
 
 /// Returns the authentication failure error (SQLSTATE 28P01), which does not reveal the cause.
-fn authentication_failed(user: &str) -> SqlError {
+pub fn authentication_failed(user: &str) -> SqlError {
     let message = format!("password authentication failed for user \"{user}\"");
     SqlError::new(SqlState::InvalidPassword, message)
 }

@@ -52,7 +52,8 @@ pub enum Inspect {
 /// within a process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum PluginExchange {
-    /// An HTTP request from a client to a plugin's route, numbered by the host.
+    /// An HTTP request from a client to a plugin's route, numbered by the host. The host also uses
+    /// one to have the instance check the credentials of an HTTP client.
     Inbound(u64),
     /// A plugin's HTTP request or socket operation, numbered by the instance.
     Outbound(u64),
@@ -90,7 +91,7 @@ pub enum Event<M> {
     Accepted {
         conn: ConnId,
         kind: ConnKind,
-        /// The client's address, used only for logs and `pg_stat_activity`.
+        /// The client's address, for logs, `pg_stat_activity` and the limits on failed logins.
         remote: Box<str>,
     },
     /// Bytes received from a client, in non-empty chunks of any size, without gaps. Bytes that the

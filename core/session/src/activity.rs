@@ -70,6 +70,12 @@ impl SessionActivity {
         assert!(first.is_ok(), "a session logs in once");
     }
 
+    /// Returns the client's `host:port`, or `None` for a Unix socket.
+    pub fn client_address(&self) -> Option<String> {
+        let (host, port) = self.client.as_ref()?;
+        Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    }
+
     pub fn user(&self) -> Option<UserId> {
         self.login.get().map(|login| login.user)
     }

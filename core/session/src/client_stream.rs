@@ -71,6 +71,8 @@ pub(super) struct ClientStream {
     /// The error of a statement whose outcome was unknown when the session ended. It is reported
     /// instead of the termination reason, because it matters more to the client.
     unknown_outcome: Option<SqlError>,
+    /// The error with which the server has ended the connection, if it has.
+    pub fatal_error: Option<SqlError>,
 }
 
 impl ClientStream {
@@ -96,6 +98,7 @@ impl ClientStream {
             statement_rows: 0,
             statement_barrier: None,
             unknown_outcome: None,
+            fatal_error: None,
         }
     }
 
@@ -363,6 +366,7 @@ impl ClientStream {
         }
         self.sessions.counters.borrow_mut().error(error.state);
         self.message(|out| backend::error_response(out, Severity::Fatal, error));
+        self.fatal_error = Some(error.clone());
     }
 
     pub fn notice(&mut self, notice: &Notice) {

@@ -36,6 +36,7 @@ use basalt_types::{Datum, FormatSettings, SqlType};
 
 use super::sequences::SessionSequences;
 use super::settings::{SERVER_VERSION, Settings};
+use crate::audit::{LoginAttempt, PendingRecord};
 use crate::follower_reads::{SessionReads, TransactionFollowers};
 use crate::listen_notify::{Channels, Notification};
 use crate::output_queue::CommitBarrier;
@@ -46,6 +47,25 @@ use crate::routines::{DeferredTriggers, SessionRoutines};
 pub trait Engine: 'static {
     /// Returns the credentials of the user `name`, or `None` if there is no such role.
     fn login(&self, name: &str) -> Option<Credentials>;
+
+    /// Decides whether the client of `attempt` may learn if its password is correct.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 28000 if it has failed too often.
+    fn check_lockout(&self, attempt: &LoginAttempt<'_>) -> SqlResult<()> {
+        let _ = attempt;
+        Ok(())
+    }
+
+    /// Reports a login that has failed with `error`, or has succeeded for `None`.
+    fn login_ended(&self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
+        let _ = (attempt, error);
+    }
+
+    /// Reports that planning the client's statement `sql` has finally failed with `error`.
+    fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
+        let _ = (context, sql, error);
+    }
 
     /// Finds the database `name` for a new session of `user`, after waiting for any statement that
     /// copies, renames or drops it. The session must be registered before it waits again. Only the
@@ -426,6 +446,8 @@ pub struct Transaction {
     pub followers: RefCell<TransactionFollowers>,
     pub routines: Cell<RoutineState>,
     pub deferred_triggers: RefCell<DeferredTriggers>,
+    /// The audit records that await the commit, each with the number of its statement.
+    pub audit_records: RefCell<Vec<(u64, PendingRecord)>>,
 }
 
 /// The state that the procedures running in a transaction share.
@@ -506,6 +528,7 @@ impl Transaction {
             followers: RefCell::default(),
             routines: Cell::default(),
             deferred_triggers: RefCell::default(),
+            audit_records: RefCell::default(),
         }
     }
 
@@ -734,6 +757,7 @@ impl Transaction {
                 .truncate(part.statements.partition_point(|(number, _)| *number <= done));
         }
         self.deferred_triggers.borrow_mut().roll_back_to(done);
+        self.audit_records.borrow_mut().retain(|(number, _)| *number <= done);
         self.deferred_checks.borrow_mut().retain(|(number, _)| *number <= done);
         self.violated_keys.borrow_mut().retain(|(number, _)| *number <= done);
         self.constraint_modes.borrow_mut().retain(|(number, _)| *number <= done);

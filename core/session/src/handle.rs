@@ -162,6 +162,11 @@ impl SessionHandle {
         self.shared.status.backend(self.shared.waits_for_capacity.get())
     }
 
+    /// Returns the client's `host:port`, or `None` for a Unix socket.
+    pub fn client_address(&self) -> Option<String> {
+        self.shared.status.client_address()
+    }
+
     /// Returns whether the session task has finished.
     pub fn is_finished(&self) -> bool {
         self.shared.finished.get()

@@ -37,6 +37,7 @@
 //! | [`routines`] | the state that functions, procedures and triggers use |
 //! | [`session_changes`] | the changes that a forwarded statement makes to its session |
 //! | `activity`, [`pid`] | `pg_stat_activity` state and process IDs |
+//! | [`audit`] | the records of the audit log |
 //! | [`output_queue`], `fairness` | the output queue, and limits on a session's work per turn |
 //!
 //! # Invariants
@@ -52,6 +53,7 @@
 //! database only through [`engine`].
 
 mod activity;
+pub mod audit;
 mod client_stream;
 mod copy;
 pub mod cursors;

@@ -13,6 +13,7 @@ use super::engine::{Credentials, Engine, InterruptReason, LockReleaseScope};
 use super::handle::SessionHandle;
 use super::pid;
 use super::sessions::Sessions;
+use crate::audit::{LoginAttempt, LoginChannel};
 use crate::message_loop::Session;
 
 /// The name of the superuser. Every connection on the admin socket is logged in as this user.
@@ -33,12 +34,15 @@ pub(super) async fn run<E: Engine>(
 ) {
     spawn_login_timeout(&sessions, &*engine, &handle);
     let mut client = ClientStream::new(sessions.clone(), handle.shared.clone());
-    let Some(login) = log_in(&mut client, &*engine, kind).await else {
+    let address = handle.client_address();
+    let Some(login) = log_in(&mut client, &*engine, kind, address.as_deref()).await else {
         client.flush();
         handle.shared.finish();
         return;
     };
     handle.shared.logged_in();
+    let (user, channel) = (login.user.clone(), channel(kind, &login.startup));
+    let attempt = LoginAttempt { channel, user: &user, client: address.as_deref(), session: None };
     // The admin socket ignores the user name, so that is no default for its database.
     let is_named = kind != ConnKind::Admin || login.startup.database != login.startup.user;
     let name = is_named.then(|| truncate_name(login.startup.database.clone()));
@@ -47,6 +51,7 @@ pub(super) async fn run<E: Engine>(
     let database = match Box::pin(opened).await {
         Ok(database) => database,
         Err(error) => {
+            engine.login_ended(&attempt, Some(&error));
             client.fatal(&error);
             client.flush();
             return handle.shared.finish();
@@ -65,9 +70,12 @@ pub(super) async fn run<E: Engine>(
         true => session.engine.admit_replication(session.login.id),
         false => Ok(()),
     });
-    if let Err(error) = admitted {
-        session.client.fatal(&error);
-    } else if session.finish_startup(&key) {
+    let is_open = admitted.inspect_err(|error| session.client.fatal(error)).is_ok()
+        && session.finish_startup(&key);
+    let opened = Some((&*session.context.values.database, key.pid.cast_signed()));
+    let attempt = LoginAttempt { session: opened, ..attempt };
+    session.engine.login_ended(&attempt, session.client.fatal_error.as_ref());
+    if is_open {
         // Box the future, so that a connection that has not logged in does not carry the large
         // state of the message loop.
         Box::pin(session.serve()).await;
@@ -97,11 +105,12 @@ fn spawn_login_timeout<E: Engine>(sessions: &Sessions, engine: &E, handle: &Sess
 }
 
 /// Handles the startup packet and authentication. Returns `None` if the connection has ended, after
-/// sending the client any error.
+/// sending the client any error. `address` is the client's `host:port`, if it has one.
 async fn log_in<E: Engine>(
     client: &mut ClientStream,
     engine: &E,
     kind: ConnKind,
+    address: Option<&str>,
 ) -> Option<AuthenticatedClient> {
     let startup = match client.next(engine).await? {
         ConnectionEvent::Startup(startup) => startup,
@@ -122,24 +131,46 @@ async fn log_in<E: Engine>(
         ConnKind::Postgres => startup.user.clone(),
     };
     let found = engine.login(&user);
+    let channel = channel(kind, &startup);
+    let attempt = LoginAttempt { channel, user: &user, client: address, session: None };
     let item = match kind {
-        ConnKind::Admin => client.connection.trust(&mut client.out.bytes),
+        ConnKind::Admin => Some(client.connection.trust(&mut client.out.bytes)),
         ConnKind::Postgres => {
             challenge(client, engine, &user, found.as_ref());
-            client.next(engine).await?
+            let item = client.next(engine).await;
+            // Check only now, because a client can open many exchanges before its first failure. The
+            // verdict on the password is still in the buffer, and must not reach the client.
+            if let Err(error) = engine.check_lockout(&attempt) {
+                client.out.truncate(0);
+                client.fatal(&error);
+                return None;
+            }
+            item
         }
     };
     match (item, found) {
-        (ConnectionEvent::Authenticated, Some(credentials)) => {
-            Some(AuthenticatedClient { user, startup, credentials })
+        (Some(ConnectionEvent::Authenticated), Some(credentials)) => {
+            return Some(AuthenticatedClient { user, startup, credentials });
         }
-        (ConnectionEvent::Authenticated, None) => {
+        (Some(ConnectionEvent::Authenticated), None) => {
             let message = format!("role \"{user}\" does not exist");
-            let state = SqlState::InvalidAuthorizationSpecification;
-            client.fatal(&SqlError::new(state, message));
-            None
+            client.fatal(&SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
         }
-        (other, _) => unexpected_event(client, &other),
+        (Some(other), _) => return unexpected_event(client, &other),
+        (None, _) => {}
+    }
+    // Leaving without an answer is no failure: psql does so before it prompts for the password.
+    if let Some(error) = &client.fatal_error {
+        engine.login_ended(&attempt, Some(error));
+    }
+    None
+}
+
+fn channel(kind: ConnKind, startup: &Startup) -> LoginChannel {
+    match kind {
+        ConnKind::Admin => LoginChannel::AdminSocket,
+        ConnKind::Postgres if startup.is_replication => LoginChannel::Replication,
+        ConnKind::Postgres => LoginChannel::Postgres,
     }
 }
 

@@ -36,7 +36,9 @@ impl<E: Engine> Session<E> {
         sql: &str,
         types: &[SqlType],
     ) -> SqlResult<Arc<Prepared>> {
-        let prepared = self.plan(sql, types).await?;
+        let planned = self.plan(sql, types).await;
+        let prepared =
+            planned.inspect_err(|error| self.engine.planning_failed(&self.context, sql, error))?;
         if temporary_tables::on_commit_action(&prepared).is_none()
             || self.temporary().schema().is_some()
         {

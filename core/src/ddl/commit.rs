@@ -13,6 +13,7 @@ use basalt_cluster::draft::CommitRequest;
 use basalt_cluster::draft_registry::DraftEntry;
 use basalt_parser::WaitApplied;
 use basalt_runtime::Mono;
+use basalt_session::audit::AuditOutcome;
 use basalt_session::{Interrupt, Transaction};
 
 use super::deferred_keys;
@@ -54,6 +55,9 @@ pub async fn commit(
         Err(error) => Err(error),
     };
     instance.borrow_mut().record_commit_reply(transaction.id(), decided.as_ref().err());
+    for (_, record) in transaction.audit_records.take() {
+        record.resolve(AuditOutcome::of(decided.as_ref().err()));
+    }
     match decided {
         Ok(index) => {
             announce_commit(instance, transaction, index).await;
@@ -81,6 +85,7 @@ pub async fn commit(
 pub fn roll_back(instance: &InstanceHandle, transaction: &Transaction) {
     txn::commit::forget(instance, transaction);
     coordinator::roll_back(instance, transaction);
+    transaction.audit_records.take();
     if transaction.draft.take().is_none() {
         return;
     }

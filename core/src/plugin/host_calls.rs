@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use basalt_base::{GroupId, SqlResult};
 use basalt_plugin_abi::protocol::{Info, Reply};
-use basalt_session::Engine;
-use basalt_types::privilege::RoleAttribute;
+use basalt_session::audit::{LoginAttempt, LoginChannel};
 
 use super::state::{Module, Service};
 use super::values::EPOCH_OFFSET_US;
 use crate::routine::host::SqlHost;
+use crate::security::passwords;
 use crate::state::State;
 use crate::wait::{self, with_timeout};
 
@@ -114,12 +114,10 @@ pub fn wake(module: &Module, key: u64) {
 
 /// Returns whether `user` may log in with `password`.
 pub fn authenticate(host: &SqlHost<'_>, user: &str, password: &str) -> SqlResult<Reply> {
-    // Hashing takes milliseconds, so each check gets a turn of its own.
-    host.wait(wait::next_turn(host.instance))?;
-    let Some(credentials) = host.engine().login(user) else { return Ok(Reply::Flag(false)) };
-    let state = host.instance.borrow();
-    let may_log_in =
-        state.ring_for(&host.context)?.catalog.users.has(credentials.id, RoleAttribute::Login);
-    let is_valid = credentials.verifier.is_some_and(|verifier| verifier.accepts(password));
-    Ok(Reply::Flag(may_log_in && is_valid))
+    let attempt = LoginAttempt { channel: LoginChannel::Plugin, user, client: None, session: None };
+    match host.wait(passwords::log_in(host.instance, &attempt, password, |_, _| Ok(())))? {
+        Ok(()) => Ok(Reply::Flag(true)),
+        Err(error) if error.state.code().starts_with("28") => Ok(Reply::Flag(false)),
+        Err(error) => Err(error),
+    }
 }

@@ -11,6 +11,7 @@ use itertools::Itertools;
 
 use super::admission::{self, Lookup};
 use super::network;
+use crate::security;
 use crate::state::{InstanceHandle, State};
 
 /// The values of a route's path parameters, by name.
@@ -45,6 +46,9 @@ pub fn on_message(
 }
 
 async fn serve(instance: &InstanceHandle, request: HttpRequest) -> HttpResponse {
+    if request.target == security::http::TARGET {
+        return security::http::check_access(instance, &request).await;
+    }
     let path = request.target.split(['?', '#']).next().unwrap_or_default();
     let lookup = |state: &State| match find(state, &request.method, path) {
         // The process omits the body of the response.

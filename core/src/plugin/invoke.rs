@@ -35,8 +35,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 const JOBS_MAX: usize = 1_000;
 /// The maximum number of idle session contexts that a module keeps.
 const IDLE_CONTEXTS_MAX: usize = 64;
-/// The paths that the server itself answers.
-const RESERVED_PATHS: [&str; 5] =
+/// The paths that the server itself answers. All but the health checks can require a password.
+pub const RESERVED_PATHS: [&str; 5] =
     ["/", "/metrics", "/health/live", "/health/ready", "/api/v1/cluster"];
 
 /// Returns a new session context for the role of `plugin`, in the plugin's database.

@@ -55,4 +55,5 @@ mod tables;
 mod values;
 
 pub use basalt_plugin_abi as abi;
+pub use invoke::RESERVED_PATHS;
 pub use loader::{Library, LoadError, Loader, Loading};

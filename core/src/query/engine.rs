@@ -18,6 +18,7 @@ use basalt_exec::{CommandTag, RowSink};
 use basalt_pgwire::CancelKey;
 use basalt_plan::{Plan, Prepared};
 use basalt_runtime::{Completion, Mono};
+use basalt_session::audit::LoginAttempt;
 use basalt_session::{
     Call, Channels, CommandCompletion, Credentials, Engine, FastPathResult, Interrupt,
     LockReleaseScope, LockWait, Notice, Notification, Outcome, ReplicationCall, ReplicationClient,
@@ -48,6 +49,7 @@ use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
 use crate::rpc::{client, notifications};
+use crate::security::logins;
 use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, exported_snapshot, forwarded_write, table_admission};
 use crate::wait::{self, unless_interrupted};
@@ -65,7 +67,19 @@ impl InstanceEngine {
 
 impl Engine for InstanceEngine {
     fn login(&self, name: &str) -> Option<Credentials> {
-        login::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
+        logins::credentials(&self.instance.borrow().ring.as_ref()?.state.catalog, name, self.wall())
+    }
+
+    fn check_lockout(&self, attempt: &LoginAttempt<'_>) -> SqlResult<()> {
+        self.instance.borrow().check_lockout(attempt)
+    }
+
+    fn login_ended(&self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
+        self.instance.borrow_mut().login_ended(attempt, error);
+    }
+
+    fn planning_failed(&self, context: &SessionContext, sql: &str, error: &SqlError) {
+        self.instance.borrow().audit_rejection(context, sql, error);
     }
 
     async fn open_database(
@@ -172,6 +186,7 @@ impl Engine for InstanceEngine {
         let state = &mut *self.instance.borrow_mut();
         let effects = SideEffects::default();
         if let Err(error) = state.check_cluster_writable(call.prepared, call.context) {
+            state.audit_execution(call, None, Some(&error));
             return FastPathResult::Done(failed(error));
         }
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
@@ -198,7 +213,9 @@ impl Engine for InstanceEngine {
         Box::pin(async move {
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
+            let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
+            self.instance.borrow().audit_execution(call, completed, outcome.result.as_ref().err());
             // Only a read on this follower leaves the session's next read free to share its read index.
             let state = self.instance.borrow();
             if reads.followers_used.borrow().is_empty() {
@@ -343,22 +360,6 @@ impl Engine for InstanceEngine {
 }
 
 impl State {
-    /// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
-    ///
-    /// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
-    /// can enumerate the users.
-    pub fn salt_secret(&self) -> [u8; 32] {
-        let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
-        let from_uuid = || {
-            let mut secret = [0; 32];
-            if let Some(identity) = &self.membership.identity {
-                secret[..16].copy_from_slice(identity.cluster.as_bytes());
-            }
-            secret
-        };
-        known.map_or_else(from_uuid, |secret| secret.0)
-    }
-
     /// Returns a login warning if this instance has not caught up with the ring. Only the admin
     /// socket accepts sessions in that state.
     pub fn greeting(&self) -> Option<Notice> {

@@ -3,8 +3,7 @@
 use basalt_base::{DatabaseId, SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::databases::{self, DatabaseDef};
-use basalt_pgwire::scram;
-use basalt_session::{Credentials, Interrupt, SessionDatabase};
+use basalt_session::{Interrupt, SessionDatabase};
 use basalt_types::privilege::RoleAttribute;
 
 use super::planning::refresh_catalog;
@@ -12,18 +11,6 @@ use crate::errors::starting;
 use crate::monitor::activity::collect_from_all;
 use crate::state::{InstanceHandle, State};
 use crate::wait;
-
-/// Returns the credentials of the role `name`, without its password if that has expired by `now`,
-/// in microseconds since 2000-01-01 UTC.
-pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credentials> {
-    let user = catalog.users.by_name(name)?;
-    let verifier = user.verifier.as_ref().filter(|_| user.valid_until.is_none_or(|end| now <= end));
-    Some(Credentials {
-        id: user.id,
-        superuser: user.is_superuser(),
-        verifier: verifier.and_then(|verifier| scram::Verifier::parse(&verifier.0)),
-    })
-}
 
 /// Returns the database `name`, or the default one for `None`, for a new session of `user`. Waits
 /// while a statement [excludes](crate::ddl::databases) new sessions from it.

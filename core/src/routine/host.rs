@@ -648,7 +648,8 @@ impl Host for SqlHost<'_> {
                 self.engine.prepare(&self.context, sql, types)
             }
             planned => planned,
-        }?;
+        }
+        .inspect_err(|error| self.engine.planning_failed(&self.context, sql, error))?;
         let (temporary, pid) = (&self.context.routines.temporary, self.context.values.backend_pid);
         let needs_schema =
             on_commit_action(&prepared).is_some() && temporary.borrow().schema().is_none();

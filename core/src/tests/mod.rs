@@ -58,6 +58,7 @@ mod rejoin;
 mod replication_connections;
 mod routines;
 mod search;
+mod security;
 mod sequences;
 mod shutdown;
 mod size_limits;
@@ -146,6 +147,8 @@ struct Node {
     ring_reached_requests: BTreeMap<usize, usize>,
     /// The body of the most recent response to [`Event::Inspect`].
     inspect_response: String,
+    /// The encoded responses to HTTP requests, in order.
+    http_responses: Vec<Bytes>,
     /// The clients that have stopped reading, with the number of unread bytes of each.
     unread: BTreeMap<ConnId, usize>,
 }
@@ -260,6 +263,7 @@ impl World {
             fail_peer_file_open: false,
             ring_reached_requests: BTreeMap::new(),
             inspect_response: String::new(),
+            http_responses: Vec::new(),
             unread: BTreeMap::new(),
         });
         self.start(number - 1);
@@ -404,6 +408,7 @@ impl World {
             }
             Effect::Stop(reason) => self.nodes[from].stopped = Some(reason),
             Effect::Inspected { body, .. } => self.nodes[from].inspect_response = body,
+            Effect::Plugin { message, .. } => self.nodes[from].http_responses.push(message),
             _ => {}
         }
     }

@@ -7,6 +7,7 @@
 //! - [`Client`]: connects, sends requests, times out, retries and fails over.
 //! - [`program`]: clients that run generated SQL instead of operations.
 //! - [`feed`]: the consumers of logical replication.
+//! - [`intruder`]: a client that guesses passwords.
 //! - [`History`]: the invocation and outcome of every operation, for the checks and for EDN export.
 
 mod batched_statements;
@@ -19,6 +20,7 @@ mod exported_snapshot;
 pub mod feed;
 mod generate;
 mod history;
+pub mod intruder;
 mod multi_statement;
 mod notifications;
 mod op;

@@ -365,6 +365,7 @@ impl<N: Node> World<'_, N> {
         self.start_program_clients();
         self.start_plugin_clients();
         self.start_feed_clients();
+        self.start_intruder();
         let ends_ns = self.now_ns + self.plan.chaos_ms * 1_000_000;
         let healed_ns = ends_ns + self.plan.heal_ms * 1_000_000;
         let half_ns = (ends_ns + healed_ns) / 2;

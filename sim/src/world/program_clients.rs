@@ -7,8 +7,9 @@ use super::World;
 use crate::check::Check;
 use crate::faults::FaultKind;
 use crate::node::Node;
-use crate::workload::Role;
+use crate::plan::INTRUDER;
 use crate::workload::program::{ClusterView, Input, Problem, ProgramClient};
+use crate::workload::{Role, intruder};
 
 /// The time that a cluster gets to notice the loss of an instance and to replace the ring's leader.
 const FAILOVER_NS: u64 = 3_000_000_000;
@@ -20,6 +21,13 @@ impl<N: Node> World<'_, N> {
         for number in 0..sql.programs.len() {
             let rng = self.root.fork(&format!("program/{number}"));
             self.add_program_client(ProgramClient::new(sql, number, rng));
+        }
+    }
+
+    /// Starts the client that guesses passwords, if the plan has one.
+    pub(super) fn start_intruder(&mut self) {
+        if self.plan.passwords && self.plan.limits.contains_key(INTRUDER) {
+            self.add_program_client(intruder::client(self.root.fork("intruder")));
         }
     }
 

@@ -8,7 +8,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use basalt_core::pgwire::client::{Client as PgClient, ClientEvent, CopyEvent};
+use basalt_core::pgwire::client::{Client as PgClient, ClientEvent, CopyEvent, Login};
 use basalt_core::runtime::Rng;
 use basalt_sqlgen::program::{Namespace, Reply, Request};
 use bytes::{Bytes, BytesMut};
@@ -355,6 +355,37 @@ impl Session {
         let is_current = self.connection.as_ref().is_some_and(|c| c.startup_notices().is_empty());
         let setup = self.setup.clone();
         Ok(is_ready && is_current && self.send(&setup).await?.is_ok_and(|r| r.error.is_none()))
+    }
+
+    /// Logs in to `node` as the superuser with `password`, and closes the connection. Returns the
+    /// SQLSTATE of a refusal, or `None` if there is no answer.
+    pub async fn try_password(
+        &mut self,
+        node: u16,
+        password: &str,
+    ) -> Result<Option<Result<(), String>>, Problem> {
+        let login =
+            Login { user: "admin", database: "basalt", password: Some(password), nonce: "n" };
+        let (mut client, mut out) = (PgClient::new(login), BytesMut::new());
+        self.act(ClientAction::Connect { node, has_password: true });
+        let deadline_ns = self.set_timer(CONNECT_TIMEOUT_NS);
+        let answer = loop {
+            match self.input(deadline_ns).await {
+                Some(Input::Opened) => client.startup(&mut out),
+                Some(Input::Bytes(bytes)) => client
+                    .receive(bytes, &mut out)
+                    .map_err(|error| Problem::Wrong(format!("protocol violation: {error}")))?,
+                _ => break None,
+            }
+            match client.event() {
+                Some(ClientEvent::Closed(error)) => break Some(Err(error.code().to_owned())),
+                Some(_) => break Some(Ok(())),
+                None if out.is_empty() => {}
+                None => self.act(ClientAction::Send(out.split().into())),
+            }
+        };
+        self.close();
+        Ok(answer)
     }
 
     /// Sends `request` on the current connection, and returns the reply unless it is a transient

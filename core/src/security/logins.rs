@@ -1,0 +1,113 @@
+//! The bookkeeping that all ways of logging in share: lockouts and audit records.
+
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::catalog::Catalog;
+use basalt_cluster::parameters::{LOGIN_ATTEMPTS_MAX, LOGIN_LOCKOUT_TIME};
+use basalt_pgwire::scram::{Fingerprint, Verifier};
+use basalt_session::Credentials;
+use basalt_session::audit::{AuditEvent, AuditOutcome, AuditRecord, LoginAttempt, LoginChannel};
+
+use super::lockout::{Policy, Source};
+use crate::state::State;
+
+/// Returns the credentials of the role `name`, without its password if that has expired by `now`,
+/// in microseconds since 2000-01-01 UTC.
+pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credentials> {
+    let user = catalog.users.by_name(name)?;
+    let verifier = user.verifier.as_ref().filter(|_| user.valid_until.is_none_or(|end| now <= end));
+    Some(Credentials {
+        id: user.id,
+        superuser: user.is_superuser(),
+        verifier: verifier.and_then(|verifier| Verifier::parse(&verifier.0)),
+    })
+}
+
+impl State {
+    /// Returns the secret from which mock SCRAM salts for nonexistent users are derived.
+    ///
+    /// A cluster without a secret falls back to its UUID, in which case anyone who knows the UUID
+    /// can enumerate the users.
+    pub fn salt_secret(&self) -> [u8; 32] {
+        let known = self.ring.as_ref().and_then(|ring| ring.state.secret.as_ref());
+        let from_uuid = || {
+            let mut secret = [0; 32];
+            if let Some(identity) = &self.membership.identity {
+                secret[..16].copy_from_slice(identity.cluster.as_bytes());
+            }
+            secret
+        };
+        known.map_or_else(from_uuid, |secret| secret.0)
+    }
+
+    /// Returns the verifier of `user`. If the role has no valid password or does not exist, returns
+    /// one that accepts nothing, so that a client cannot tell the difference.
+    pub fn verifier_of(&self, user: &str) -> Verifier {
+        let now = self.now.wall.since_2000();
+        let found = self.ring.as_ref().and_then(|ring| credentials(&ring.state.catalog, user, now));
+        let verifier = found.and_then(|found| found.verifier);
+        verifier.unwrap_or_else(|| Verifier::mock(user, &self.salt_secret()))
+    }
+
+    /// Returns the key under which the failures of `user` are counted. It depends on the password, so
+    /// setting a new one ends the role's lockouts on all instances.
+    fn account(&self, user: &str) -> Fingerprint {
+        self.verifier_of(user).fingerprint(user)
+    }
+
+    fn lockout_policy(&self) -> Policy {
+        let number = |name| self.ring.as_ref().map_or(0, |ring| ring.state.config_number(name));
+        let period = Duration::from_secs(number(LOGIN_LOCKOUT_TIME));
+        Policy { attempts_max: number(LOGIN_ATTEMPTS_MAX), period }
+    }
+
+    /// Fails with `28000` if the client of `attempt` is locked out.
+    pub fn check_lockout(&self, attempt: &LoginAttempt<'_>) -> SqlResult<()> {
+        let (source, account) = (Source::of(attempt.client), self.account(attempt.user));
+        let (logins, now) = (&self.security.failed_logins, self.now.mono);
+        let Some(end) = logins.locked_until(source, account, self.lockout_policy(), now) else {
+            return Ok(());
+        };
+        basalt_runtime::sometimes!("login: a client is locked out");
+        let message = format!("too many failed login attempts for user \"{}\"", attempt.user);
+        let seconds = end.since(now).as_secs() + 1;
+        Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message)
+            .with_hint(format!("Try again in {seconds} s.")))
+    }
+
+    /// Counts and audits a login that has ended with `error`, or has succeeded for `None`.
+    pub fn login_ended(&mut self, attempt: &LoginAttempt<'_>, error: Option<&SqlError>) {
+        let outcome = AuditOutcome::of(error);
+        self.audit_login(AuditEvent::Login(attempt.channel), attempt, outcome);
+        if attempt.channel == LoginChannel::AdminSocket {
+            return;
+        }
+        let (source, account) = (Source::of(attempt.client), self.account(attempt.user));
+        let (policy, now) = (self.lockout_policy(), self.now.mono);
+        let logins = &mut self.security.failed_logins;
+        if outcome == AuditOutcome::Success {
+            logins.record_success(source, account);
+        } else if outcome == AuditOutcome::Failure(SqlState::InvalidPassword)
+            && logins.record_failure(source, account, policy, now)
+        {
+            let (client, seconds) = (attempt.client, policy.period.as_secs());
+            tracing::warn!(client, seconds, "too many failed logins; locking the client out");
+            self.audit_login(AuditEvent::Lockout(attempt.channel), attempt, outcome);
+        }
+    }
+
+    fn audit_login(&self, event: AuditEvent, attempt: &LoginAttempt<'_>, outcome: AuditOutcome) {
+        let Some(log) = &self.security.audit else { return };
+        let role =
+            self.ring.as_ref().and_then(|ring| ring.state.catalog.users.by_name(attempt.user));
+        log.write(&AuditRecord {
+            event,
+            outcome,
+            user: role.map(|role| role.name.clone()),
+            client: attempt.client.map(str::to_owned),
+            database: attempt.session.map(|(database, _)| database.to_owned()),
+            pid: attempt.session.map(|(_, pid)| pid),
+        });
+    }
+}

@@ -1,0 +1,124 @@
+//! Logins with a password in the clear, from HTTP clients and plugins.
+//!
+//! Unlike a SCRAM exchange, such a login makes the server hash the password, which takes
+//! milliseconds of the instance's only thread. Hashes are therefore spaced out, and a correct
+//! password is remembered for a while, because these clients send it with every request.
+
+use std::time::Duration;
+
+use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_catalog::catalog::Catalog;
+use basalt_catalog::roles::User;
+use basalt_pgwire::scram::{self, DEFAULT_ITERATIONS, Verifier};
+use basalt_session::audit::LoginAttempt;
+use basalt_types::privilege::RoleAttribute;
+
+use super::state::VerifiedPassword;
+use crate::errors::starting;
+use crate::state::{InstanceHandle, State};
+use crate::wait;
+
+/// The interval between the starts of two hashes with the default number of iterations.
+const HASH_INTERVAL: Duration = Duration::from_millis(25);
+/// The highest iteration count that is computed. Any role can give itself a verifier with billions
+/// of iterations, which would stop the instance.
+const ITERATIONS_MAX: u32 = 8 * DEFAULT_ITERATIONS;
+/// The longest wait for a turn to hash.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+const REMEMBERED_FOR: Duration = Duration::from_secs(300);
+const REMEMBERED_MAX: usize = 1_024;
+
+/// A further condition for a role whose password is correct.
+pub type Requirement = fn(&Catalog, &User) -> SqlResult<()>;
+
+/// Checks that the user of `attempt` may log in with `password` and meets `requirement`.
+///
+/// # Errors
+/// `28P01` for a wrong name or password, `28000` during a lockout or without `LOGIN`, `53000` if too
+/// many passwords await hashing, `57P03` without a catalog, or the error of `requirement`.
+pub async fn log_in(
+    instance: &InstanceHandle,
+    attempt: &LoginAttempt<'_>,
+    password: &str,
+    requirement: Requirement,
+) -> SqlResult<()> {
+    let deadline = instance.borrow().now.mono + WAIT_MAX;
+    loop {
+        let pause = {
+            let state = &mut *instance.borrow_mut();
+            if let Some(result) = state.try_log_in(attempt, password, requirement).transpose() {
+                return result;
+            }
+            if state.security.next_hash_at > deadline {
+                let message = "too many passwords are being checked";
+                return Err(SqlError::new(SqlState::InsufficientResources, message));
+            }
+            state.security.next_hash_at.since(state.now.mono)
+        };
+        wait::pause_for(instance, pause).await;
+    }
+}
+
+impl State {
+    /// Does the work of [`log_in`], but returns `None` instead of waiting.
+    fn try_log_in(
+        &mut self,
+        attempt: &LoginAttempt<'_>,
+        password: &str,
+        requirement: Requirement,
+    ) -> SqlResult<Option<()>> {
+        self.ring.as_ref().filter(|ring| ring.state.cluster.is_some()).ok_or_else(starting)?;
+        self.check_lockout(attempt)?;
+        let (verifier, now) = (self.verifier_of(attempt.user), self.now.mono);
+        let known = self.security.verified.get(&verifier.fingerprint(attempt.user));
+        let known = known.filter(|known| now < known.until).map(|known| known.password);
+        // A remembered password also decides the wrong guesses. If they waited, the correct one among
+        // many parallel guesses would succeed before the others had started a lockout.
+        let is_correct = match known {
+            Some(known) => known == verifier.fingerprint(password),
+            None if now < self.security.next_hash_at => return Ok(None),
+            None => self.verify(&verifier, attempt.user, password),
+        };
+        let result = match is_correct {
+            true => self.check_role(attempt.user, requirement),
+            false => Err(scram::authentication_failed(attempt.user)),
+        };
+        // A record of every request of a dashboard would drown the others.
+        if known.is_none() || result.is_err() {
+            self.login_ended(attempt, result.as_ref().err());
+        }
+        result.map(Some)
+    }
+
+    /// Hashes `password`, and remembers it if `verifier`, that of `user`, accepts it.
+    fn verify(&mut self, verifier: &Verifier, user: &str, password: &str) -> bool {
+        if verifier.iterations() > ITERATIONS_MAX {
+            return false;
+        }
+        let (security, now) = (&mut self.security, self.now.mono);
+        security.next_hash_at = now + HASH_INTERVAL * verifier.iterations() / DEFAULT_ITERATIONS;
+        if !verifier.accepts(password) {
+            return false;
+        }
+        security.verified.retain(|_, known| now < known.until);
+        if security.verified.len() >= REMEMBERED_MAX {
+            security.verified.pop_first();
+        }
+        let known = VerifiedPassword {
+            password: verifier.fingerprint(password),
+            until: now + REMEMBERED_FOR,
+        };
+        security.verified.insert(verifier.fingerprint(user), known);
+        true
+    }
+
+    fn check_role(&self, name: &str, requirement: Requirement) -> SqlResult<()> {
+        let catalog = &self.ring.as_ref().ok_or_else(starting)?.state.catalog;
+        let role = catalog.users.require(name)?;
+        if !role.has(RoleAttribute::Login) {
+            let message = format!("role \"{name}\" is not permitted to log in");
+            return Err(SqlError::new(SqlState::InvalidAuthorizationSpecification, message));
+        }
+        requirement(catalog, role)
+    }
+}

@@ -1,0 +1,28 @@
+//! The state of the security subsystem.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use basalt_pgwire::scram::Fingerprint;
+use basalt_runtime::Mono;
+use basalt_session::audit::AuditLog;
+
+use super::lockout::FailedLogins;
+
+/// An instance's audit log and its memory of recent logins.
+#[derive(Default)]
+pub struct SecurityState {
+    /// The host's audit log, or `None` if auditing is off.
+    pub audit: Option<Rc<dyn AuditLog>>,
+    pub failed_logins: FailedLogins,
+    /// The correct passwords that need not be hashed again, by the fingerprint of the role's name.
+    pub verified: BTreeMap<Fingerprint, VerifiedPassword>,
+    /// The earliest time at which another password may be hashed.
+    pub next_hash_at: Mono,
+}
+
+/// The fingerprint of a role's correct password, and the time at which it is forgotten.
+pub struct VerifiedPassword {
+    pub password: Fingerprint,
+    pub until: Mono,
+}
