@@ -322,6 +322,8 @@ pub async fn accept<P: Platform, M: 'static>(
                     inbox.push(ReactorInput::Accepted { kind, reader, writer, remote });
                 }
                 Some(Err(error)) => {
+                    let is_refused = error.kind() == std::io::ErrorKind::PermissionDenied;
+                    add(&inbox.counters.connections_refused, usize::from(is_refused));
                     tracing::debug!(remote, %error, "TLS negotiation with client failed")
                 }
                 None => tracing::debug!(remote, "client timed out before starting a session"),

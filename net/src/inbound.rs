@@ -14,7 +14,7 @@ use crate::frame::{FrameDecoder, FrameError, FrameKind};
 use crate::inbox::{Inbox, READ_BYTES_MAX, ReactorInput, yield_once};
 use crate::metrics::add;
 use crate::peer_auth::{HANDSHAKE_TIMEOUT, PeerAuthError, PeerAuthenticator, SecretWatch};
-use crate::platform::{Platform, TlsNegotiation, with_timeout};
+use crate::platform::{Platform, Reader, TlsNegotiation, with_timeout};
 use crate::state_machine::Wire;
 
 /// The reason for dropping an inbound peer connection.
@@ -30,6 +30,8 @@ enum InboundError {
     SecondHandshake,
     #[error("the connection's cluster secret was revoked")]
     Revoked,
+    #[error("the connection does not use TLS, which this instance requires")]
+    Plaintext,
 }
 
 /// Accepts connections on the peer port until the runtime stops, keeping at most `connections_max`
@@ -86,6 +88,12 @@ async fn serve<P: Platform, M: Wire>(
     let admitted = with_timeout(platform, HANDSHAKE_TIMEOUT, admitted).await;
     let (mut reader, mut writer) =
         admitted.unwrap_or_else(|| Err(ErrorKind::TimedOut.into())).map_err(PeerAuthError::Io)?;
+    if platform.tls_required().peers && !reader.is_encrypted() {
+        // Negotiation has waited for the first bytes. A TCP health check sends none.
+        let read = poll_fn(|context| inbox.poll_read(&mut reader, context, |_| ())).await;
+        let has_sent = matches!(read, Ok(Some(())));
+        return Err(if has_sent { InboundError::Plaintext } else { PeerAuthError::Closed.into() });
+    }
     let mut decoder = FrameDecoder::new();
     let authenticated =
         authenticator.respond(platform, inbox, &mut reader, &mut writer, &mut decoder).await?;

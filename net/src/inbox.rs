@@ -100,6 +100,11 @@ pub enum ReactorInput<P: Platform, M> {
         message: Bytes,
         reply: oneshot::Sender<Bytes>,
     },
+    /// An encoded request to check the credentials of an HTTP client.
+    HttpAccess {
+        message: Bytes,
+        reply: oneshot::Sender<Bytes>,
+    },
     /// The encoded result of the machine's network request `number`, made for a plugin.
     PluginResult {
         number: u64,

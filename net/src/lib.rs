@@ -56,12 +56,13 @@ pub mod wakeup;
 pub mod write_buffer;
 
 pub use flight_recorder::{FlightRecorder, RecordingFile};
+pub use http::HttpAuth;
 pub use instance_thread::{InstanceThread, ThreadConfig};
 pub use mailbox::Neighbors;
 pub use memory::ProcessMemory;
-pub use platform::Platform;
+pub use platform::{Platform, TlsRequired};
 pub use reactor::{BoundAddresses, Config, StartError};
 pub use secret::Secrets;
 pub use state_machine::{Machine, Wire};
-pub use tokio_platform::Tls;
+pub use tokio_platform::{PeerTls, Tls};
 pub use wakeup::Doorbell;

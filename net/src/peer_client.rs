@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use basalt_core::base::codec::CodecError;
 use basalt_core::runtime::Lane;
 use bytes::Bytes;
+use rustls::{ClientConnection, Stream};
 
 use crate::frame::{self, FrameDecoder, FrameError, FrameKind};
 use crate::handshake::{HandshakeError, Initiator, PeerIdentity};
 use crate::secret::Secrets;
 use crate::state_machine::Wire;
-use crate::tokio_platform::fresh_seed;
+use crate::tokio_platform::{PeerTls, fresh_seed};
 
 /// An error connecting to an instance or receiving its response.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +23,7 @@ pub enum PeerClientError {
     Connect { address: String, source: io::Error },
     #[error("{address} did not respond: {source}")]
     NoResponse { address: String, source: io::Error },
-    #[error("{0} closed the connection without responding; is it the peer port of an instance?")]
+    #[error("{0} closed the connection without responding; is it a peer port, or is TLS required?")]
     Closed(String),
     #[error("{address}: {source}")]
     Handshake { address: String, source: HandshakeError },
@@ -37,22 +38,28 @@ pub enum PeerClientError {
 pub struct PeerClient {
     address: String,
     stream: TcpStream,
+    /// The state of TLS on `stream`, or `None` for plaintext.
+    tls: Option<ClientConnection>,
     decoder: FrameDecoder,
 }
 
 impl PeerClient {
     /// Connects to `address` and authenticates with one of `secrets`. `timeout` applies to each of
-    /// the two steps.
+    /// the two steps. With `tls`, the connection is encrypted and the certificate is verified.
     pub fn connect(
         address: &str,
         timeout: Duration,
         secrets: &Secrets,
+        tls: Option<&PeerTls>,
     ) -> Result<PeerClient, PeerClientError> {
         let failed = |source| PeerClientError::Connect { address: address.to_owned(), source };
         let mut failure = failed(io::ErrorKind::NotFound.into());
         for resolved in address.to_socket_addrs().map_err(failed)? {
             match TcpStream::connect_timeout(&resolved, timeout) {
-                Ok(stream) => return PeerClient::authenticate(address, stream, timeout, secrets),
+                Ok(stream) => {
+                    let tls = tls.map(|tls| tls.connection(address)).transpose().map_err(failed)?;
+                    return PeerClient::authenticate(address, stream, tls, timeout, secrets);
+                }
                 Err(error) => failure = failed(error),
             }
         }
@@ -61,15 +68,22 @@ impl PeerClient {
 
     fn authenticate(
         address: &str,
-        stream: TcpStream,
+        mut stream: TcpStream,
+        mut tls: Option<ClientConnection>,
         timeout: Duration,
         secrets: &Secrets,
     ) -> Result<PeerClient, PeerClientError> {
         let connect = |source| PeerClientError::Connect { address: address.to_owned(), source };
         let handshake = |source| PeerClientError::Handshake { address: address.to_owned(), source };
         stream.set_nodelay(true).map_err(connect)?;
+        if let Some(tls) = &mut tls {
+            stream.set_read_timeout(Some(timeout)).map_err(connect)?;
+            while tls.is_handshaking() {
+                tls.complete_io(&mut stream).map_err(connect)?;
+            }
+        }
         let decoder = FrameDecoder::new();
-        let mut client = PeerClient { address: address.to_owned(), stream, decoder };
+        let mut client = PeerClient { address: address.to_owned(), stream, tls, decoder };
         let identity = PeerIdentity { cluster: None, address: None };
         let initiator = Initiator::new(identity, secrets.clone(), fresh_seed());
         client.write(&initiator.hello()?)?;
@@ -81,7 +95,13 @@ impl PeerClient {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), PeerClientError> {
-        let sent = self.stream.write_all(bytes);
+        let sent = match &mut self.tls {
+            Some(tls) => {
+                let mut stream = Stream::new(tls, &mut self.stream);
+                stream.write_all(bytes).and_then(|()| stream.flush())
+            }
+            None => self.stream.write_all(bytes),
+        };
         sent.map_err(|source| PeerClientError::NoResponse { address: self.address.clone(), source })
     }
 
@@ -107,9 +127,10 @@ impl PeerClient {
             let read = if remaining.is_zero() {
                 Err(io::ErrorKind::TimedOut.into())
             } else {
-                self.stream
-                    .set_read_timeout(Some(remaining))
-                    .and_then(|()| self.stream.read(&mut buffer))
+                self.stream.set_read_timeout(Some(remaining)).and_then(|()| match &mut self.tls {
+                    Some(tls) => Stream::new(tls, &mut self.stream).read(&mut buffer),
+                    None => self.stream.read(&mut buffer),
+                })
             };
             match read {
                 Ok(0) => return Err(PeerClientError::Closed(self.address.clone())),

@@ -36,6 +36,16 @@ pub enum TlsNegotiation {
     SslRequest,
 }
 
+/// The ports that refuse plaintext connections.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TlsRequired {
+    /// The PostgreSQL port, except for cancel requests.
+    pub clients: bool,
+    /// The HTTP port, except for health checks.
+    pub http: bool,
+    pub peers: bool,
+}
+
 /// The clocks, network, task spawner and disk of one instance. Clones are handles to the same
 /// resources.
 #[expect(async_fn_in_trait, reason = "a reactor and its tasks stay on one thread")]
@@ -70,8 +80,13 @@ pub trait Platform: Clone + 'static {
         false
     }
 
+    fn tls_required(&self) -> TlsRequired {
+        TlsRequired::default()
+    }
+
     /// Upgrades an accepted connection to TLS if the client requests it, and otherwise returns it
-    /// unchanged.
+    /// unchanged. Refuses a PostgreSQL session that lacks [required](Platform::tls_required) TLS,
+    /// and then fails with `PermissionDenied`.
     async fn negotiate_tls(
         &self,
         _negotiation: TlsNegotiation,
@@ -115,6 +130,10 @@ pub trait Reader: 'static {
         context: &mut Context<'_>,
         buffer: &mut [u8],
     ) -> Poll<io::Result<usize>>;
+
+    fn is_encrypted(&self) -> bool {
+        false
+    }
 }
 
 /// The sending half of a connection. Dropping it signals the end of the stream to the peer.

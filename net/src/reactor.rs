@@ -59,6 +59,7 @@ pub struct Config {
     pub advertise: Option<String>,
     pub pg_listen: Option<String>,
     pub http_listen: Option<String>,
+    pub http_auth: http::HttpAuth,
     /// The `host:port` of each TCP port for plugins, by `plugin.service`.
     pub plugin_listen: BTreeMap<String, String>,
     pub admin_socket: Option<PathBuf>,
@@ -190,7 +191,7 @@ impl<P: Platform> Listeners<P> {
             platform.spawn(clients::accept(p(), i(), listener, ConnKind::Admin, clients_max));
         }
         if let Some(listener) = self.http {
-            platform.spawn(http::accept(p(), i(), listener));
+            platform.spawn(http::accept(p(), i(), listener, config.http_auth));
         }
     }
 }
@@ -453,15 +454,24 @@ impl<P: Platform, M: Machine> Reactor<P, M> {
                     let _ = reply.send(http::too_many_requests());
                     return None;
                 }
-                let number = self.next_inspection;
-                self.next_inspection += 1;
-                self.http_replies.insert(number, reply);
-                Some(Event::Plugin { exchange: PluginExchange::Inbound(number), message })
+                Some(self.begin_exchange(message, reply))
+            }
+            // Slow handlers of plugins must not keep an operator from the metrics.
+            ReactorInput::HttpAccess { message, reply } => {
+                Some(self.begin_exchange(message, reply))
             }
             ReactorInput::PluginResult { number, message } => {
                 Some(Event::Plugin { exchange: PluginExchange::Outbound(number), message })
             }
         }
+    }
+
+    /// Returns the event for the encoded HTTP request `message`, whose response goes to `reply`.
+    fn begin_exchange(&mut self, message: Bytes, reply: oneshot::Sender<Bytes>) -> Event<M::Msg> {
+        let number = self.next_inspection;
+        self.next_inspection += 1;
+        self.http_replies.insert(number, reply);
+        Event::Plugin { exchange: PluginExchange::Inbound(number), message }
     }
 
     fn step_all(&mut self, now: Now) {

@@ -244,6 +244,7 @@ fn config(data_dir: &Path) -> Config {
         advertise: None,
         pg_listen: Some("127.0.0.1:0".to_owned()),
         http_listen: Some("127.0.0.1:0".to_owned()),
+        http_auth: basalt_net::HttpAuth::None,
         plugin_listen: Default::default(),
         admin_socket: Some(data_dir.join("admin.sock")),
         connections_max: 1000,
@@ -567,7 +568,7 @@ fn a_peer_without_an_address_gets_responses_on_its_connection() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
     let known = secrets("known to all of them");
-    let mut requester = PeerClient::connect(toy.address(), TIMEOUT, &known).unwrap();
+    let mut requester = PeerClient::connect(toy.address(), TIMEOUT, &known, None).unwrap();
     requester.send(&Text(Bytes::from_static(b"hi"))).unwrap();
     assert_eq!(
         requester.receive::<Text>(TIMEOUT).unwrap(),
@@ -602,7 +603,8 @@ fn tls_peers_connect_only_with_a_common_ca() {
 fn a_wrong_secret_is_refused_with_a_hint() {
     let dir = tempfile::tempdir().unwrap();
     let toy = start(dir.path(), config(dir.path()));
-    let result = PeerClient::connect(toy.address(), TIMEOUT, &secrets("a guess of an outsider"));
+    let result =
+        PeerClient::connect(toy.address(), TIMEOUT, &secrets("a guess of an outsider"), None);
     let message = result.unwrap_err().to_string();
     assert!(message.contains("refused") && message.contains("--cluster-secret-file"), "{message}");
     toy.client().request_until("log", |log| log == "boot");
@@ -623,7 +625,7 @@ fn secret_rotation_takes_effect_immediately() {
     let (to_b, from_a) = (b.address(), format!("{} says ", a.address()));
     client_a.request(&format!("send {to_b} first"));
     client_b.request_until("log", |log| log.ends_with("first"));
-    let mut requester = PeerClient::connect(to_b, TIMEOUT, &old).unwrap();
+    let mut requester = PeerClient::connect(to_b, TIMEOUT, &old, None).unwrap();
     changes[0].0.send(new.clone()).unwrap();
     client_a.request_until("log", |log| log.ends_with(&format!("down {to_b}")));
     changes[1].0.send(new).unwrap();
@@ -633,7 +635,7 @@ fn secret_rotation_takes_effect_immediately() {
     let response = requester
         .send(&Text(Bytes::from_static(b"hi")))
         .and_then(|()| requester.receive::<Text>(TIMEOUT));
-    assert!(response.is_err() && PeerClient::connect(to_b, TIMEOUT, &old).is_err());
+    assert!(response.is_err() && PeerClient::connect(to_b, TIMEOUT, &old, None).is_err());
     a.stop();
     b.stop();
 }

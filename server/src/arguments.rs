@@ -58,6 +58,11 @@ pub enum Command {
     /// Print the default configuration
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Print the script that completes basalt's commands and flags in a shell
+    Completions {
+        /// Shell to print the script for
+        shell: clap_complete::Shell,
+    },
     /// Print the version
     Version,
 }
@@ -286,6 +291,9 @@ pub struct ClusterArguments {
     /// data directory
     #[arg(long, value_name = "FILE", default_value = DEFAULT_SECRET, env = "BASALT_CLUSTER_SECRET_FILE")]
     pub cluster_secret_file: PathBuf,
+    /// PEM file with trusted CA certificates. If set, the command connects over TLS
+    #[arg(long, value_name = "FILE", env = "BASALT_TLS_CA")]
+    pub tls_ca: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

@@ -112,6 +112,7 @@ fn instance_options(
         advertise: (address.port != 0).then(|| address.to_string()),
         pg_listen: Some(pg_listen.to_string()),
         http_listen: Some(http_listen.to_string()),
+        http_auth: options.http_auth,
         plugin_listen: plugin_ports(&options.plugin_listen, k)?,
         admin_socket: Some(admin_socket),
         connections_max: limits.connections,

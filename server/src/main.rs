@@ -11,6 +11,7 @@
 
 mod allocator;
 mod arguments;
+mod audit;
 mod backup;
 mod bench;
 mod demo;
@@ -33,6 +34,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use arguments::{Arguments, Command, ConfigCommand};
+use clap::CommandFactory;
 
 /// Installs a panic hook that aborts the process. After a panic, in-memory state cannot be trusted,
 /// so the server must restart and recover from disk. Unwinding would leave the other threads
@@ -74,6 +76,13 @@ fn execute(command: Command) -> anyhow::Result<ExitCode> {
         Command::Demo(arguments) => demo::run(&arguments),
         Command::Plugin(command) => plugin::run(command),
         Command::Bench(arguments) => bench::run(&arguments),
+        Command::Completions { shell } => {
+            // The generator panics if it cannot write, for example to a closed pipe.
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), "basalt", &mut script);
+            write_stdout(&script)?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Version => {
             print_stdout(&format!("basalt {}\n", env!("CARGO_PKG_VERSION")));
             Ok(ExitCode::SUCCESS)

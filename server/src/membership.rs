@@ -8,7 +8,7 @@ use basalt_core::rpc::message::{Body, Msg};
 use basalt_net::peer_client::PeerClient;
 
 use crate::arguments::{ClusterArguments, ExpelArguments, RecoverArguments};
-use crate::{peer_failover, print_stdout, secret};
+use crate::{peer_failover, print_stdout, secret, tls};
 
 /// Timeout for connecting and for the response. It exceeds the time that an instance waits for a
 /// ring leader.
@@ -33,8 +33,9 @@ pub fn recover(arguments: &RecoverArguments) -> Result<ExitCode> {
 /// process's exit status. Once sent, the request is not retried on another peer.
 pub fn send_command(cluster: &ClusterArguments, body: Body) -> Result<ExitCode> {
     let secrets = secret::read_for_command(&cluster.cluster_secret_file)?;
+    let tls = tls::load_for_command(cluster.tls_ca.as_deref())?;
     let (mut client, peer) = peer_failover::try_each(&cluster.peer, |peer| {
-        Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets)?, peer.to_owned()))
+        Ok((PeerClient::connect(peer, REQUEST_TIMEOUT, &secrets, tls.as_ref())?, peer.to_owned()))
     })?;
     client.send(&Msg { cluster: 0, body })?;
     match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use basalt_core::runtime::{PeerAddr, StopReason, probe};
+use basalt_core::session::audit::AuditLog;
 use basalt_core::{Config, Instance};
 use basalt_net::disk::DataDir;
 use basalt_net::{
@@ -19,6 +20,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc as channel, watch};
 
 use crate::allocator;
+use crate::audit::AuditFile;
 use crate::instance_options::InstanceOptions;
 
 /// Maximum time for the instances to transfer leadership and shut down.
@@ -43,8 +45,12 @@ pub struct Process {
 impl Process {
     /// Starts one thread for each instance in `all` after locking its data directory, and returns
     /// once all instances are listening. `tls` is their reloadable TLS configuration, or `None` to
-    /// disable TLS.
-    pub fn start(all: Vec<InstanceOptions>, tls: Option<&watch::Receiver<Tls>>) -> Result<Process> {
+    /// disable TLS, and `audit` is the audit log that they share, if any.
+    pub fn start(
+        all: Vec<InstanceOptions>,
+        tls: Option<&watch::Receiver<Tls>>,
+        audit: Option<&AuditFile>,
+    ) -> Result<Process> {
         PREPARATION.call_once(prepare_process);
         let addresses: Vec<_> =
             all.iter().map(|options| PeerAddr::new(options.address.to_string())).collect();
@@ -60,10 +66,13 @@ impl Process {
             let (send_bound, bound) = mpsc::channel();
             let (core, reactor, tls) = (options.core, options.reactor, tls.cloned());
             let config = ThreadConfig { name, core, data_dir, reactor, tls };
+            let audit = audit.cloned();
             let make = move |bound: &BoundAddresses, seed| {
                 let _ = send_bound.send(bound.clone());
                 let plugins = ServerLoader::new(options.share_dir, &options.data_dir);
-                new_instance(with_bound_ports(options.instance, bound), seed, recording, plugins)
+                let config = with_bound_ports(options.instance, bound);
+                let audit = audit.map(|file| file.for_instance(config.address.clone()));
+                new_instance(config, seed, recording, plugins, audit)
             };
             let sender = sender.clone();
             let on_exit = move |outcome| {
@@ -178,8 +187,10 @@ fn new_instance(
     seed: [u8; 32],
     recording: Option<RecordingFile>,
     plugins: ServerLoader,
+    audit: Option<Rc<dyn AuditLog>>,
 ) -> FlightRecorder<Instance> {
-    let start = |config| Instance::new(config, seed).with_plugins(Rc::new(plugins));
+    let start =
+        |config| Instance::new(config, seed).with_plugins(Rc::new(plugins)).with_audit_log(audit);
     let Some(file) = recording else { return FlightRecorder::off(start(config)) };
     match config.begin_recording(seed) {
         Ok(writer) => {

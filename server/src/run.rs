@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use anyhow::{Result, bail};
 use basalt_core::runtime::StopReason;
 
+use crate::audit::AuditFile;
 use crate::process::{Process, Signals, check_outcome, runtime};
 use crate::reload::{Reloadable, SighupListener};
 use crate::secret::SecretFile;
@@ -27,7 +28,8 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
     let mut tls = options.tls.clone().map(tls::load).transpose()?;
     let certificates = tls.as_ref().map(Reloadable::subscribe);
     let all = instance_options::for_server(options, &secrets.subscribe())?;
-    let process = Process::start(all, certificates.as_ref())?;
+    let audit = options.audit.as_deref().map(AuditFile::open).transpose()?;
+    let process = Process::start(all, certificates.as_ref(), audit.as_ref())?;
     for bound in &process.bound {
         tracing::info!(
             peers = bound.listen,
@@ -45,6 +47,7 @@ pub fn run(options: &ServerOptions) -> Result<ExitCode> {
             never = sighup.run(|force| {
                 secrets.refresh(force);
                 tls.iter_mut().for_each(|tls| tls.refresh(force));
+                audit.iter().filter(|_| force).for_each(AuditFile::reopen);
             }) => match never {},
         }
     })?;

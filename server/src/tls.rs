@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use basalt_net::Tls;
+use basalt_net::{PeerTls, Tls};
 
 use crate::reload::Reloadable;
 use crate::settings::TlsFiles;
 
 /// Loads the TLS configuration from `files` and returns a handle that can reload it.
 pub fn load(files: TlsFiles) -> Result<Reloadable<Tls>> {
-    let TlsFiles { certificate, key, authorities } = files.clone();
+    let TlsFiles { certificate, key, authorities, .. } = files.clone();
     let watched = [certificate, key].into_iter().chain(authorities).collect();
     Reloadable::new("the TLS certificates", watched, move || read(&files))
 }
@@ -20,7 +20,18 @@ fn read(files: &TlsFiles) -> Result<Tls> {
     let tls =
         Tls::new(&read_file(&files.certificate)?, &read_file(&files.key)?, authorities.as_deref());
     let (certificate, key) = (files.certificate.display(), files.key.display());
-    tls.with_context(|| format!("--tls-cert {certificate}, --tls-key {key}"))
+    let mut tls = tls.with_context(|| format!("--tls-cert {certificate}, --tls-key {key}"))?;
+    tls.required = files.required;
+    Ok(tls)
+}
+
+/// Loads the CA certificates with which a command verifies an instance, or returns `None` if it
+/// connects in plaintext.
+pub fn load_for_command(authorities: Option<&Path>) -> Result<Option<PeerTls>> {
+    let Some(path) = authorities else { return Ok(None) };
+    PeerTls::new(&read_file(path)?)
+        .map(Some)
+        .with_context(|| format!("--tls-ca {}", path.display()))
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>> {

@@ -119,6 +119,7 @@ pub fn encode_response(response: &HttpResponse, has_body: bool) -> Bytes {
         200 => "OK",
         400 => "Bad Request",
         401 => "Unauthorized",
+        403 => "Forbidden",
         404 => "Not Found",
         405 => "Method Not Allowed",
         500 => "Internal Server Error",

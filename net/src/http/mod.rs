@@ -1,6 +1,7 @@
 //! The HTTP server for metrics, health checks, the cluster page and the routes of plugins. It serves
-//! one request per connection.
+//! one request per connection, after [`access`] has admitted it.
 
+mod access;
 mod client;
 mod message;
 
@@ -8,14 +9,20 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use basalt_core::plugin::RESERVED_PATHS;
 use basalt_core::plugin::abi::protocol::{HttpRequest, HttpResponse, decode, encode};
 use basalt_core::runtime::Inspect;
+use basalt_core::security::http::{GRANTED, access_request};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::clients::accept_each;
 use crate::inbox::{Inbox, ReactorInput};
-use crate::platform::{Platform, TlsNegotiation, Writer, with_timeout, write_all};
+use crate::platform::{
+    Listener, Platform, Reader, TlsNegotiation, Writer, with_timeout, write_all,
+};
+pub use access::HttpAuth;
+use access::{Decision, Policy};
 pub use client::{Client, ROOT_FILES};
 use message::{RequestHead, encode_response, parse_request};
 
@@ -35,11 +42,14 @@ pub async fn accept<P: Platform, M: 'static>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
     listener: P::Listener,
+    auth: HttpAuth,
 ) {
+    let policy = Policy::new(auth, &listener.address(), platform.tls_required().http);
     let open = Rc::new(());
     accept_each(&platform, &listener, |reader, writer, peer| {
         if Rc::strong_count(&open) <= CONNECTIONS_MAX {
-            let exchange = exchange::<P, M>(platform.clone(), inbox.clone(), reader, writer, peer);
+            let exchange =
+                exchange::<P, M>(platform.clone(), inbox.clone(), policy, reader, writer, peer);
             let (platform, open) = (platform.clone(), open.clone());
             platform.clone().spawn(async move {
                 let _open = open;
@@ -53,6 +63,7 @@ pub async fn accept<P: Platform, M: 'static>(
 async fn exchange<P: Platform, M>(
     platform: P,
     inbox: Rc<Inbox<P, M>>,
+    policy: Policy,
     reader: P::Reader,
     writer: P::Writer,
     peer: String,
@@ -64,7 +75,9 @@ async fn exchange<P: Platform, M>(
         Some(Err(refusal)) => encode_response(&refusal, true),
         Some(Ok(request)) => {
             let has_body = request.method != "HEAD";
-            encode_response(&route(&inbox, HttpRequest { peer, ..request }).await, has_body)
+            let request = HttpRequest { peer, ..request };
+            let decision = policy.decide(&request, reader.is_encrypted());
+            encode_response(&respond(&inbox, request, decision).await, has_body)
         }
     };
     if write_all(&mut writer, response).await.is_ok() {
@@ -106,13 +119,38 @@ async fn read_request<P: Platform, M>(
     Some(Ok(request))
 }
 
+/// Returns the response to `request`, for which the port's policy has made `decision`.
+async fn respond<P: Platform, M>(
+    inbox: &Inbox<P, M>,
+    request: HttpRequest,
+    decision: Decision,
+) -> HttpResponse {
+    let credentials = match decision {
+        Decision::Serve => return route(inbox, request).await,
+        Decision::Refuse(response) => return response,
+        Decision::Check(credentials) => credentials,
+    };
+    let (reply, verdict) = oneshot::channel();
+    let message = encode(&access_request(credentials, request.peer.clone())).into();
+    inbox.push(ReactorInput::HttpAccess { message, reply });
+    match verdict.await.ok().and_then(|message| decode::<HttpResponse>(&message)) {
+        Some(verdict) if verdict.status == GRANTED => route(inbox, request).await,
+        refusal => refusal.unwrap_or_else(stopping),
+    }
+}
+
 async fn route<P: Platform, M>(inbox: &Inbox<P, M>, request: HttpRequest) -> HttpResponse {
     let is_get = request.method == "GET";
     let only_get = || HttpResponse::text(405, "only GET is supported\n");
-    match request.target.split(['?', '#']).next().unwrap_or("/") {
-        "/" | "/metrics" | "/health/live" | "/health/ready" | "/api/v1/cluster" if !is_get => {
-            only_get()
+    let path = access::path(&request);
+    match path {
+        _ if !RESERVED_PATHS.contains(&path) => {
+            forward(inbox, &request).await.unwrap_or_else(|| match is_get {
+                true => not_found(),
+                false => only_get(),
+            })
         }
+        _ if !is_get => only_get(),
         "/" => page(200, "text/html; charset=utf-8", PAGE.to_owned()),
         "/metrics" => inspect(inbox, Inspect::Metrics).await.map_or_else(stopping, |mut body| {
             inbox.counters.render(&mut body);
@@ -123,16 +161,18 @@ async fn route<P: Platform, M>(inbox: &Inbox<P, M>, request: HttpRequest) -> Htt
         "/api/v1/cluster" => inspect(inbox, Inspect::Cluster)
             .await
             .map_or_else(stopping, |body| page(200, "application/json", body)),
-        _ => {
-            let (reply, response) = oneshot::channel();
-            inbox.push(ReactorInput::HttpRequest { message: encode(&request).into(), reply });
-            match response.await.ok().and_then(|message| decode(&message)) {
-                Some(response) => response,
-                None if is_get => HttpResponse::text(404, "not found\n"),
-                None => only_get(),
-            }
-        }
+        _ => not_found(),
     }
+}
+
+/// Passes `request` to the plugins. Returns `None` if there are none.
+async fn forward<P: Platform, M>(
+    inbox: &Inbox<P, M>,
+    request: &HttpRequest,
+) -> Option<HttpResponse> {
+    let (reply, response) = oneshot::channel();
+    inbox.push(ReactorInput::HttpRequest { message: encode(request).into(), reply });
+    decode(&response.await.ok()?)
 }
 
 async fn inspect<P: Platform, M>(inbox: &Inbox<P, M>, subject: Inspect) -> Option<String> {
@@ -155,6 +195,10 @@ fn page(status: u16, content_type: &str, body: String) -> HttpResponse {
 /// Returns the encoded response to a request beyond [`PLUGIN_REQUESTS_MAX`].
 pub fn too_many_requests() -> Bytes {
     encode(&HttpResponse::text(503, "too many requests are in progress\n")).into()
+}
+
+fn not_found() -> HttpResponse {
+    HttpResponse::text(404, "not found\n")
 }
 
 fn stopping() -> HttpResponse {

@@ -16,10 +16,10 @@ use basalt_core::runtime::{Mono, Now, Wall};
 
 use crate::affinity::CpuAffinity;
 use crate::disk::DiskThreads;
-use crate::platform::{Endpoint, Platform, TlsNegotiation};
+use crate::platform::{Endpoint, Platform, TlsNegotiation, TlsRequired};
 use crate::wakeup::Doorbell;
 pub use socket::{ReadHalf, SocketListener, WriteHalf};
-pub use tls::{Tls, TlsError};
+pub use tls::{PeerTls, Tls, TlsError};
 use tokio::sync::watch;
 
 /// The timeout for connecting to a peer, including TLS.
@@ -118,6 +118,10 @@ impl Platform for TokioPlatform {
 
     fn has_tls(&self) -> bool {
         self.tls.is_some()
+    }
+
+    fn tls_required(&self) -> TlsRequired {
+        self.tls.as_ref().map(|tls| tls.borrow().required).unwrap_or_default()
     }
 
     async fn negotiate_tls(

@@ -64,6 +64,10 @@ impl Reader for ReadHalf {
         })?;
         Poll::Ready(Ok(buffer.filled().len()))
     }
+
+    fn is_encrypted(&self) -> bool {
+        matches!(self, ReadHalf::Encrypted(_))
+    }
 }
 
 impl Writer for WriteHalf {

@@ -1,6 +1,7 @@
 //! TLS for client and peer connections, implemented with rustls.
 //!
-//! Every port accepts both TLS and plaintext, so encryption can be rolled out to a running cluster:
+//! Unless it [requires](TlsRequired) TLS, a port also accepts plaintext, so encryption can be rolled
+//! out to a running cluster:
 //!
 //! ```text
 //!   PostgreSQL      SSLRequest ──►  ◄── 'S'  ClientHello …     anything else: plaintext
@@ -18,19 +19,26 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use rustls::crypto::ring;
+use basalt_core::base::{SqlError, SqlState};
+use basalt_core::pgwire::{Severity, backend};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::platform::TlsNegotiation;
+use crate::platform::{TlsNegotiation, TlsRequired};
 
 /// PostgreSQL's SSLRequest and GSSENCRequest messages.
 pub(super) const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
+/// The starts of a CancelRequest, for the key lengths of protocol versions 3.0 and 3.2.
+const CANCEL_REQUESTS: [&[u8]; 2] =
+    [&[0, 0, 0, 16, 4, 210, 22, 46], &[0, 0, 0, 44, 4, 210, 22, 46]];
+/// The time that a refused client has to read its error and close the connection.
+const REFUSAL_LINGER: Duration = Duration::from_secs(2);
 /// The initial delay between peeks at a partially received request. It doubles on each retry.
 const PEEK_DELAY: Duration = Duration::from_millis(2);
 /// The maximum delay between peeks at a partially received request, after which the connection is
@@ -41,7 +49,28 @@ const PEEK_DELAY_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Tls {
     acceptor: TlsAcceptor,
-    connector: Option<TlsConnector>,
+    peers: Option<PeerTls>,
+    pub required: TlsRequired,
+}
+
+/// The configuration for connecting to a peer port over TLS: the trusted CAs.
+#[derive(Clone, Debug)]
+pub struct PeerTls(Arc<ClientConfig>);
+
+impl PeerTls {
+    /// Loads the CA certificates from PEM data.
+    pub fn new(authorities: &[u8]) -> Result<PeerTls, TlsError> {
+        let client = ClientConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots(authorities)?)
+            .with_no_client_auth();
+        Ok(PeerTls(Arc::new(client)))
+    }
+
+    /// Returns the state of a blocking client's connection to the peer at `host:port`.
+    pub(crate) fn connection(&self, address: &str) -> io::Result<ClientConnection> {
+        ClientConnection::new(self.0.clone(), server_name(address)?).map_err(io::Error::other)
+    }
 }
 
 impl std::fmt::Debug for Tls {
@@ -79,23 +108,15 @@ impl Tls {
             return Err(TlsError::NoCertificate);
         }
         let key = PrivateKeyDer::from_pem_slice(key).map_err(TlsError::Key)?;
-        #[expect(
-            deprecated,
-            reason = "the provider with post-quantum key exchange takes minutes to build"
-        )]
-        let provider = Arc::new(ring::default_provider());
-        let server = ServerConfig::builder_with_provider(provider.clone())
+        let server = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
-        let connector = authorities.map(|authorities| {
-            let client = ClientConfig::builder_with_provider(provider)
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots(authorities)?)
-                .with_no_client_auth();
-            Ok::<_, TlsError>(TlsConnector::from(Arc::new(client)))
-        });
-        Ok(Tls { acceptor: TlsAcceptor::from(Arc::new(server)), connector: connector.transpose()? })
+        Ok(Tls {
+            acceptor: TlsAcceptor::from(Arc::new(server)),
+            peers: authorities.map(PeerTls::new).transpose()?,
+            required: TlsRequired::default(),
+        })
     }
 
     /// Performs the server side of a TLS handshake if the client requests one in the way given by
@@ -114,6 +135,13 @@ impl Tls {
             TlsNegotiation::SslRequest => negotiate_ssl_request(&mut stream).await?,
         };
         if !wants_tls {
+            // libpq before version 17 sends every cancel request in plaintext.
+            if negotiation == TlsNegotiation::SslRequest
+                && self.required.clients
+                && !begins_with(&stream, &CANCEL_REQUESTS).await?
+            {
+                return Err(refuse_plaintext(stream).await);
+            }
             return Ok(MaybeTlsStream::Plain(stream));
         }
         let encrypted = self.acceptor.accept(stream).await?;
@@ -123,13 +151,40 @@ impl Tls {
     /// Performs the client side of a TLS handshake with the peer at `host:port`. Returns the plain
     /// stream if no CAs are configured.
     pub async fn connect(&self, stream: TcpStream, address: &str) -> io::Result<MaybeTlsStream> {
-        let Some(connector) = &self.connector else { return Ok(MaybeTlsStream::Plain(stream)) };
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
-        let encrypted = connector.connect(name, stream).await?;
+        let Some(PeerTls(config)) = &self.peers else { return Ok(MaybeTlsStream::Plain(stream)) };
+        let connector = TlsConnector::from(config.clone());
+        let encrypted = connector.connect(server_name(address)?, stream).await?;
         Ok(MaybeTlsStream::Encrypted(SharedTlsStream::new(encrypted.into())))
     }
+}
+
+#[expect(deprecated, reason = "the provider with post-quantum key exchange takes minutes to build")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// Returns the name for which the certificate of the peer at `host:port` must be valid.
+fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    ServerName::try_from(host).map_err(io::Error::other)
+}
+
+/// Tells a PostgreSQL client that it needs TLS, and returns the error for the server's log.
+async fn refuse_plaintext(mut stream: TcpStream) -> io::Error {
+    let message = "this server accepts only TLS connections";
+    let error = SqlError::new(SqlState::InvalidAuthorizationSpecification, message)
+        .with_hint("Connect with sslmode=verify-full.");
+    let mut response = Vec::new();
+    backend::error_response(&mut response, Severity::Fatal, &error);
+    let refusal = async {
+        stream.write_all(&response).await?;
+        stream.shutdown().await?;
+        // Closing with unread input would reset the connection, which can discard the error.
+        tokio::io::copy(&mut stream.take(16 << 10), &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(REFUSAL_LINGER, refusal).await;
+    io::Error::new(io::ErrorKind::PermissionDenied, message)
 }
 
 fn roots(authorities: &[u8]) -> Result<RootCertStore, TlsError> {

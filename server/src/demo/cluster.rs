@@ -75,6 +75,7 @@ pub fn instances(
                 advertise: None,
                 pg_listen: Some(pg.to_string()),
                 http_listen: Some(http.to_string()),
+                http_auth: basalt_net::HttpAuth::Auto,
                 plugin_listen: member.plugin_listen.clone(),
                 admin_socket: Some(data_dir.join("admin.sock")),
                 connections_max: limits.connections,

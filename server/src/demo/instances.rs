@@ -29,7 +29,7 @@ struct DemoInstance {
 impl DemoInstance {
     fn start(&mut self) -> Result<()> {
         if self.process.is_none() {
-            self.process = Some(Process::start(vec![self.options.clone()], None)?);
+            self.process = Some(Process::start(vec![self.options.clone()], None, None)?);
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, anyhow, bail};
 use basalt_core::cluster::tiers::TierDefinitions;
+use basalt_net::{HttpAuth, TlsRequired};
 
 use super::Values;
 use super::parse::{self, HostPort};
@@ -22,6 +23,7 @@ pub struct ServerOptions {
     pub pg_listen: HostPort,
     pub pg_advertise: Option<HostPort>,
     pub http_listen: HostPort,
+    pub http_auth: HttpAuth,
     pub init_replication_factor: u8,
     /// The instance's location, with uppercase keys.
     pub failure_domain: BTreeMap<String, String>,
@@ -39,19 +41,22 @@ pub struct ServerOptions {
     pub share_dir: PathBuf,
     /// The TCP ports of plugins, by `plugin.service`.
     pub plugin_listen: BTreeMap<String, HostPort>,
+    /// The file of the audit log, or `None` if auditing is disabled.
+    pub audit: Option<PathBuf>,
     /// The directory for flight recordings, or `None` if recording is disabled.
     pub record: Option<PathBuf>,
     pub log_level: String,
     pub log_format: LogFormat,
 }
 
-/// Paths of the PEM files for TLS: the certificate chain, its private key and the optional CA
-/// certificates.
+/// Paths of the PEM files for TLS (the certificate chain, its private key and the optional CA
+/// certificates), and the ports that require it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TlsFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub authorities: Option<PathBuf>,
+    pub required: TlsRequired,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -74,6 +79,7 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         pg_listen: required("pg-listen")?,
         pg_advertise: read(values, "pg-advertise", HostPort::parse)?,
         http_listen: required("http-listen")?,
+        http_auth: read(values, "http-auth", http_auth)?.ok_or_else(|| missing("http-auth"))?,
         init_replication_factor: read(values, "init-replication-factor", replication_factor)?
             .ok_or_else(|| missing("init-replication-factor"))?,
         failure_domain: read(values, "failure-domain", parse::failure_domain)?.unwrap_or_default(),
@@ -83,18 +89,13 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         instance_name: text("instance-name")?,
         replicaset_name: text("replicaset-name")?,
         cluster_secret_file: path("cluster-secret-file")?,
-        tls: match (path("tls-cert")?, path("tls-key")?, path("tls-ca")?) {
-            (Some(certificate), Some(key), authorities) => {
-                Some(TlsFiles { certificate, key, authorities })
-            }
-            (None, None, None) => None,
-            _ => bail!("--tls-cert and --tls-key must be set together, and --tls-ca requires both"),
-        },
+        tls: tls(values)?,
         cores: read(values, "cores", parse::cores)?.unwrap_or_default(),
         memory_bytes: read(values, "memory", memory)?.ok_or_else(|| missing("memory"))?,
         admin_sock: path("admin-sock")?,
         share_dir: path("share-dir")?.ok_or_else(|| missing("share-dir"))?,
         plugin_listen: read(values, "plugin-listen", parse::plugin_ports)?.unwrap_or_default(),
+        audit: path("audit")?,
         record: path("record")?,
         log_level: text("log-level")?.ok_or_else(|| missing("log-level"))?,
         log_format: read(values, "log-format", log_format)?.unwrap_or(LogFormat::Plain),
@@ -112,6 +113,25 @@ pub fn options(values: &Values) -> Result<ServerOptions> {
         bail!("--pg-advertise must be an address that clients can reach");
     }
     Ok(options)
+}
+
+fn tls(values: &Values) -> Result<Option<TlsFiles>> {
+    let path = |name| read(values, name, |text| Ok(PathBuf::from(text)));
+    let required = read(values, "tls-required", tls_required)?;
+    match (path("tls-cert")?, path("tls-key")?, path("tls-ca")?) {
+        (Some(_), Some(_), None) if required.is_some_and(|required| required.peers) => {
+            bail!("--tls-required for peers needs --tls-ca, so that instances connect with TLS")
+        }
+        (Some(certificate), Some(key), authorities) => {
+            let required = required.unwrap_or_default();
+            Ok(Some(TlsFiles { certificate, key, authorities, required }))
+        }
+        (None, None, None) if required.is_some() => {
+            bail!("--tls-required needs --tls-cert and --tls-key")
+        }
+        (None, None, None) => Ok(None),
+        _ => bail!("--tls-cert and --tls-key must be set together, and --tls-ca requires both"),
+    }
 }
 
 /// Looks up the setting `name` in `values` and converts its text with `parse`. Returns `None` if it
@@ -149,6 +169,29 @@ fn replication_factor(text: &str) -> Result<u8> {
     }
 }
 
+fn tls_required(text: &str) -> Result<TlsRequired> {
+    let mut required = TlsRequired::default();
+    for port in text.split(',').map(str::trim) {
+        match port {
+            "clients" => required.clients = true,
+            "http" => required.http = true,
+            "peers" => required.peers = true,
+            "all" => required = TlsRequired { clients: true, http: true, peers: true },
+            _ => bail!("{port:?} is not a port; expected clients, http, peers or all"),
+        }
+    }
+    Ok(required)
+}
+
+fn http_auth(text: &str) -> Result<HttpAuth> {
+    match text {
+        "auto" => Ok(HttpAuth::Auto),
+        "password" => Ok(HttpAuth::Password),
+        "none" => Ok(HttpAuth::None),
+        _ => bail!("{text:?} is not an authentication mode; expected auto, password or none"),
+    }
+}
+
 fn log_format(text: &str) -> Result<LogFormat> {
     match text {
         "plain" => Ok(LogFormat::Plain),
@@ -179,6 +222,20 @@ mod tests {
     }
 
     #[test]
+    fn required_tls_names_ports_and_needs_a_ca_for_peers() {
+        let required = |ports: &str| {
+            let mut sources = Sources::default();
+            for (name, text) in [("tls-cert", "c"), ("tls-key", "k"), ("tls-required", ports)] {
+                sources.flags.set(name, text, name);
+            }
+            sources.resolve().ok().map(|options| options.tls.unwrap().required)
+        };
+        let expected = TlsRequired { clients: true, http: true, peers: false };
+        assert_eq!(required("clients, http"), Some(expected));
+        assert_eq!([required("peers"), required("all"), required("true")], [None; 3]);
+    }
+
+    #[test]
     fn invalid_values_are_rejected() {
         for (name, text) in [
             ("init-replication-factor", "0"),
@@ -186,6 +243,8 @@ mod tests {
             ("log-format", "xml"),
             ("tls-cert", "alone.pem"),
             ("tls-ca", "alone.pem"),
+            ("tls-required", "clients"),
+            ("http-auth", "off"),
             ("tier", ""),
             ("data-dir", ""),
         ] {

@@ -119,6 +119,7 @@ async fn run(machine: Arc<Machine>) {
         advertise: None,
         pg_listen: Some(machine.pg_address()),
         http_listen: Some(machine.http_address()),
+        http_auth: basalt_net::HttpAuth::Auto,
         plugin_listen: Default::default(),
         admin_socket: Some(PathBuf::from("admin.sock")),
         connections_max: CONNECTIONS_MAX,

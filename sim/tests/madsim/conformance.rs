@@ -65,6 +65,7 @@ async fn run(machine: Arc<Machine>, other: PeerAddr) {
         advertise: None,
         pg_listen: Some(machine.pg_address()),
         http_listen: None,
+        http_auth: basalt_net::HttpAuth::Auto,
         plugin_listen: Default::default(),
         admin_socket: Some(PathBuf::from("admin.sock")),
         connections_max: 10,

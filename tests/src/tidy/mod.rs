@@ -67,6 +67,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "settings",
             "allocator",
             "arguments",
+            "audit",
             "instance_options",
             "logging",
             "peer_failover",
