@@ -472,6 +472,29 @@ fn writes_interleave_with_segment_preallocation() {
 }
 
 #[test]
+fn preallocation_keeps_up_with_large_batches() {
+    let config =
+        WalConfig { segment_bytes: 64 << 10, spare_segments: 1, allocation_step_bytes: 1 << 10 };
+    let mut disk = ModelDisk::default();
+    let (mut wal, _) = recover_with(&mut disk, OWNER, config).unwrap();
+    let handle = DiskHandle::new(Executor::new().spawner());
+    flush_until_idle(&mut wal, &mut disk, &handle);
+    let data = Bytes::from(vec![7; 5 << 10]);
+    for index in (1..=50).map(LogIndex) {
+        let entry = LogEntry { index, term: Term(1), kind: 0, data: data.clone() };
+        let (written, mut turns) = (wal.append(&[Record::Entry(GroupId(1), entry)]), 0);
+        while wal.durable() < written {
+            turns += 1;
+            wal.flush(&handle);
+            for (id, op) in handle.take_ops() {
+                wal.disk_done(id, &disk.run(op).unwrap(), &handle);
+            }
+        }
+        assert_eq!(turns, 1, "entry {index} has waited for a segment");
+    }
+}
+
+#[test]
 fn first_write_waits_for_at_most_one_allocation() {
     let first = [SMALL.segment_bytes];
     for (disk, waited_for) in [(&mut ModelDisk::default(), &first[..]), (&mut written_log(1), &[])]

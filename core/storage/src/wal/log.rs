@@ -607,8 +607,25 @@ impl Wal {
         true
     }
 
+    /// Merges leading allocation `steps`, so that the next segment is ready by the time that the
+    /// current one is about half full.
+    ///
+    /// One step completes per turn, but a turn can write much more than a step. The next segment
+    /// would then be late, and all writes would wait for its remaining steps, a turn each. The
+    /// replicas reach that point together and stop acknowledging, so their leader steps down.
+    fn merge_late_allocations(&self, steps: &mut VecDeque<DiskOp>) {
+        let used = self.tracker.current.as_ref().map_or(0, |segment| segment.end);
+        while let (Some(DiskOp::Allocate { .. }), Some(DiskOp::Allocate { len, .. })) =
+            (steps.front(), steps.get(1))
+            && (self.needs_next || *len < 2 * used)
+        {
+            steps.pop_front();
+        }
+    }
+
     fn job_step_done(&mut self, disk: &DiskHandle) {
         let mut job = self.job.take().expect("the job of the completed step");
+        self.merge_late_allocations(&mut job.steps);
         if let Some(step) = job.steps.pop_front() {
             job.space_demand = SpaceDemand::of(&step);
             job.op = disk.submit(step);

@@ -74,7 +74,7 @@ pub struct WalConfig {
     /// The number of released segments kept for recycling. Any others are removed.
     pub spare_segments: usize,
     /// The bytes zero-filled per step when a segment is preallocated. Batches are written between
-    /// steps.
+    /// steps. Steps grow if the batches are larger, so that the segment is ready in time.
     pub allocation_step_bytes: u64,
 }
 
