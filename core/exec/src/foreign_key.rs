@@ -43,6 +43,8 @@ pub struct ConstraintModes {
     pub all: ConstraintMode,
     /// The modes of the constraints named since the last `SET CONSTRAINTS ALL`, most recent last.
     pub named: Vec<(ConstraintName, ConstraintMode)>,
+    /// Whether the statement inserts a batch of a `COPY`, whose later batches may bring parent rows.
+    pub is_copy_batch: bool,
 }
 
 /// The time at which a foreign key is checked.
@@ -76,7 +78,7 @@ impl ConstraintName {
 impl ConstraintModes {
     /// Creates a state with the same mode for all constraints.
     pub fn all(all: ConstraintMode) -> ConstraintModes {
-        ConstraintModes { all, named: Vec::new() }
+        ConstraintModes { all, ..ConstraintModes::default() }
     }
 
     /// Applies `SET CONSTRAINTS`. An empty `names` means `ALL`.
@@ -101,6 +103,14 @@ impl ConstraintModes {
         }
     }
 
+    /// Returns whether a missing parent for `key` of `plan` is looked up again at the end of a `COPY`,
+    /// because the key is immediate and references its own table.
+    pub fn waits_for_copy(&self, plan: &ForeignKeyPlan, key: &FkConstraint) -> bool {
+        self.is_copy_batch
+            && key.referenced_in(key.child).is_some()
+            && !self.is_deferred(&plan.tables[key.child].table, &key.name, key.deferral)
+    }
+
     fn mode_for(&self, table: &TableDef, name: &str) -> ConstraintMode {
         let named = self.named.iter().rev().find(|(of, _)| of.matches(table, name));
         named.map_or(self.all, |(_, mode)| *mode)
@@ -117,6 +127,8 @@ pub struct DeferredFkCheck {
     /// Whether the parent was removed, as opposed to the child being written without one. This
     /// selects the error message.
     lost_parent: bool,
+    /// Whether the check is due at the end of the running `COPY` instead.
+    pub ends_with_copy: bool,
 }
 
 impl DeferredFkCheck {
@@ -359,12 +371,15 @@ impl<'p> FkEnforcer<'p> {
         lost_parent: bool,
         error: SqlError,
     ) -> SqlResult<()> {
-        let FkConstraint { name, child, deferral, .. } = &self.plan.keys[at];
-        if !self.modes.is_deferred(&self.plan.tables[*child].table, name, *deferral) {
+        let key = &self.plan.keys[at];
+        let ends_with_copy = !lost_parent && self.modes.waits_for_copy(self.plan, key);
+        let child = &self.plan.tables[key.child].table;
+        if !ends_with_copy && !self.modes.is_deferred(child, &key.name, key.deferral) {
             return Err(error);
         }
         let (references, location) = (self.plan.clone(), location.clone());
-        self.deferred_checks.push(DeferredFkCheck { references, key: at, location, lost_parent });
+        let check = DeferredFkCheck { references, key: at, location, lost_parent, ends_with_copy };
+        self.deferred_checks.push(check);
         Ok(())
     }
 

@@ -220,6 +220,19 @@ pub trait Engine: 'static {
         interrupt: &'a Interrupt,
     ) -> impl Future<Output = Outcome> + 'a;
 
+    /// Runs the foreign key checks that wait for the end of the running `COPY` in `transaction`.
+    ///
+    /// # Errors
+    /// Fails with SQLSTATE 23503 if a row still has no parent.
+    fn check_copied_keys(
+        &self,
+        transaction: &Transaction,
+        interrupt: &Interrupt,
+    ) -> impl Future<Output = SqlResult<()>> {
+        let _ = (transaction, interrupt);
+        async { Ok(()) }
+    }
+
     /// Rolls back a transaction, discarding its writes and releasing its locks.
     fn roll_back(&self, transaction: &Transaction);
 
@@ -435,6 +448,8 @@ pub struct Transaction {
     /// The history of `SET CONSTRAINTS` modes, each with the number of the statement after which it
     /// applies.
     constraint_modes: RefCell<Vec<(u64, ConstraintModes)>>,
+    /// Whether a `COPY FROM` is running.
+    is_copying: Cell<bool>,
     /// The number of the first statement that locked rows, if any.
     first_locking_statement: Cell<Option<u64>>,
     /// The replica set that executed the last completed statement, if there was only one.
@@ -521,6 +536,7 @@ impl Transaction {
             deferred_checks: RefCell::default(),
             violated_keys: RefCell::default(),
             constraint_modes: RefCell::default(),
+            is_copying: Cell::new(false),
             first_locking_statement: Cell::default(),
             last_executor: Cell::default(),
             clock: Cell::default(),
@@ -861,10 +877,35 @@ impl Transaction {
     /// Returns the constraint modes (immediate or deferred) that apply to the next statement.
     pub fn constraint_modes(&self) -> ConstraintModes {
         let modes = self.constraint_modes.borrow();
-        modes.last().map_or_else(
+        let modes = modes.last().map_or_else(
             || ConstraintModes::all(ConstraintMode::AsDeclared),
             |(_, modes)| modes.clone(),
-        )
+        );
+        ConstraintModes { is_copy_batch: self.is_copying.get(), ..modes }
+    }
+
+    /// Marks the following statements as the batches of one `COPY FROM`.
+    pub fn begin_copy(&self) {
+        self.is_copying.set(true);
+    }
+
+    /// Returns whether any foreign key check waits for the end of the running `COPY`.
+    pub fn has_copy_checks(&self) -> bool {
+        self.deferred_checks.borrow().iter().any(|(_, check)| check.ends_with_copy)
+    }
+
+    /// Ends a `COPY FROM`, and discards the checks that have waited for its end.
+    pub fn end_copy(&self) {
+        self.is_copying.set(false);
+        self.deferred_checks.borrow_mut().retain(|(_, check)| !check.ends_with_copy);
+    }
+
+    /// Returns whether `prepared` may leave foreign key checks to the end of a running `COPY`.
+    pub fn defers_keys_to_copy(&self, prepared: &Prepared) -> bool {
+        prepared.foreign_keys.as_ref().filter(|_| self.is_copying.get()).is_some_and(|plan| {
+            let modes = self.constraint_modes();
+            plan.keys.iter().any(|key| modes.waits_for_copy(plan, key))
+        })
     }
 
     /// Records that the last completed statement was a `SET CONSTRAINTS` of `names`, or of all

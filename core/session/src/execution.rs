@@ -203,6 +203,23 @@ pub(super) async fn commit<E: Engine>(
     apply_outcome(client, outcome, mark)
 }
 
+/// Runs the foreign key checks that wait for the end of the running `COPY`. Fails with 23503.
+pub(super) async fn check_copied_keys<E: Engine>(
+    client: &mut ClientStream,
+    engine: &E,
+    transaction: &Transaction,
+    timeout: Option<Duration>,
+) -> SqlResult<()> {
+    let checking = async {
+        let checked = engine.check_copied_keys(transaction, &client.shared.interrupt).await;
+        Outcome { result: checked.map(|()| CommandCompletion::default()), barrier: None }
+    };
+    let Outcome { result, .. } =
+        wait(engine, &client.shared, &client.sessions, timeout, checking).await;
+    let redact = |error| engine.redact(client.current_user, client.database, None, &[], error);
+    result.map(drop).map_err(redact)
+}
+
 /// Waits until all commits that earlier replies depend on are resolved, so that none of those
 /// replies can still be replaced by an error.
 ///

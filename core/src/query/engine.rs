@@ -51,7 +51,7 @@ use crate::rpc::stream_reader::read_result;
 use crate::rpc::{client, notifications};
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, exported_snapshot, forwarded_write, table_admission};
+use crate::txn::{commit, deferred_fk, exported_snapshot, forwarded_write, table_admission};
 use crate::wait::{self, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -260,6 +260,14 @@ impl Engine for InstanceEngine {
         let done =
             Box::pin(ddl::commit::commit(&self.instance, transaction, interrupt, None)).await;
         Outcome { result: done.and_then(|()| commit::committed()), barrier: None }
+    }
+
+    async fn check_copied_keys(
+        &self,
+        transaction: &Transaction,
+        interrupt: &Interrupt,
+    ) -> SqlResult<()> {
+        Box::pin(deferred_fk::check_copied(&self.instance, transaction, interrupt)).await
     }
 
     fn roll_back(&self, transaction: &Transaction) {

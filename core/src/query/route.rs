@@ -74,6 +74,10 @@ impl State {
         }
         let (prepared, in_transaction) =
             (statement.prepared, statement.context.transaction.is_some());
+        if statement.defers_keys_to_copy() {
+            // The session runs these checks, so its own instance must collect them.
+            return Route::Several;
+        }
         let defers_keys =
             || in_transaction && (prepared.may_defer_keys() || is_set_constraints(prepared));
         if reads_ring_only(prepared) {

@@ -27,6 +27,11 @@ pub struct Statement<'a> {
 }
 
 impl Statement<'_> {
+    /// Returns whether the statement may leave foreign key checks to the end of a running `COPY`.
+    pub fn defers_keys_to_copy(&self) -> bool {
+        self.context.transaction.as_ref().is_some_and(|own| own.defers_keys_to_copy(self.prepared))
+    }
+
     /// Prepares for an attempt to execute the statement: rolls back the side effects of the
     /// previous attempt, if any, and collects the cluster's activity if the statement reads it.
     ///

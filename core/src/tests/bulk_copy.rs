@@ -68,6 +68,35 @@ fn first_offending_line_is_reported_and_nothing_is_kept() {
 }
 
 #[test]
+fn row_may_precede_its_parent_in_the_same_table() {
+    let plain = "(id int primary key, n int references t, s text default 'a')";
+    let colocated = "(id int, n int, s text, primary key (s, id), foreign key (s, n) references t)";
+    let partition = "create table p partition of t for values from (0) to (9000)";
+    for (sets, level, create) in [
+        (1, "serializable", plain.to_owned()),
+        (1, "read committed", format!("{plain} using vinyl")),
+        (3, "read committed", format!("{colocated} distributed by (s)")),
+        (3, "serializable", format!("{plain} partition by range (id); {partition}")),
+    ] {
+        let mut world = replica_sets(sets);
+        let begin = format!("begin isolation level {level}");
+        let rows = |ids: std::ops::Range<usize>, parent: usize| -> String {
+            ids.map(|id| format!("{id}\t{parent}\ta\n")).collect()
+        };
+        world.expect(0, A, &[(&format!("create table t {create}"), "CREATE"), (&begin, "BEGIN")]);
+        copy(&mut world, &rows(0..3, 2), &["COPY 3"]);
+        world.expect(0, A, &[("savepoint s", "SAVEPOINT")]);
+        copy(&mut world, &rows(3..6, 6), &["23503", "6) is not present"]);
+        world.expect(0, A, &[("rollback to s", "ROLLBACK")]);
+        world.expect(0, A, &[("insert into t values (7, 8, 'a')", "23503")]);
+        world.expect(0, A, &[("rollback to s", "ROLLBACK"), ("commit", "COMMIT")]);
+        copy(&mut world, &rows(3..600, 599), &["COPY 597"]);
+        world.expect(0, A, &[("select 'n', count(*), 'x' from t", "n600x")]);
+        world.check_stores();
+    }
+}
+
+#[test]
 fn rows_survive_a_round_trip_with_savepoints_and_a_restart() {
     for (sets, level) in [(1, "serializable"), (3, "serializable"), (3, "read committed")] {
         let mut world = replica_sets(sets);

@@ -68,6 +68,18 @@ pub async fn check(
     Ok(())
 }
 
+/// Runs the checks that wait for the end of the running `COPY`. Fails like [`check`].
+pub async fn check_copied(
+    instance: &InstanceHandle,
+    transaction: &Transaction,
+    interrupt: &Interrupt,
+) -> SqlResult<()> {
+    transaction.enter_statement(transaction.is_read_committed());
+    check_if(instance, transaction, |check| check.ends_with_copy, interrupt).await?;
+    transaction.next_statement();
+    Ok(())
+}
+
 /// Runs the deferred checks of `transaction` that `is_selected` accepts, reading the parent rows
 /// from the replica sets that own them. Fails with `23503` on a violation. The checks remain pending
 /// afterward, and are skipped once the transaction has changed a table that they were planned for.

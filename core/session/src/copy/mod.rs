@@ -10,7 +10,8 @@
 //! than the previous one, up to 16 MiB, because a statement sorts its rows and visits each bucket
 //! once. Otherwise it takes the values of a few hundred rows as parameters. A faster client is slowed
 //! by backpressure on its socket. If a statement violates a constraint, its rows are inserted again
-//! in smaller parts to find the offending one.
+//! in smaller parts to find the offending one. A row may precede its parent in the same table, so
+//! missing parents there are looked up again after the last statement.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -93,6 +94,7 @@ impl<E: Engine> Session<E> {
             Copy::Out(copy) => self.copy_out(copy).await,
         };
         self.context.routines.copy.take();
+        self.context.transaction.iter().for_each(|transaction| transaction.end_copy());
         self.client.shared.status.set_copy_progress(None);
         Ok(Tag { command: "COPY", rows: Some(rows?) })
     }
@@ -110,6 +112,7 @@ impl<E: Engine> Session<E> {
     async fn copy_in(&mut self, copy: &CopyIn) -> SqlResult<u64> {
         let encoding = self.copy_encoding(&copy.format)?;
         self.begin_implicit();
+        self.context.transaction.iter().for_each(|transaction| transaction.begin_copy());
         // With triggers, the batches count as one statement, which this one ends.
         let ending = format!("INSERT INTO {} SELECT WHERE false", copy.target);
         let ending = self.plan(&ending, &[]).await.ok().filter(|ending| ending.hosted.is_some());
@@ -176,6 +179,14 @@ impl<E: Engine> Session<E> {
                 }
             }
         }
+        if let Some(transaction) =
+            self.context.transaction.clone().filter(|own| own.has_copy_checks())
+        {
+            self.client.submit_output();
+            execution::check_copied_keys(&mut self.client, &*self.engine, &transaction, timeout)
+                .await?;
+        }
+        self.context.transaction.iter().for_each(|transaction| transaction.end_copy());
         if let Some(ending) = ending {
             self.context.routines.copy.borrow_mut().iter_mut().for_each(|copy| copy.is_last = true);
             let ending = self.revalidate(&ending).await.map_err(without_replan)?;

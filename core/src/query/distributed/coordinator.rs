@@ -365,6 +365,8 @@ async fn run_once(
     cache.locks_rows = touches.locks_rows.is_some();
     cache.skips_locked = touches.skips_locked;
     let distributed = instance.borrow().distribute(statement.prepared, statement.context);
+    // A fragment would check the foreign keys of its rows at once.
+    let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
     if let Some(tier) = distributed.as_ref().and_then(|_| statement.prepared.fragment_tier()) {
         cache.run_fragments_in(tier);
     }
