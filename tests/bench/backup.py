@@ -1,9 +1,10 @@
-"""The cost of backups, restores and the initial copy to a second cluster, beside PostgreSQL.
+"""The cost of backups, restores and a live copy on a second cluster, beside PostgreSQL.
 
     cargo build --profile dist -p basalt-server
     tests/python -m tests.bench.backup [--rows 1000000]
 
 CPU times include both the server and the command. The rows have about 110 bytes and a primary key.
+The lag is the time from a commit's acknowledgment until a query on the copy sees its row.
 """
 
 import argparse
@@ -13,6 +14,9 @@ import resource
 import shutil
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
 
 from tests.bench.servers import BINARY, QUIET, Basalt, Postgres, running
 from tests.harness.process import run
@@ -95,7 +99,7 @@ def seconds_until(is_done):
     return time.monotonic() - started
 
 
-def initial_copy(postgres, basalt):
+def live_copy(postgres, basalt, rows):
     postgres.psql("CREATE PUBLICATION p FOR ALL TABLES; CREATE DATABASE copy")
     postgres.psql("SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
     psql = ["psql", "-XAt", f"{postgres.url()}?dbname=copy", "-c"]
@@ -104,27 +108,56 @@ def initial_copy(postgres, basalt):
     is_copied = "SELECT srsubstate IN ('s', 'r') FROM pg_subscription_rel"
     theirs = seconds_until(lambda: run(*psql, is_copied) == "t\n")
     run(*psql, "DROP SUBSCRIPTION s")
+    rate, _ = updates(basalt, rows)
     admin(basalt, "CREATE PUBLICATION p FOR ALL TABLES WITH (publish_schema = true); SELECT 1")
     with new_basalt(basalt.directory, "copy") as copy:
         admin(copy, subscribe.format(basalt.url()))
         is_copied = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication)"
         ours = seconds_until(lambda: admin(copy, is_copied) == "t")
+        report("initial copy", "seconds", theirs, ours)
+        report_lag(basalt, copy, rows, rate / 2)
         admin(copy, "DROP SUBSCRIPTION s")
-    report("initial copy", "seconds", theirs, ours)
 
 
-def updates(basalt, rows):
+def report_lag(basalt, copy, rows, rate):
+    """Prints the lag of `copy` while `basalt` is asked for `rate` updates per second."""
+    with (
+        psycopg.connect(basalt.url(), autocommit=True) as source,
+        psycopg.connect(copy.url(), autocommit=True) as target,
+        ThreadPoolExecutor() as pool,
+    ):
+        load, lags = pool.submit(updates, basalt, rows, "--rate", str(rate)), []
+        while not load.done():
+            key = [-len(lags) - 1]
+            source.execute("INSERT INTO t (id) VALUES (%s)", key)
+            started = time.monotonic()
+            while not target.execute("SELECT 1 FROM t WHERE id = %s", key).rowcount:
+                time.sleep(0.002)
+            lags.append((time.monotonic() - started) * 1000)
+    median, p99 = (sorted(lags)[len(lags) * percent // 100] for percent in (50, 99))
+    print(
+        f"lag at {load.result()[0]:.0f} updates per second, of at most {2 * rate:.0f}: "
+        f"median {median:.0f} ms, p99 {p99:.0f} ms, in {len(lags)} samples"
+    )
+
+
+def updates(basalt, rows, *flags):
     """Returns the rate of single-row updates, and the server's CPU microseconds for each."""
     script = basalt.directory / "update.sql"
     script.write_text(f"\\set k random(1, {rows})\nUPDATE t SET n = n + 1 WHERE id = :k\n")
     before = basalt.cpu_seconds()
-    output = run("pgbench", "-n", "-M", "prepared", "-c", "32", "-T", "4", "-f", script, basalt.url())
+    flags = ["-n", "-M", "prepared", "-c", "32", "-T", "4", "-f", script, *flags]
+    output = run("pgbench", *flags, basalt.url())
     count = int(re.search(r"processed: (\d+)", output)[1])
     return count / 4, (basalt.cpu_seconds() - before) * 1e6 / count
 
 
 def effect_on_clients(basalt, rows):
     rate, cost = updates(basalt, rows)
+    admin(basalt, "SELECT pg_create_logical_replication_slot('idle', 'pgoutput')")
+    _, recording = updates(basalt, rows)
+    admin(basalt, "SELECT pg_drop_replication_slot('idle'); SELECT 1")
+    print(f"CPU per update with a slot that is not read: {recording / cost:.2f}x of {cost:.1f} us")
     location = basalt.directory / "continuous"
     command = [BINARY, "backup", "--continuous", "--connect", socket(basalt), "--to", location]
     with subprocess.Popen(command, **QUIET) as backup:
@@ -149,7 +182,7 @@ def main():
         postgres.psql("VACUUM FREEZE; CHECKPOINT")
         print(f"{'':34} {'PostgreSQL':>10} {'Basalt':>10}")
         backup_and_restore(postgres, basalt, rows)
-        initial_copy(postgres, basalt)
+        live_copy(postgres, basalt, rows)
         effect_on_clients(basalt, rows)
 
 
