@@ -1,7 +1,7 @@
 //! The audit log: a file with one JSON object per line, which all instances of a process share.
 //!
-//! A record is passed to the operating system before the client learns the outcome, so it survives a
-//! crash of the process. It is not synced. If the file cannot be written, the database keeps
+//! A record is passed to the operating system before the client learns the outcome, so it survives
+//! a crash of the process. It is not synced. If the file cannot be written, the database keeps
 //! running, and the log later states how many records it has lost.
 
 use std::fs::File;
@@ -36,7 +36,8 @@ impl AuditFile {
         Ok(AuditFile(Arc::new(Mutex::new(output))))
     }
 
-    /// Opens the path again, after log rotation has renamed the file. Keeps the old file on failure.
+    /// Opens the path again, after log rotation has renamed the file. Keeps the old file on
+    /// failure.
     pub fn reopen(&self) {
         let output = &mut *self.lock();
         match open(&output.path) {

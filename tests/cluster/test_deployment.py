@@ -25,7 +25,9 @@ def prefix(tmp_path_factory):
     stand_in = directory / "server"
     stand_in.write_text(f'#!/bin/sh\nexec "{server_binary()}" "$@"\n')
     for output in ("first", "second"):
-        printed = run(DEPLOY / "release.sh", "--binary", "server", "--output", output, cwd=directory)
+        printed = run(
+            DEPLOY / "release.sh", "--binary", "server", "--output", output, cwd=directory
+        )
     archive = directory / printed.strip()
     assert archive.read_bytes() == (directory / "first" / archive.name).read_bytes()
     run("sha256sum", "--check", f"{archive.name}.sha256", cwd=archive.parent)

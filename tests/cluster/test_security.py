@@ -1,4 +1,4 @@
-"""The guards for a real network, on a cluster with the configuration file of the release archive."""
+"""The guards for a real network, on a cluster with the sample production configuration."""
 
 import base64
 import http.client
@@ -52,7 +52,9 @@ def get(node, path, login=None, authority=None, headers=()):
     """Returns the response to a request, over HTTPS if `authority` is given."""
     if authority:
         context = ssl.create_default_context(cafile=authority.certificate)
-        connection = http.client.HTTPSConnection("localhost", node.http, timeout=20, context=context)
+        connection = http.client.HTTPSConnection(
+            "localhost", node.http, timeout=20, context=context
+        )
     else:
         connection = http.client.HTTPConnection("127.0.0.1", node.http, timeout=20)
     headers = dict(headers)
@@ -108,7 +110,9 @@ def test_plaintext_sessions_are_refused_also_after_a_reload(cluster):
 
 def test_cancel_requests_work_with_and_without_tls(cluster):
     node = cluster.nodes[1]
-    sleeping = f"SELECT count(*) FROM pg_stat_activity WHERE (usename, state) = ('{USER}', 'active')"
+    sleeping = (
+        f"SELECT count(*) FROM pg_stat_activity WHERE (usename, state) = ('{USER}', 'active')"
+    )
     for is_encrypted in (False, True):
         with connect(node) as session:
             session.pgconn.send_query(b"SELECT pg_sleep(600)")
@@ -143,7 +147,9 @@ def test_commands_on_the_peer_port_need_tls(cluster, authority, tmp_path):
     wait_until(lambda: "does not use TLS" in node.log.read_text())
     stranger = Authority(tmp_path, "stranger").certificate
     assert "invalid peer certificate" in output("status", "--tls-ca", stranger)
-    assert "nowhere" in output("expel", "--replicaset", "nowhere", "--tls-ca", authority.certificate)
+    assert "nowhere" in output(
+        "expel", "--replicaset", "nowhere", "--tls-ca", authority.certificate
+    )
 
 
 def test_lockout_spares_the_admin_socket(cluster):

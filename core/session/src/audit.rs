@@ -1,11 +1,13 @@
-//! The records of the audit log: logins, and statements that change the schema, roles or privileges.
+//! The records of the audit log: logins, and statements that change the schema, roles or
+//! privileges.
 //!
 //! A record is written once its outcome is final. Schema changes are transactional, so a statement
 //! in a transaction waits as a [`PendingRecord`] until the transaction commits, or until the
 //! statement is rolled back.
 //!
-//! A record must not contain a secret. It therefore has the SQLSTATE of an error but not its message,
-//! which can quote the input, and its statement text has passed through [`without_literals`].
+//! A record must not contain a secret. It therefore has the SQLSTATE of an error but not its
+//! message, which can quote the input, and its statement text has passed through
+//! [`without_literals`].
 
 use std::rc::Rc;
 
@@ -75,7 +77,8 @@ pub enum AuditOutcome {
 }
 
 impl AuditOutcome {
-    /// Returns the outcome of an operation that has ended with `error`, or has succeeded for `None`.
+    /// Returns the outcome of an operation that has ended with `error`, or has succeeded for
+    /// `None`.
     pub fn of(error: Option<&SqlError>) -> AuditOutcome {
         match error.map(|error| error.state) {
             None => AuditOutcome::Success,

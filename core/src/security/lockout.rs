@@ -2,8 +2,8 @@
 //!
 //! Failures are counted per client address, so a guessing client locks out only itself. Locking the
 //! role instead would let anyone who knows its name deny service to its rightful clients. Each
-//! address has one counter per account, and one with a higher limit for all accounts together, which
-//! stops a client that tries one password on many roles.
+//! address has one counter per account, and one with a higher limit for all accounts together,
+//! which stops a client that tries one password on many roles.
 //!
 //! A counter is forgotten one period after its first failure. If it reaches its limit before that,
 //! logins are refused for a full period. Refused logins do not count, so a lockout always ends.
@@ -69,8 +69,8 @@ pub struct FailedLogins {
 }
 
 impl FailedLogins {
-    /// Returns the time until which logins from `source` to `account` are refused, or `None` if they
-    /// are allowed at `now`.
+    /// Returns the time until which logins from `source` to `account` are refused, or `None` if
+    /// they are allowed at `now`.
     pub fn locked_until(
         &self,
         source: Source,
@@ -85,7 +85,7 @@ impl FailedLogins {
         limits(source, account, policy).filter_map(end).max()
     }
 
-    /// Counts a wrong password. Returns whether that starts a lockout.
+    /// Counts a failed login. Returns whether that starts a lockout.
     pub fn record_failure(
         &mut self,
         source: Source,
@@ -112,8 +112,8 @@ impl FailedLogins {
         starts_lockout
     }
 
-    /// Forgets the failures of `source` for `account`. Its total remains, because otherwise a client
-    /// with one valid password could guess the others without limit.
+    /// Forgets the failures of `source` for `account`. Its total remains, because otherwise a
+    /// client with one valid password could guess the others without limit.
     pub fn record_success(&mut self, source: Source, account: Fingerprint) {
         self.remove((source, Some(account)));
     }

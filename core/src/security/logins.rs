@@ -12,6 +12,15 @@ use basalt_session::audit::{AuditEvent, AuditOutcome, AuditRecord, LoginAttempt,
 use super::lockout::{Policy, Source};
 use crate::state::State;
 
+/// The errors that count toward a lockout: a wrong password, and a malformed or expired exchange.
+/// A client without a password could otherwise use the latter to fill the audit log.
+const COUNTED_FAILURES: [SqlState; 4] = [
+    SqlState::InvalidPassword,
+    SqlState::ProtocolViolation,
+    SqlState::CharacterNotInRepertoire,
+    SqlState::QueryCanceled,
+];
+
 /// Returns the credentials of the role `name`, without its password if that has expired by `now`,
 /// in microseconds since 2000-01-01 UTC.
 pub fn credentials(catalog: &Catalog, name: &str, now: i64) -> Option<Credentials> {
@@ -50,8 +59,8 @@ impl State {
         verifier.unwrap_or_else(|| Verifier::mock(user, &self.salt_secret()))
     }
 
-    /// Returns the key under which the failures of `user` are counted. It depends on the password, so
-    /// setting a new one ends the role's lockouts on all instances.
+    /// Returns the key under which the failures of `user` are counted. It depends on the password,
+    /// so setting a new one ends the role's lockouts on all instances.
     fn account(&self, user: &str) -> Fingerprint {
         self.verifier_of(user).fingerprint(user)
     }
@@ -88,7 +97,7 @@ impl State {
         let logins = &mut self.security.failed_logins;
         if outcome == AuditOutcome::Success {
             logins.record_success(source, account);
-        } else if outcome == AuditOutcome::Failure(SqlState::InvalidPassword)
+        } else if error.is_some_and(|error| COUNTED_FAILURES.contains(&error.state))
             && logins.record_failure(source, account, policy, now)
         {
             let (client, seconds) = (attempt.client, policy.period.as_secs());

@@ -34,8 +34,8 @@ pub type Requirement = fn(&Catalog, &User) -> SqlResult<()>;
 /// Checks that the user of `attempt` may log in with `password` and meets `requirement`.
 ///
 /// # Errors
-/// `28P01` for a wrong name or password, `28000` during a lockout or without `LOGIN`, `53000` if too
-/// many passwords await hashing, `57P03` without a catalog, or the error of `requirement`.
+/// `28P01` for a wrong name or password, `28000` during a lockout or without `LOGIN`, `53000` if
+/// too many passwords await hashing, `57P03` without a catalog, or the error of `requirement`.
 pub async fn log_in(
     instance: &InstanceHandle,
     attempt: &LoginAttempt<'_>,
@@ -72,8 +72,8 @@ impl State {
         let (verifier, now) = (self.verifier_of(attempt.user), self.now.mono);
         let known = self.security.verified.get(&verifier.fingerprint(attempt.user));
         let known = known.filter(|known| now < known.until).map(|known| known.password);
-        // A remembered password also decides the wrong guesses. If they waited, the correct one among
-        // many parallel guesses would succeed before the others had started a lockout.
+        // A remembered password also decides the wrong guesses. If they waited, the correct one
+        // among many parallel guesses would succeed before the others had started a lockout.
         let is_correct = match known {
             Some(known) => known == verifier.fingerprint(password),
             None if now < self.security.next_hash_at => return Ok(None),

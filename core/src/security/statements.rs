@@ -1,7 +1,7 @@
 //! The audit records of statements that change the schema, roles, privileges or parameters.
 //!
-//! A statement is recorded on the instance that runs it, whether a client, a routine or a plugin has
-//! issued it.
+//! A statement is recorded on the instance that runs it, whether a client, a routine or a plugin
+//! has issued it.
 
 use basalt_base::{SqlError, SqlState};
 use basalt_catalog::ddl::DdlRequest;
@@ -34,8 +34,8 @@ fn is_audited(prepared: &Prepared) -> bool {
 }
 
 impl State {
-    /// Records that `call` has ended with `error`, or has succeeded for `None`. `completed_before` is
-    /// the number of statements that its transaction had completed when it began.
+    /// Records that `call` has ended with `error`, or has succeeded for `None`. `completed_before`
+    /// is the number of statements that its transaction had completed when it began.
     pub fn audit_execution(
         &self,
         call: &Call<'_>,

@@ -131,8 +131,8 @@ impl Guarded {
         self.records.0.take().into_iter().map(line).collect()
     }
 
-    /// Runs `script` on `conn`, one query per line, and checks the lines that start with `=` against
-    /// the records that the preceding query has added.
+    /// Runs `script` on `conn`, one query per line, and checks the lines that start with `=`
+    /// against the records that the preceding query has added.
     fn check_script(&mut self, conn: ConnId, script: &str) {
         self.take_log();
         let mut lines = script.trim().lines().map(str::trim).peekable();
@@ -177,6 +177,17 @@ fn a_success_resets_the_count_and_an_administrator_can_end_a_lockout() {
         guarded.admin(remedy);
         assert_eq!(guarded.log_in(HOME, "ann", PASSWORD), "ok", "{remedy}");
     }
+}
+
+#[test]
+fn malformed_exchanges_cannot_fill_the_audit_log() {
+    let mut guarded = Guarded::new();
+    let results = [(); 5].map(|()| {
+        let exchange = guarded.begin_login(HOME, "ann", PASSWORD);
+        guarded.finish_login(Exchange { out: BytesMut::from(&b"p\0\0\0\x05x"[..]), ..exchange })
+    });
+    assert_eq!(results, ["08P01", "08P01", "08P01", "28000", "28000"]);
+    assert_eq!(guarded.take_log().len(), 4);
 }
 
 #[test]

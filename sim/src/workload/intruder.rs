@@ -1,8 +1,8 @@
 //! A client that guesses the superuser's password, over the PostgreSQL protocol and over HTTP.
 //!
-//! No guess may be accepted, and the guesses must end in a lockout that refuses the correct password
-//! too. The other clients log in as the same role from other addresses, so their checks show that the
-//! lockout affects only the intruder.
+//! No guess may be accepted, and the guesses must end in a lockout that refuses the correct
+//! password too. The other clients log in as the same role from other addresses, so their checks
+//! show that the lockout affects only the intruder.
 
 use basalt_core::plugin::abi::protocol::{HttpResponse, decode, encode};
 use basalt_core::runtime::Rng;
