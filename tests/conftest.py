@@ -32,6 +32,7 @@ def pytest_addoption(parser):
         help="run only the matching tests of an ORM suite, without comparing with counts.json",
     )
     add("--memory-mib", type=int, default=256, help="server memory limit in the memory tests")
+    add("--soak-seconds", type=int, default=30, help="duration of the faults in test_combined.py")
     add("--screenshots", metavar="DIRECTORY", help="save screenshots of the web page")
 
 

@@ -60,6 +60,7 @@ class Node:
         self.process = None
         self.open_files = None  # File descriptor limit; None inherits ours.
         self.flags = []  # Additional command-line arguments.
+        self.environment = {}  # Additional environment variables.
 
     def start(self):
         args = [
@@ -73,7 +74,8 @@ class Node:
         if self.open_files is not None:
             args = ["sh", "-c", 'ulimit -n "$0" && exec "$@"', str(self.open_files), *args]
         with open(self.log, "a") as log:
-            self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT)
+            env = os.environ | self.environment
+            self.process = subprocess.Popen(args, stdout=log, stderr=subprocess.STDOUT, env=env)
 
     def alive(self):
         return self.process is not None and self.process.poll() is None

@@ -1,0 +1,176 @@
+"""All features at once, during a rolling upgrade and then under faults.
+
+Two data centers each have a replica of a hot, a cold and a compute tier, and a third has an arbiter.
+Transfers change hot accounts and insert cold receipts, while a plugin on the compute tier charges
+accounts according to a global table. A continuous backup and a PostgreSQL subscriber follow.
+
+`--soak-seconds` sets the duration of the faults. `pytest -s` prints the use of resources.
+"""
+
+import itertools
+import os
+import random
+import time
+import types
+
+import pytest
+
+from tests.cluster.test_backup import basalt, continuous_backup, sockets
+from tests.cluster.test_logical_replication import DEPOSITS, watching_total
+from tests.cluster.test_plugins import deployment
+from tests.cluster.test_sites import wait_until_redundant
+from tests.cluster.test_transfers import Bank, Client, workload
+from tests.harness.cluster import Cluster
+from tests.harness.plugins import install_billing
+from tests.harness.postgres import Postgres
+from tests.harness.process import anonymous_bytes, run
+from tests.harness.replication import (
+    POSTGRES_SETTINGS,
+    connect,
+    connection_string,
+    make_superuser,
+    value,
+    wait_copied,
+    wait_equal,
+    wait_for,
+)
+
+pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb", "pg_ctl", "du")]
+
+MEMORY = 128 << 20
+TIERS = """{{default: {{replication_factor: {0}, bucket_count: 100}},
+    cold: {{replication_factor: {0}, bucket_count: 50}},
+    compute: {{replication_factor: {0}, bucket_count: 0, can_vote: false}},
+    arbiter: {{arbiter: true}}}}"""
+ACCOUNT = "CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL)"
+RECEIPT = "CREATE TABLE receipt (id int PRIMARY KEY, payer int, payee int)"
+CHARGE = 6
+
+
+def cluster_of(tiers, factor, share):
+    cluster = Cluster(len(tiers), factor, data_centers=2)
+    for node, tier in zip(cluster.nodes, tiers):
+        node.flags = ["--tier", tier, "--tiers", TIERS.format(factor), "--share-dir", str(share)]
+        node.flags += ["--memory", str(MEMORY)]
+        node.domain = "dc3" if tier == "arbiter" else node.domain
+    return cluster
+
+
+def create_schema(cluster):
+    make_superuser(cluster)
+    plugin = "\n".join(deployment("billing", "0.1.0", "charging"))
+    cluster.live().admin(f"""
+        {ACCOUNT}; {DEPOSITS}; {RECEIPT} USING vinyl DISTRIBUTED BY (id) IN TIER cold;
+        CREATE PUBLICATION bank FOR TABLE account, receipt;
+        {plugin.replace("TIER default", "TIER compute")}
+        INSERT INTO billing.tariff VALUES (1, 2);
+        INSERT INTO billing.account SELECT n, 1, 1e9 FROM generate_series(1, 20) n;""")
+
+
+class Charges:
+    """Calls of the plugin, which are idempotent, so that each is repeated until it succeeds."""
+
+    def __init__(self):
+        self.settled = 0
+
+    def charge(self, db):
+        key = (self.settled % 20 + 1, self.settled)
+        assert db.execute("CALL billing.reserve(%s, %s, 3, NULL)", key).fetchone() == (CHARGE,)
+        db.execute("CALL billing.settle(%s, %s)", key)
+        self.settled += 1
+        time.sleep(0.02)
+
+    def audit(self, db):
+        spent = value(db, "SELECT sum(spent) FROM billing.account")
+        assert spent in (CHARGE * self.settled, CHARGE * (self.settled + 1))
+
+
+def wait_recovered(cluster, bank, charges):
+    for node in cluster.nodes:
+        node.wait_ready(60)
+    cluster.wait_online(len(cluster.nodes))
+    wait_until_redundant(cluster, 60)
+    transfers, settled = len(bank.confirmed), charges.settled
+    wait_for(lambda: len(bank.confirmed) > transfers + 10 and charges.settled > settled)
+
+
+def restart_site(cluster, site, is_upgraded):
+    for node in (node for node in cluster.nodes if node.domain == site):
+        node.stop()
+        node.environment = {"BASALT_TRIAL_FORMAT": "1"} if is_upgraded else {}
+        node.start()
+
+
+def inject_fault(cluster):
+    """Kills or pauses one instance or one site for a few seconds."""
+    one = random.choice(cluster.nodes)
+    victims = random.choice([[one], [node for node in cluster.nodes if node.domain == one.domain]])
+    is_killed = random.random() < 0.5
+    for node in victims:
+        node.kill() if is_killed else node.pause()
+    time.sleep(random.uniform(1, 6))
+    for node in victims:
+        node.start() if is_killed else node.resume()
+
+
+def resources(cluster):
+    """Returns the highest memory use, number of open files and disk use of any instance."""
+    pids = [node.process.pid for node in cluster.nodes]
+    disk = (run("du", "-sm", node.directory / "wal").split()[0] for node in cluster.nodes)
+    files = max(len(os.listdir(f"/proc/{pid}/fd")) for pid in pids)
+    return max(map(anonymous_bytes, pids)), files, max(map(int, disk))
+
+
+def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestconfig):
+    share, backup = tmp_path / "share", tmp_path / "backup"
+    install_billing(share)
+    tiers = ["default", "default", "cold", "cold", "compute", "compute", "arbiter"]
+    bank, charges = Bank(), Charges()
+    with cluster_of(tiers, 2, share) as cluster, Postgres(settings=POSTGRES_SETTINGS) as postgres:
+        servers = types.SimpleNamespace(nodes=cluster.nodes[:-1], live=cluster.live)
+        wait_for(lambda: cluster.live().value("SELECT count(*) FROM _pico_bucket"), "2")
+        create_schema(cluster)
+        subscriber = connect(postgres)
+        subscriber.execute(f"{ACCOUNT}; {RECEIPT}")
+        source = connection_string(servers)
+        subscriber.execute(f"CREATE SUBSCRIPTION bank CONNECTION '{source}' PUBLICATION bank")
+        wait_copied(subscriber)
+        charging = Client(servers, 0, charges.charge)
+        with continuous_backup(servers, backup), watching_total(postgres.url):
+            with workload(types.SimpleNamespace(nodes=servers.nodes[::2]), bank):
+                charging.start()
+                for site, is_upgraded in [(1, True), (1, False), (1, True), (2, True), (3, True)]:
+                    restart_site(cluster, f"dc{site}", is_upgraded)
+                    wait_recovered(cluster, bank, charges)
+                first = cluster.live()
+                peer = [f"--peer=:{first.port}", f"--cluster-secret-file={first.secret}"]
+                assert "is finalized" in basalt("upgrade", "finalize", *peer)
+                start = time.monotonic()
+                for fault in itertools.count(1):
+                    inject_fault(cluster)
+                    wait_recovered(cluster, bank, charges)
+                    elapsed, (memory, files, disk) = time.monotonic() - start, resources(cluster)
+                    print(f"{elapsed:4.0f} s, fault {fault}: {memory >> 20} MB of memory, ", end="")
+                    print(f"{files} files, {disk} MB of WAL, {len(bank.confirmed)} transfers")
+                    assert memory <= MEMORY and files < 150
+                    if elapsed > pytestconfig.getoption("soak_seconds"):
+                        break
+                charging.stop.set()
+                charging.join()
+        assert bank.errors + charging.errors == []
+        with connect(cluster.live()) as db:
+            bank.audit(db)
+            charges.audit(db)
+            wait_equal(db, subscriber, "account", "receipt")
+    target = cluster_of(["default", "cold", "compute"], 1, share)
+    try:
+        for node in target.nodes:
+            node.start()
+            node.wait_ready()
+        wait_for(lambda: target.live().value("SELECT count(*) FROM _pico_bucket"), "2")
+        basalt("restore", "--from", backup, *sockets(target))
+        with connect(target.live()) as db:
+            bank.audit(db)
+            charges.audit(db)
+    finally:
+        target.__exit__()
