@@ -29,11 +29,11 @@ def node_project(name, packages, directory):
     return modules / ".bin"
 
 
-def run_node(program, packages, database, directory):
+def run_node(program, packages, database, directory, **env):
     """Runs programs/PROGRAM.mjs with `packages` installed and returns its output."""
     node_project(program, packages, directory)
     script = shutil.copy(PROGRAMS / f"{program}.mjs", directory)
-    return run("node", script, cwd=directory, env={"URL": database.url()})
+    return run("node", script, cwd=directory, env={"URL": database.url(), **env})
 
 
 def write_files(directory, files):

@@ -43,6 +43,28 @@ def test_drizzle_kit(database, tmp_path):
         assert detail in pulled
 
 
+@pytest.mark.optional
+@pytest.mark.needs("node", "npm")
+def test_graphile_migrate(database, server_url, tmp_path):
+    commands = node_project("graphile_migrate", ["graphile-migrate@1.4.1"], tmp_path)
+    shadow = f"{database.url()}_shadow"
+    env = {"DATABASE_URL": database.url(), "SHADOW_DATABASE_URL": shadow}
+
+    def migrate(*arguments):
+        command = commands / "graphile-migrate"
+        return run(command, *arguments, cwd=tmp_path, env={**env, "ROOT_DATABASE_URL": server_url})
+
+    migrate("init")
+    for change in ["CREATE TABLE book (id serial PRIMARY KEY);", "ALTER TABLE book ADD title text;"]:
+        write_files(tmp_path, {"migrations/current.sql": change})
+        # This recreates the shadow database and replays all migrations in it.
+        migrate("commit")
+    migrate("status")
+    assert database.rows("SELECT title FROM book") == []
+    assert database.value("SELECT count(*) FROM graphile_migrate.migrations") == 2
+    database.rows(f"DROP DATABASE {database.name}_shadow")
+
+
 DBT_PROJECT = {
     "dbt_project.yml": "{name: shop, profile: shop}",
     "seeds/orders.csv": "id,customer,total\n1,ann,10\n2,bob,20\n3,ann,5\n",

@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 
-from tests.apps.launch import http_server, run_python, write_files
+from tests.apps.launch import http_server, run_node, run_python, write_files
 from tests.harness.cluster import free_ports
 from tests.harness.optional_dependencies import install_application
 from tests.harness.process import run
@@ -49,6 +49,44 @@ def test_superset(database, tmp_path):
     for command in [["db", "upgrade"], ["init"]]:
         run(install_application("superset") / "superset", *command, env=env, timeout=900)
     assert database.value("SELECT count(*) FROM ab_permission_view_role") > 100
+
+
+def test_optuna(database, tmp_path):
+    run_python("optuna", "optuna_study", database, tmp_path)
+    assert database.value("SELECT count(*) FROM trials WHERE state = 'COMPLETE'") == 20
+
+
+def test_trac(database, tmp_path):
+    run_python("trac", "trac_tickets", database, tmp_path)
+    assert database.value("SELECT count(*) FROM ticket_change") == 2
+
+
+def test_roundup(database, tmp_path):
+    def admin(*arguments):
+        command = install_application("roundup") / "roundup-admin"
+        return run(command, "-i", tmp_path / "tracker", *arguments)
+
+    settings = {
+        "rdbms_host": database.host, "rdbms_port": database.port, "rdbms_user": database.user,
+        "rdbms_password": database.password, "rdbms_name": f"{database.name}.tracker",
+        "tracker_web": "http://localhost/", "mail_domain": "localhost", "mail_host": "localhost",
+    }  # fmt: skip
+    pairs = ",".join(f"{name}={value}" for name, value in settings.items())
+    admin("install", "classic", "postgresql", pairs)
+    admin("initialise", "secret")
+    for title in ["Broken anvils", "Frayed rope"]:
+        admin("create", "issue", f"title={title}", "priority=bug")
+    admin("set", "issue2", "status=resolved")
+    assert admin("-s", "filter", "issue", "status=unread", "title=anvil").split() == ["1"]
+    assert "status" in admin("history", "issue2")
+    assert database.value("SELECT count(*) FROM tracker.__words WHERE _word = 'ANVILS'") == 1
+
+
+@pytest.mark.needs("node", "npm")
+def test_parse_server(database, tmp_path):
+    (port,) = free_ports(1)
+    run_node("parse_server", ["parse-server@9.10.0"], database, tmp_path, PORT=str(port))
+    assert database.value('SELECT sum(pages) FROM "Book"') == 16
 
 
 def test_synapse(database, tmp_path):
