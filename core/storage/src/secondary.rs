@@ -190,7 +190,8 @@ impl SecondaryIndex {
 
     /// Queues index entries for `rows`, the primary keys and versions that were loaded into
     /// `bucket` from a snapshot. The entries are not searchable until
-    /// [`SecondaryIndex::fill_loaded`] inserts them.
+    /// [`SecondaryIndex::fill_loaded`] inserts them. An inverted index ignores the rows, and gets them
+    /// later through [`SecondaryIndex::load_terms`].
     pub fn load(&mut self, layout: &RowLayout, bucket: BucketId, rows: &[(&[u8], VersionRef<'_>)]) {
         let mut key = Vec::new();
         for (primary_key, version) in rows {
@@ -198,11 +199,25 @@ impl SecondaryIndex {
             key.clear();
             if self.write_key(layout, row, primary_key, &mut key).is_some() {
                 self.queue(&key, bucket, primary_key);
-            } else if !self.def.is_tree() && !basalt_runtime::canary!(LoadSkipsTerms) {
-                let keys = self.keys_of(layout, row, primary_key);
-                keys.for_each(|key| self.postings.add(&key, bucket));
             }
         }
+    }
+
+    /// Lists a loaded row under its terms and returns their number. Does nothing for a tree.
+    pub fn load_terms(
+        &mut self,
+        layout: &RowLayout,
+        bucket: BucketId,
+        primary_key: &[u8],
+        row: &[u8],
+    ) -> usize {
+        if self.def.is_tree() || basalt_runtime::canary!(LoadSkipsTerms) {
+            return 0;
+        }
+        let keys = self.keys_of(layout, row, primary_key);
+        let count = keys.len();
+        keys.for_each(|key| self.postings.add(&key, bucket));
+        count
     }
 
     /// Adds a reference to the entry `key` as [`SecondaryIndex::add`] does, but defers that to

@@ -97,6 +97,8 @@ pub struct Table {
     buckets: SparseBuckets<MvccTree>,
     indexes: Vec<SecondaryIndex>,
     backfill: Option<IndexBackfill>,
+    /// The progress of adding the rows of a snapshot to the inverted indexes.
+    term_load: BackfillProgress,
     /// The bytes of the primary trees, excluding indexes.
     row_bytes: u64,
     newest_write: Timestamp,
@@ -145,6 +147,7 @@ impl Table {
             layout,
             indexes,
             backfill: None,
+            term_load: BackfillProgress::Complete,
             def_digest: OnceCell::new(),
             def,
             buckets: SparseBuckets::default(),
@@ -297,11 +300,7 @@ impl Table {
         };
         let done = matches!(backfill.progress, BackfillProgress::Complete);
         let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_slice()));
-        let rows = self.buckets_from(first).filter(|_| !done);
-        let rows = rows.flat_map(|(bucket, tree)| {
-            let range = if bucket == first { (from, Bound::Unbounded) } else { ALL_KEYS };
-            tree.range(range).map(move |(key, chain)| (bucket, key, chain))
-        });
+        let rows = self.rows_from(first, from).take_while(|_| !done);
         let (mut filled, mut last) = (0, None);
         for (bucket, key, chain) in rows {
             if filled >= budget {
@@ -333,6 +332,18 @@ impl Table {
         }
         self.backfill = Some(backfill);
         filled
+    }
+
+    /// Iterates over the keys in bucket and key order, starting at `from` in the bucket `first`.
+    fn rows_from<'a>(
+        &'a self,
+        first: BucketId,
+        from: Bound<&'a [u8]>,
+    ) -> impl Iterator<Item = (BucketId, KeyRef<'a>, VersionChain<'a>)> {
+        self.buckets_from(first).flat_map(move |(bucket, tree)| {
+            let range = if bucket == first { (from, Bound::Unbounded) } else { ALL_KEYS };
+            tree.range(range).map(move |(key, chain)| (bucket, key, chain))
+        })
     }
 
     /// Returns the buckets that have been written to, in ascending order.
@@ -477,6 +488,9 @@ impl Table {
         self.newest_write = self.newest_write.max(newest.unwrap_or(Timestamp(0)));
         self.digests.get_mut().mark_changed(bucket);
         self.indexes.iter_mut().for_each(|index| index.load(&self.layout, bucket, rows));
+        if self.indexes.iter().any(|index| !index.def().is_tree()) {
+            self.term_load = BackfillProgress::NotStarted;
+        }
         let tree = self.buckets.get_or_insert(bucket);
         let before = tree.bytes();
         tree.append(rows);
@@ -486,7 +500,40 @@ impl Table {
     /// Inserts up to `budget` index entries for loaded rows and returns how many.
     pub fn fill_loaded(&mut self, budget: usize) -> usize {
         let fill = |filled, index: &mut SecondaryIndex| filled + index.fill_loaded(budget - filled);
-        self.indexes.iter_mut().fold(0, fill)
+        let terms = self.load_terms(budget);
+        self.indexes.iter_mut().fold(terms, fill)
+    }
+
+    /// Adds loaded rows to the inverted indexes until about `budget` entries are inserted, and
+    /// returns how many, at most `budget`. A small row can have thousands of terms, so this cannot be
+    /// done for a whole chunk of a snapshot at once.
+    fn load_terms(&mut self, budget: usize) -> usize {
+        let (first, after) = match &self.term_load {
+            BackfillProgress::NotStarted => (BucketId(0), None),
+            BackfillProgress::UpTo(bucket, key) => (*bucket, Some(key.clone())),
+            BackfillProgress::Complete => return 0,
+        };
+        if budget == 0 {
+            return 0;
+        }
+        let from = after.as_ref().map_or(Bound::Unbounded, |key| Bound::Excluded(key.as_slice()));
+        let mut indexes = std::mem::take(&mut self.indexes);
+        let (mut filled, mut progress) = (0, BackfillProgress::Complete);
+        for (bucket, key, chain) in self.rows_from(first, from) {
+            let key = key.to_key();
+            for row in chain.versions().filter_map(|version| version.row) {
+                for index in &mut indexes {
+                    filled += index.load_terms(&self.layout, bucket, key.as_slice(), row);
+                }
+            }
+            filled += 1;
+            if filled >= budget {
+                progress = BackfillProgress::UpTo(bucket, key);
+                break;
+            }
+        }
+        (self.indexes, self.term_load) = (indexes, progress);
+        filled.min(budget)
     }
 
     /// Advances the table's newest write timestamp to that of `commit`, at which its intents

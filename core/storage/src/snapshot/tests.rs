@@ -4,6 +4,8 @@
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
 use basalt_runtime::{Executor, Rng};
 use basalt_types::RowWrite;
+use basalt_types::inverted::{InvertedIndex, OperatorClass};
+use basalt_types::schema::IndexMethod;
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -91,6 +93,33 @@ fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
     }
     load.finish(&mut store);
     Ok(store)
+}
+
+#[test]
+fn inverted_index_is_built_in_slices() {
+    let mut def = basalt_types::schema::TableDef::clone(&table(1, true));
+    let method = InvertedIndex::new(&[OperatorClass::Scalar], false);
+    def.indexes[0].method = IndexMethod::Inverted(method);
+    let (id, index, def) = (def.id, def.indexes[0].id, std::sync::Arc::new(def));
+    let (mut source, mut store) = (Store::new(), Store::new());
+    source.create_table(def.clone());
+    store.create_table(def);
+    let rows: Vec<RowWrite> = (0..100).map(|n| put(1, n % 7, n.into(), n.into())).collect();
+    source.apply(LogIndex(1), Timestamp(10), &rows);
+    source.committed(LogIndex(1));
+
+    let (meta, empty_size) = (meta(1, 10), store.index_size(id, index));
+    let mut scan = SnapshotScan::start(&mut source, &meta);
+    let mut load = SnapshotLoad::start(&meta.to_chunk()).unwrap();
+    while let ScanStep::Chunk(chunk) = scan.next_chunk(&source, SliceLimits::default()) {
+        load.chunk(&mut store, &chunk).unwrap();
+    }
+    assert_eq!((load.rows(), store.index_size(id, index)), (100, empty_size));
+    // Each row counts as one entry in addition to its term.
+    let slices = (0..).take_while(|_| !load.fill_indexes(&mut store, 10)).count();
+    assert_eq!(slices, 20);
+    load.finish(&mut store);
+    assert_eq!(store.check(), Ok(()));
 }
 
 fn written(seed: u64, entries: u64) -> RandomWriter {
