@@ -713,7 +713,7 @@ impl Accumulator {
                 (Datum::Numeric(sum), Datum::Numeric(squares), _) => {
                     statistical_aggregates::numeric_variance(statistic, self.count, sum, squares)
                 }
-                (_, _, Some(moments)) => Ok(moments.finish(statistic)),
+                (_, _, Some(moments)) => moments.finish(statistic),
                 (other, ..) => Err(self.unexpected_value(other)),
             },
             AggKind::PercentileCont | AggKind::PercentileDisc => {
@@ -762,10 +762,10 @@ impl Accumulator {
         match (float(value), second.map(float)) {
             // `regr_count` needs only the row count, and the real values could overflow the sums.
             _ if self.aggregate.kind == AggKind::Statistical(Statistic::RegrCount) => {
-                self.moments.get_or_insert_default().add(0.0, 0.0)
+                self.moments.get_or_insert_default().add(0.0, None)
             }
-            (Some(value), None) => self.moments.get_or_insert_default().add(value, 0.0),
-            (Some(y), Some(Some(x))) => self.moments.get_or_insert_default().add(x, y),
+            (Some(value), None) => self.moments.get_or_insert_default().add(value, None),
+            (Some(y), Some(Some(x))) => self.moments.get_or_insert_default().add(x, Some(y)),
             _ => {
                 let value = match value {
                     Datum::Numeric(value) => value.clone(),

@@ -225,6 +225,11 @@ static CALLS: &[OperatorEntry] = &[
     ("+", Some(SqlType::PgLsn), SqlType::Numeric, 5022), ("+", NUMERIC, SqlType::PgLsn, 5023),
     ("<<", INET, SqlType::Inet, 927), ("<<=", INET, SqlType::Inet, 928),
     (">>", INET, SqlType::Inet, 929), (">>=", INET, SqlType::Inet, 930), ("&&", INET, SqlType::Inet, 3551),
+    ("~", None, SqlType::Inet, 2627), ("&", INET, SqlType::Inet, 2628), ("|", INET, SqlType::Inet, 2629),
+    ("+", INET, SqlType::Int8, 2630), ("+", INT8, SqlType::Inet, 2631),
+    ("-", INET, SqlType::Int8, 2632), ("-", INET, SqlType::Inet, 2633),
+    ("~<~", Some(SqlType::Text), SqlType::Text, 2160), ("~<=~", Some(SqlType::Text), SqlType::Text, 2161),
+    ("~>=~", Some(SqlType::Text), SqlType::Text, 2163), ("~>~", Some(SqlType::Text), SqlType::Text, 2164),
 ];
 
 /// The PostgreSQL operators on supported types that Basalt does not implement, as name and operand
@@ -234,10 +239,6 @@ static UNSUPPORTED: &[(&str, SqlType, SqlType)] = &[
     ("||", SqlType::Text, SqlType::Bytea),
     ("~~", SqlType::Bytea, SqlType::Bytea),
     ("!~~", SqlType::Bytea, SqlType::Bytea),
-    ("~<~", SqlType::Text, SqlType::Text),
-    ("~<=~", SqlType::Text, SqlType::Text),
-    ("~>=~", SqlType::Text, SqlType::Text),
-    ("~>~", SqlType::Text, SqlType::Text),
 ];
 
 /// Returns the operand types of the unimplemented operators called `name`.

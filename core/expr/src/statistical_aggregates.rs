@@ -43,18 +43,22 @@ pub struct Moments {
 }
 
 impl Moments {
-    /// Accumulates one pair. Fails with 22003 if a sum overflows.
-    pub fn add(&mut self, x: f64, y: f64) -> SqlResult<()> {
-        let before = self.clone();
+    /// Accumulates one pair, or one value if `y` is `None`. Fails with 22003 if a sum overflows.
+    pub fn add(&mut self, x: f64, y: Option<f64>) -> SqlResult<()> {
+        let (before, is_pair, y) = (self.clone(), y.is_some(), y.unwrap_or(0.0));
         self.count += 1.0;
         self.x += x;
         self.y += y;
         if before.count > 0.0 {
             let (dx, dy) = (x * self.count - self.x, y * self.count - self.y);
-            let scale = self.count * before.count;
-            self.xx += dx * dx / scale;
-            self.yy += dy * dy / scale;
-            self.xy += dx * dy / scale;
+            // PostgreSQL rounds differently for pairs. An intercept magnifies the last digit of
+            // these sums, so the operations must be the same.
+            let divisor = self.count * before.count;
+            let scaled =
+                |product: f64| if is_pair { product * (1.0 / divisor) } else { product / divisor };
+            self.xx += scaled(dx * dx);
+            self.yy += scaled(dy * dy);
+            self.xy += scaled(dx * dy);
         }
         // An infinite sum is an overflow only if its inputs were finite.
         let (x_is_finite, y_is_finite) = (
@@ -114,9 +118,16 @@ impl Moments {
     }
 
     /// Returns the value of `statistic`, or NULL if it is undefined. At least one row must have
-    /// been added.
-    pub fn finish(&self, statistic: Statistic) -> Datum {
+    /// been added. Fails with 22003 if a sum has overflowed in [`Moments::merge`].
+    pub fn finish(&self, statistic: Statistic) -> SqlResult<Datum> {
         let Moments { count, x, y, xx, yy, xy } = *self;
+        // An infinite input would have made the sum of squares NaN.
+        let overflows = |sum: f64, squares: f64| {
+            squares.is_infinite() || sum.is_infinite() && !squares.is_nan()
+        };
+        if overflows(x, xx) || overflows(y, yy) {
+            return Err(float_overflow());
+        }
         let when = |holds: bool, value: f64| holds.then_some(value);
         let value = match statistic {
             Statistic::VarPop => Some(xx / count),
@@ -126,7 +137,7 @@ impl Moments {
             Statistic::CovarPop => Some(xy / count),
             Statistic::CovarSamp => when(count > 1.0, xy / (count - 1.0)),
             Statistic::Corr => when(xx != 0.0 && yy != 0.0, xy / (xx * yy).sqrt()),
-            Statistic::RegrCount => return Datum::Int8(count as i64),
+            Statistic::RegrCount => return Ok(Datum::Int8(count as i64)),
             Statistic::RegrSxx => Some(xx),
             Statistic::RegrSyy => Some(yy),
             Statistic::RegrSxy => Some(xy),
@@ -137,7 +148,7 @@ impl Moments {
             Statistic::RegrSlope => when(xx != 0.0, xy / xx),
             Statistic::RegrIntercept => when(xx != 0.0, (y - x * xy / xx) / count),
         };
-        value.map_or(Datum::Null, Datum::Float8)
+        Ok(value.map_or(Datum::Null, Datum::Float8))
     }
 }
 

@@ -277,6 +277,11 @@ impl ExprBuilder {
         {
             return Ok(values);
         }
+        if let ("hstore", [row]) = (name, &mut args[..])
+            && self.installed.contains(basalt_types::extension::Extension::Hstore)
+        {
+            *row = self.with_null_fields(take(row))?;
+        }
         if let ("populate_record", [base, pairs]) = (name, &mut args[..])
             && self.is_populated_by_hstore(base)
         {

@@ -111,6 +111,11 @@ pub trait Catalog {
         let _ = relation;
         Vec::new()
     }
+    /// Returns the functions whose SQL-standard bodies or defaults refer to `relation`, in OID order.
+    fn dependent_functions(&self, relation: TableId) -> Vec<Arc<FunctionDef>> {
+        let _ = relation;
+        Vec::new()
+    }
     /// Returns the tables with a policy that can refer to the columns of `relation`.
     fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
         let _ = relation;

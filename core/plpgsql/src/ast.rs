@@ -80,8 +80,12 @@ pub enum TypeSpec {
     Known(SqlType),
     /// A query whose only column has the type, and which casts `$1` to it.
     Query(Sql),
+    /// Like `Query`, for `table.column%TYPE`, which has the column's collation.
+    Column(Sql),
     /// `variable%TYPE`, or `variable.field%TYPE`.
     SameAs(Slot, Option<String>),
+    /// A type with a `COLLATE` clause, and a query whose only column has that collation.
+    Collated(Box<TypeSpec>, Sql),
 }
 
 /// The query of a cursor variable that was declared with one.

@@ -288,7 +288,9 @@ impl<E: Engine> Session<E> {
             return self.commit_implicit_keeping_portals().await;
         }
         let is_compound = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound());
-        if is_compound || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
+        // The end of the block undoes a local setting.
+        let needs_block = is_compound || prepared.access.sets_locally;
+        if needs_block || !is_last && !basalt_runtime::canary!(CommitEachStatement) {
             self.begin_implicit();
         }
         Ok(())

@@ -115,11 +115,9 @@ impl<'a> CallContext<'a> {
     ) -> SqlResult<Datum> {
         let context = self.statement.context;
         self.with_state(|state| {
-            let table_bytes =
-                |table| state.shard.as_ref().map_or(0, |shard| shard.store.table_size(table));
-            let index_bytes = |table, index| {
-                state.shard.as_ref().map_or(0, |shard| shard.store.index_size(table, index))
-            };
+            let table_bytes = |table| state.estimate_size(table, |store| store.table_size(table));
+            let index_bytes =
+                |table, index| state.estimate_size(table, |store| store.index_size(table, index));
             let ring = state.ring_for(context)?;
             let own = ring.instances.get(&state.instance_id());
             let ring_functions = RingFunctions {

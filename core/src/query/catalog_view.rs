@@ -74,6 +74,10 @@ impl Catalog for CatalogView<'_> {
         self.ring.catalog.tables.dependent_views(relation).cloned().collect()
     }
 
+    fn dependent_functions(&self, relation: TableId) -> Vec<Arc<FunctionDef>> {
+        self.ring.catalog.functions.depending_on(relation.0).cloned().collect()
+    }
+
     fn tables_with_dependent_policies(&self, relation: TableId) -> Vec<TableRef> {
         let policies = self.ring.catalog.tables.dependent_policies(relation);
         let mut tables: Vec<TableRef> = policies.map(|(table, _)| table.clone()).collect();

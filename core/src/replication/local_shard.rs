@@ -116,6 +116,22 @@ impl State {
         shard.ledger.owned_count(ring.state.buckets_in_tier_of(shard.group.id()))
     }
 
+    /// Estimates the size in the whole cluster of `table` or one of its indexes, whose size on this
+    /// replica `local_bytes` returns. The replica's buckets serve as a sample of a sharded table.
+    pub fn estimate_size(
+        &self,
+        table: basalt_base::TableId,
+        local_bytes: impl FnOnce(&basalt_storage::Store) -> u64,
+    ) -> u64 {
+        let (Some(shard), Some(ring)) = (&self.shard, &self.ring) else { return 0 };
+        let bytes = local_bytes(&shard.store);
+        if shard.store.table(table).is_none_or(|def| def.is_global()) {
+            return bytes;
+        }
+        let all = ring.state.buckets_in_tier_of(shard.group.id()).count();
+        bytes.saturating_mul(u64::from(all)) / self.owned_bucket_count().max(1) as u64
+    }
+
     /// Returns the name of this instance's tier.
     pub fn own_tier(&self) -> &str {
         let tier = self.ring.as_ref().and_then(|ring| ring.state.tier_of(self.own_group()));

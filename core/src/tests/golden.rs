@@ -170,6 +170,22 @@ fn short_slices_do_not_change_dml_results() {
 }
 
 #[test]
+fn standard_bodies_script() {
+    check_on_one_and_three_sets("standard_bodies.txt", include_str!("scripts/standard_bodies.txt"));
+}
+
+#[test]
+fn row_domains_script() {
+    check_on_one_and_three_sets("row_domains.txt", include_str!("scripts/row_domains.txt"));
+}
+
+#[test]
+fn catalog_consistency_script() {
+    let script = include_str!("scripts/catalog_consistency.txt");
+    check_on_one_and_three_sets("catalog_consistency.txt", script);
+}
+
+#[test]
 fn databases_script() {
     check_on_one_and_three_sets("databases.txt", include_str!("scripts/databases.txt"));
 }

@@ -353,6 +353,12 @@ impl FunctionDef {
             }
         }
     }
+
+    /// Returns whether the body is `RETURN …` or `BEGIN ATOMIC … END`. Its names are then resolved
+    /// when the function is created, and `query` is [stored text](crate::stored_name).
+    pub fn has_standard_body(&self) -> bool {
+        matches!(self.body, FunctionBody::Return | FunctionBody::Atomic)
+    }
 }
 
 wire_tags!(FunctionVolatility { Immutable = 0, Stable = 1, Volatile = 2 });

@@ -431,6 +431,13 @@ impl Resolver<'_> {
         self.check_policies_allow_type_change(builder, column)?;
         if let Some(view) = builder.views.iter().find(|view| view.required_columns.contains(column))
         {
+            if let Some(def) = self.catalog.functions.by_oid(view.id.0) {
+                let message = "cannot alter type of a column used by a function or procedure";
+                let detail = format!("function {} depends on column \"{column}\"", def.signature());
+                return Err(
+                    SqlError::new(SqlState::FeatureNotSupported, message).with_detail(detail)
+                );
+            }
             let message = "cannot alter type of a column used by a view or rule";
             let view = self
                 .catalog

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_expr::Expr;
 use basalt_types::extension::{Extension, ExtensionDef};
-use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_types::function_def::FunctionDef;
 use basalt_types::object_kind::ObjectKind;
 use basalt_types::policy::PolicyDef;
 use basalt_types::schema::{CheckDef, IndexColumn, IndexDef, RelationKind, TableDef, TableRef};
@@ -24,6 +24,7 @@ use basalt_types::{SqlType, stored_name};
 
 use super::constraints::disable_unused_expression_columns;
 use super::extensions::Dependence;
+use super::functions::bound_objects;
 use super::namespaces::{self, Namespace};
 use super::table_builder::TableBuilder;
 use super::type_dependents::stored_expressions;
@@ -147,14 +148,25 @@ impl<'a> Resolver<'a> {
         self.add_users_of_extensions(&mut dropped, &mut dependents);
         self.add_domains(&mut dropped, &mut dependents);
         self.add_functions_of_row_types(&mut dropped, &mut dependents);
-        let (mut dependent_types, dependent_functions) = self.add_callers(&mut dropped);
+        gone.extend(dropped.extensions.iter().flat_map(|def| def.extension.oids()).map(TableId));
+        let (mut dependent_types, mut dependent_views) = (Vec::new(), Vec::new());
+        let mut dependent_functions = Vec::new();
+        // Views and functions can depend on each other in turn. Each round drops another function.
+        loop {
+            let (types, functions) = self.add_callers(&mut dropped);
+            dependent_types.extend(types);
+            dependent_functions.extend(functions);
+            // A view's `sources` also contains the OIDs of the functions and types that it uses.
+            gone.extend(dropped.functions.iter().map(|def| TableId(def.oid)));
+            gone.extend(dropped.types.iter().map(|def| TableId(def.oid())));
+            self.add_views(&mut gone, &mut dependent_views);
+            let bound = self.bound_functions(&gone, &mut dependent_functions);
+            if bound.is_empty() {
+                break;
+            }
+            dropped.functions.extend(bound);
+        }
         let DropSet { functions, types, extensions, .. } = dropped;
-        // A view's `sources` also contains the OIDs of the functions and types that it uses.
-        gone.extend(functions.iter().map(|def| TableId(def.oid)));
-        gone.extend(types.iter().map(|def| TableId(def.oid())));
-        gone.extend(extensions.iter().flat_map(|def| def.extension.oids()).map(TableId));
-        let mut dependent_views = Vec::new();
-        self.add_views(&mut gone, &mut dependent_views);
         let dependent_columns = self.columns_of_types(&gone);
         if cascade && !dependent_columns.is_empty() {
             return Err(SqlError::unsupported(
@@ -292,9 +304,8 @@ impl<'a> Resolver<'a> {
         Ok(())
     }
 
-    /// Adds to `dropped` the functions with a dropped type in their signature, and the domains and
-    /// functions that call a dropped function, directly or transitively. Returns the dependent
-    /// domains and the dependent functions.
+    /// Adds to `dropped` the functions with a dropped type in their signature, and the domains that
+    /// call a dropped function. Returns the dependent domains and the dependent functions.
     fn add_callers(&self, dropped: &mut DropSet<'a>) -> (Vec<Dependent>, Vec<Dependent>) {
         let catalog = self.catalog;
         let (mut dependent_types, mut dependent_functions) = (Vec::new(), Vec::new());
@@ -312,8 +323,7 @@ impl<'a> Resolver<'a> {
                 dropped.functions.push(def);
             }
         }
-        let mut pending = dropped.functions.clone();
-        while let Some(called) = pending.pop() {
+        for called in &dropped.functions {
             let on = format!("function {}", called.signature());
             for def in catalog.types.iter() {
                 let Some(domain) = def.domain() else { continue };
@@ -326,21 +336,27 @@ impl<'a> Resolver<'a> {
                     dropped.types.push(def);
                 }
             }
-            for def in catalog.functions.iter() {
-                // A function body given as a string is resolved at run time and creates no
-                // dependency.
-                let is_bound = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic)
-                    && text_calls(&def.query, called);
-                if is_bound && !dropped.functions.contains(&def) {
-                    let description = format!("function {}", def.signature());
-                    dependent_functions
-                        .push(Dependent { object: description, depends_on: on.clone() });
-                    dropped.functions.push(def);
-                    pending.push(def);
-                }
-            }
         }
         (dependent_types, dependent_functions)
+    }
+
+    /// Returns the remaining functions whose SQL-standard bodies or defaults name a `dropped` object,
+    /// and lists them in `dependents`.
+    fn bound_functions(
+        &self,
+        dropped: &BTreeSet<TableId>,
+        dependents: &mut Vec<Dependent>,
+    ) -> Vec<&'a Arc<FunctionDef>> {
+        let mut found = Vec::new();
+        for def in self.catalog.functions.iter().filter(|def| !dropped.contains(&TableId(def.oid)))
+        {
+            if let Some(source) = bound_objects(def).map(TableId).find(|id| dropped.contains(id)) {
+                let object = format!("function {}", def.signature());
+                dependents.push(Dependent { object, depends_on: self.describe_source(source) });
+                found.push(def);
+            }
+        }
+        found
     }
 
     /// Returns the definition of `table` without the defaults, `CHECK` constraints and indexes that
@@ -458,7 +474,8 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the changes that drop the views that read a dropped column, and the views that
-    /// depend on those views. Without `cascade`, fails with 2BP01 if there are any.
+    /// depend on those views. Without `cascade`, fails with 2BP01 if there are any. A function that
+    /// needs the column gives 2BP01 too, or 0A000 with `cascade`.
     pub(super) fn drop_dependent_views(
         &mut self,
         builder: &TableBuilder,
@@ -467,19 +484,22 @@ impl<'a> Resolver<'a> {
     ) -> SqlResult<Vec<SchemaOp>> {
         let column_of_table = format!("column {column} of {}", describe_relation(&builder.table));
         let reads = |view: &&DependentView| view.required_columns.iter().any(|read| read == column);
-        let readers = builder.views.iter().filter(reads);
-        let readers = readers.filter_map(|view| self.catalog.tables.get(view.id));
         let (mut dropped, mut dependents) = (BTreeSet::new(), Vec::new());
-        for view in readers {
-            dependents.push(Dependent {
-                object: describe_relation(view),
-                depends_on: column_of_table.clone(),
-            });
-            dropped.insert(view.id);
+        for DependentView { id, .. } in builder.views.iter().filter(reads) {
+            let (object, depends_on) = (self.describe_source(*id), column_of_table.clone());
+            dependents.push(Dependent { object, depends_on });
+            dropped.insert(*id);
         }
         self.add_views(&mut dropped, &mut dependents);
+        let is_function = |id: &TableId| self.catalog.functions.by_oid(id.0).is_some();
+        let has_function = !self.bound_functions(&dropped, &mut dependents).is_empty()
+            || dropped.iter().any(is_function);
         if !cascade && !dependents.is_empty() {
             return Err(dependent_objects_error(&column_of_table, &dependents));
+        }
+        if has_function {
+            let operation = "dropping a column together with the functions that use it";
+            return Err(SqlError::unsupported(operation).with_hint("Drop the functions first."));
         }
         self.notices.extend(cascade_notice(&dependents));
         Ok(dropped.into_iter().map(SchemaOp::DropTable).collect())
@@ -516,7 +536,7 @@ impl<'a> Resolver<'a> {
         Some(changed)
     }
 
-    /// Returns a table's definition without the column defaults that reference a sequence in
+    /// Returns a table's definition without the column defaults that reference a sequence or type in
     /// `dropped`, and lists those defaults in `dependents`. Returns `None` if the table has no such
     /// defaults. Fails with 2BP01 if an identity column needs the sequence.
     fn without_defaults(
@@ -527,11 +547,15 @@ impl<'a> Resolver<'a> {
     ) -> SqlResult<Option<TableDef>> {
         let mut changed = None;
         for (k, column) in table.columns.iter().enumerate() {
-            let mut named =
-                column.default.iter().flat_map(|default| sequences::referenced_sequences(default));
+            let Some(default) = &column.default else { continue };
+            // A column of a dropped type is itself a dependent.
+            let own = [column.ty.definition_oid(), column.domain.as_ref().map(|of| of.oid)];
+            let types = stored_name::referenced_oids(default).filter(|oid| {
+                self.catalog.types.by_oid(*oid).is_some() && !own.contains(&Some(*oid))
+            });
+            let mut named = sequences::referenced_sequences(default).chain(types.map(TableId));
             let Some(sequence) = named.find(|id| dropped.contains(id)) else { continue };
-            let sequence =
-                self.catalog.tables.get(sequence).map_or(String::new(), |s| describe_relation(s));
+            let sequence = self.describe_source(sequence);
             let (column, of) = (&column.name, describe_relation(table));
             if table.columns[k].identity.is_some() {
                 let message =

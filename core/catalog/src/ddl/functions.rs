@@ -39,6 +39,11 @@ impl Functions {
         self.iter().filter(move |def| def.schema == schema && def.name == name)
     }
 
+    /// Returns the functions that have the object `oid` among their [`bound_objects`].
+    pub fn depending_on(&self, oid: u32) -> impl Iterator<Item = &Arc<FunctionDef>> {
+        self.iter().filter(move |def| bound_objects(def).any(|used| used == oid))
+    }
+
     /// Adds a function or replaces its definition.
     pub(crate) fn put(&mut self, def: Arc<FunctionDef>) {
         self.0.insert(def.oid, def);
@@ -47,6 +52,16 @@ impl Functions {
     pub(crate) fn remove(&mut self, oid: u32) {
         self.0.remove(&oid);
     }
+}
+
+/// Returns the OIDs of the relations, functions and types that the defaults and the SQL-standard body
+/// of `def` name. A body that is given as a string is resolved at run time and depends on nothing.
+pub fn bound_objects(def: &FunctionDef) -> impl Iterator<Item = u32> {
+    let defaults = def.parameters.iter().filter_map(|parameter| parameter.default.as_ref());
+    defaults.chain(def.has_standard_body().then_some(&def.query)).flat_map(|text| {
+        let literals = super::sequences::referenced_sequences(text).map(|id| id.0);
+        basalt_types::stored_name::referenced_oids(text).chain(literals)
+    })
 }
 
 impl Wire for Functions {

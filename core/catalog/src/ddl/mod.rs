@@ -77,7 +77,7 @@ pub use drop::needed_by_constraint;
 pub(crate) use drop::{describe_policy, describe_relation, format_dependents, qualified_name};
 pub use extensions::{ExtensionRequest, PLPGSQL, undefined_extension};
 pub use foreign_keys::check_truncated;
-pub use functions::Functions;
+pub use functions::{Functions, bound_objects};
 pub use namespaces::{Namespace, Namespaces};
 pub use partition_request::{PartitionAlterations, PartitionKeyRequest, PartitionRequest};
 pub use partitions::descendants;

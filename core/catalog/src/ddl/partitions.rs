@@ -146,9 +146,31 @@ impl Resolver<'_> {
             TableAlteration::RenameConstraint { from, .. } if is_inherited_check(from) => {
                 format!("cannot rename inherited constraint \"{from}\"")
             }
+            TableAlteration::SetDeferral { constraint, .. } => {
+                return self.check_own_foreign_key(table, constraint);
+            }
             _ => return Ok(()),
         };
         Err(SqlError::new(SqlState::InvalidTableDefinition, message))
+    }
+
+    /// Fails with 55000 if `name` is a foreign key that `table` has inherited.
+    fn check_own_foreign_key(&self, table: &TableDef, name: &str) -> SqlResult<()> {
+        let own = table.constraints.foreign_keys.iter().find(|key| key.name == name);
+        let keys = std::iter::successors(own.map(|key| (table, key)), |(table, key)| {
+            let source = table.partitioning.source_of(key.id.0)?;
+            let parent = self.catalog.tables.get(table.partitioning.parent()?)?;
+            let key = parent.constraints.foreign_keys.iter().find(|key| key.id.0 == source)?;
+            Some((&**parent, key))
+        });
+        let Some((ancestor, original)) = keys.skip(1).last() else { return Ok(()) };
+        let message = format!("cannot alter constraint \"{name}\" on relation \"{}\"", table.name);
+        Err(SqlError::new(SqlState::ObjectNotInPrerequisiteState, message)
+            .with_detail(format!(
+                "Constraint \"{name}\" is derived from constraint \"{}\" of relation \"{}\".",
+                original.name, ancestor.name
+            ))
+            .with_hint("You may alter the constraint it derives from, instead."))
     }
 
     /// Checks that no remaining foreign key references an ancestor of the `dropped` partition, whose

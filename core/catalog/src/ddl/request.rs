@@ -402,9 +402,11 @@ pub struct AlterTableRequest {
     pub partitions: Vec<PartitionAlterations>,
 }
 
-/// The effect of an `ALTER TABLE` on one view that reads the table.
+/// The effect of an `ALTER TABLE` on one view that reads the table, or on a function whose
+/// SQL-standard body does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DependentView {
+    /// The OID of the view or function.
     pub id: TableId,
     /// The view version that was analyzed. The request fails if the view has changed since.
     pub version: CatalogVersion,

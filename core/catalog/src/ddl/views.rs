@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
+use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::ViewOptions;
 use basalt_types::schema::{
     ColumnDef, Constraints, Distribution, Engine, RelationKind, TableDef, TableRef, ViewDef,
@@ -102,22 +103,35 @@ impl Resolver<'_> {
         self.catalog.tables.dependent_views(table)
     }
 
-    /// Fails if the table has a dependent view that was created or changed after the statement was
+    /// Fails if the table has a dependent view or function that was created or changed after the statement was
     /// planned. `planned` lists the views that the planner saw.
     pub(super) fn check_views(&self, table: &TableDef, planned: &[DependentView]) -> SqlResult<()> {
-        let is_known = |view: &TableRef| {
-            planned.iter().any(|planned| planned.id == view.id && planned.version == view.version)
-        };
-        if self.dependent_views(table.id).all(is_known) {
+        let views = self.dependent_views(table.id).map(|view| (view.id, view.version));
+        let functions = self.catalog.functions.depending_on(table.id.0);
+        let mut current = views.chain(functions.map(|def| (TableId(def.oid), def.version)));
+        if current.all(|found| planned.iter().any(|known| (known.id, known.version) == found)) {
             return Ok(());
         }
         Err(SqlError::table_changed().with_table(&table.schema, &table.name))
     }
 
-    /// Updates the dependent views and policies after a table or column is renamed. Fails with 0A000
+    /// Updates the dependent views, functions and policies after a table or column is renamed. Fails with 0A000
     /// if a query cannot be rewritten for the new name.
     pub(super) fn rename_in_views(&self, builder: &mut TableBuilder) -> SqlResult<()> {
         for DependentView { id, query, .. } in builder.views.clone() {
+            if let Some(def) = self.catalog.functions.by_oid(id.0) {
+                let Some(query) = query else {
+                    let function = def.signature();
+                    let operation = format_args!(
+                        "this rename of an object that function {function} references"
+                    );
+                    return Err(SqlError::unsupported(operation)
+                        .with_hint("Drop the function and recreate it afterward."));
+                };
+                let def = FunctionDef { query, version: self.version, ..FunctionDef::clone(def) };
+                builder.related_ops.push(SchemaOp::PutFunction(def.into()));
+                continue;
+            }
             let Some(view) = self.catalog.tables.get(id) else { continue };
             let Some(query) = query else {
                 let operation =

@@ -28,6 +28,10 @@ enum TrimSide {
 
 #[rustfmt::skip]
 pub(super) static ROWS: &[Function] = &[
+    row(2160, "text_pattern_lt", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)? < text(a, 1)?))),
+    row(2161, "text_pattern_le", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)? <= text(a, 1)?))),
+    row(2163, "text_pattern_ge", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)? >= text(a, 1)?))),
+    row(2164, "text_pattern_gt", &[TEXT, TEXT], BOOL, |a, _| Ok(Datum::Bool(text(a, 0)? > text(a, 1)?))),
     row(1258, "textcat", &[TEXT, TEXT], TEXT, |a, _| join(&[text(a, 0)?, text(a, 1)?])),
     row(2011, "byteacat", &[BYTEA, BYTEA], BYTEA, |a, _| join_bytes(bytes(a, 0)?, bytes(a, 1)?)),
     row(870, "lower", &[TEXT], TEXT, |a, _| Ok(Datum::text(lower(text(a, 0)?)))),

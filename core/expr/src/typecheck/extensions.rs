@@ -71,6 +71,18 @@ impl ExprBuilder {
         self.coerce(subscript, SqlType::Text, -1, CastContext::Assignment)
     }
 
+    /// Returns the argument for `hstore(row)`, which converts a NULL row like a row of NULLs. A value
+    /// of any other type is unchanged.
+    pub(super) fn with_null_fields(&mut self, row: Expr) -> SqlResult<Expr> {
+        match row.ty() {
+            SqlType::Composite(ty) if !ty.is_anonymous() => {
+                let fields = ty.def().fields.iter().map(|field| Expr::null(field.ty)).collect();
+                self.coalesce(vec![row, Expr::Row { fields, ty }])
+            }
+            _ => Ok(row),
+        }
+    }
+
     /// Returns whether `base` can be the first argument of the `populate_record` of `hstore`.
     pub(super) fn is_populated_by_hstore(&self, base: &Expr) -> bool {
         self.installed.contains(Extension::Hstore) && matches!(base.ty(), SqlType::Composite(_))

@@ -53,6 +53,7 @@ impl Binder<'_> {
         let TableFactor::Table { name, alias, args: None, .. } = factor else {
             return Err(SqlError::unsupported("a DML target other than a table"));
         };
+        self.rename_in_from(name, alias.is_some())?;
         Ok((self.dml_target(name, action)?, alias.as_ref()))
     }
 
@@ -93,6 +94,7 @@ impl Binder<'_> {
                     _ => return Err(SqlError::unsupported("assignment to a nested field")),
                 };
                 let index = self.target_column(table, ident)?;
+                self.rename_target_column(table, ident);
                 let earlier = bound.iter().position(|(other, _)| *other == index);
                 if earlier.is_some() && !(part.is_some() && partially_assigned.contains(&index)) {
                     let message =

@@ -170,12 +170,7 @@ impl Binder<'_> {
                     if let Some(row) = self.whole_row(&name, parts[0].span, at)? {
                         return Ok(row);
                     }
-                    if let [only] = at.scope.tables.as_slice()
-                        && only.count > 0
-                        && let first = only.first
-                        && let Some(value) =
-                            self.system_column_value(at, &name, first, parts[0].span)
-                    {
+                    if let Some(value) = self.unqualified_system_column(at, &parts[0]) {
                         return value;
                     }
                     if let Some(error) = unsupported_reference(&name, at.scope) {
@@ -393,7 +388,11 @@ impl Binder<'_> {
             op => {
                 let name = operator_name(op)?;
                 let right_is_text = matches!(right, Expr::Constant { ty: SqlType::Unknown, .. });
-                return self.exprs.binary(&name, left, right).map_err(|error| match error.state {
+                let mut value = self.exprs.binary(&name, left, right);
+                if name == "#=" {
+                    value = value.and_then(|row| self.with_field_checks(row));
+                }
+                return value.map_err(|error| match error.state {
                     SqlState::UndefinedFunction | SqlState::AmbiguousFunction => {
                         self.with_operator_position(error, span, right_span)
                     }
@@ -467,7 +466,11 @@ impl Binder<'_> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
         // A cast keeps the collation, unless it is to a domain that has its own.
         let ty = ty.with_collation(ty.collation().or(input.ty().collation()));
+        let is_converted = input.ty() != ty;
         let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
+        if is_converted {
+            value = self.with_field_checks(value)?;
+        }
         // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
         // a `varchar(5)`.
         if typmod != value.typmod() {
@@ -787,7 +790,10 @@ impl Binder<'_> {
         column: &basalt_types::schema::ColumnDef,
     ) -> SqlResult<Expr> {
         let from = expr.ty();
-        let result = self.exprs.coerce(expr, column.ty, column.typmod, CastContext::Assignment);
+        let mut result = self.exprs.coerce(expr, column.ty, column.typmod, CastContext::Assignment);
+        if from != column.ty {
+            result = result.and_then(|value| self.with_field_checks(value));
+        }
         result.map_err(|error| match error.state {
             // An error with a detail is more specific than the generic mismatch, so keep it.
             SqlState::CannotCoerce if error.fields.detail.is_none() => {
@@ -831,6 +837,30 @@ fn system_column(name: &str) -> SqlError {
 }
 
 impl Binder<'_> {
+    /// Binds `ident` as a system column of the only table in scope that has it. Returns `None` if
+    /// there is no such table.
+    fn unqualified_system_column(
+        &self,
+        at: &mut ExprBinder<'_>,
+        ident: &Ident,
+    ) -> Option<SqlResult<Expr>> {
+        let (scope, name) = (at.scope, fold(ident));
+        let is_view = |id| self.context.catalog.table(id).is_some_and(|of| of.view().is_some());
+        let has_system_columns = |entry: &&ScopeTable| {
+            entry.count > 0
+                && (scope.tables.len() == 1 || entry.row_type.is_some_and(|id| !is_view(id)))
+        };
+        let tables = scope.tables.iter().filter(has_system_columns);
+        let mut values =
+            tables.filter_map(|entry| self.system_column_value(at, &name, entry.first, ident.span));
+        let value = values.next()?;
+        if values.next().is_some() {
+            let (error, span) = ambiguous(ident);
+            return Some(Err(self.with_position(error, span)));
+        }
+        Some(value)
+    }
+
     /// Like [`constant_system_column`], but also for the `tableoid` of a partitioned table.
     fn system_column_value(
         &self,

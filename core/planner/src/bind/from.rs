@@ -239,7 +239,7 @@ impl Binder<'_> {
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
                 reject_unsupported_clauses(factor)?;
-                self.rename_in_from(name, alias.as_ref())?;
+                self.rename_in_from(name, alias.is_some())?;
                 let is_only = basalt_parser::is_only(name);
                 let (name, alias) = (object_name(name)?, alias.as_ref());
                 let (plan, scope) =

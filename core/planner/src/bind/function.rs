@@ -208,6 +208,9 @@ impl Binder<'_> {
             }
         }
         self.record_call_effects(&name.name);
+        if let ("set_config", [_, _, is_local]) = (name.name.as_str(), args.as_slice()) {
+            self.access.sets_locally |= is_local.as_constant() != Some(&Datum::Bool(false));
+        }
         if let Err(error) = self.sequence_arguments(&name.name, &mut args) {
             return Err(match first {
                 Some(span) => self.with_position(error, span),
@@ -292,6 +295,10 @@ impl Binder<'_> {
             ("current_timestamp", 0) => self.exprs.call("now", args),
             ("current_timestamp" | "current_time" | "localtimestamp" | "localtime", 1) => {
                 self.rounded_now(name, &args[0])
+            }
+            ("populate_record", 2) => {
+                let row = self.exprs.call(name, args)?;
+                self.with_field_checks(row)
             }
             _ => self.exprs.call(name, args),
         }

@@ -11,7 +11,7 @@ use basalt_plan::{Arbiter, Logical, RowCheckStep, access_path};
 use basalt_types::privilege::Privileges;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Deferral, TableRef};
 use sqlparser::ast::{
-    self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, TableObject,
+    self, ConflictTarget, Insert, OnConflictAction, OnInsert, Query, SetExpr, Spanned, TableObject,
 };
 
 use super::alter::table_draft;
@@ -34,6 +34,7 @@ impl Binder<'_> {
         let TableObject::TableName(name) = &insert.table else {
             return Err(SqlError::unsupported("INSERT into anything but a table"));
         };
+        self.rename_in_from(name, insert.table_alias.is_some())?;
         let mut target = self.dml_target(name, "insert into")?;
         let (table, visible) = (target.table.clone(), target.visible.clone());
         let alias = match &insert.table_alias {
@@ -72,7 +73,7 @@ impl Binder<'_> {
     /// Resolves the column list of an `INSERT`. Without a list, the targets are all visible
     /// columns.
     fn insert_targets(
-        &self,
+        &mut self,
         target: &DmlTarget,
         listed: &[ast::ObjectName],
     ) -> SqlResult<InsertTargets> {
@@ -89,6 +90,7 @@ impl Binder<'_> {
                 return Err(SqlError::unsupported("INSERT into a part of a column"));
             };
             let index = self.target_column(&target.visible, ident)?;
+            self.rename_target_column(&target.visible, ident);
             if columns.contains(&index) {
                 let message = format!("column \"{}\" specified more than once", fold(ident));
                 return Err(self.error_at(SqlState::DuplicateColumn, message, ident.span));
@@ -118,10 +120,21 @@ impl Binder<'_> {
                 let values = &*self.without_stars(values)?;
                 let width = values.rows.first().map_or(0, |row| row.content.len());
                 self.require_inserts(target, targets.columns.iter().copied().take(width));
+                self.list_columns(target, insert, width);
                 self.insert_values(table, targets, values)
             }
-            None => self.insert_query(target, targets, query),
+            None => self.insert_query(target, targets, insert, query),
         }
+    }
+
+    /// Adds the first `width` columns of `target` to the stored text of `insert`, if it lists none.
+    fn list_columns(&mut self, target: &DmlTarget, insert: &Insert, width: usize) {
+        let (TableObject::TableName(name), []) = (&insert.table, insert.columns.as_slice()) else {
+            return;
+        };
+        let after = insert.table_alias.as_ref().map_or_else(|| name.span(), |of| of.alias.span);
+        let name = |at: ColumnIndex| target.visible.columns[usize::from(at)].name.as_str();
+        self.record_insert_columns(after, target.columns().into_iter().take(width).map(name));
     }
 
     /// Expands each `record.*` in the rows of `values`.
@@ -207,12 +220,14 @@ impl Binder<'_> {
         &mut self,
         target: &DmlTarget,
         targets: &InsertTargets,
+        insert: &Insert,
         query: &Query,
     ) -> SqlResult<Logical> {
         let table = &target.table;
         let mut bound = self.untyped_query(query)?;
         targets.check_width(bound.columns.len())?;
         self.require_inserts(target, targets.columns.iter().copied().take(bound.columns.len()));
+        self.list_columns(target, insert, bound.columns.len());
         let scope = Scope::default();
         let mut at = ExprBinder::new(&scope, "DEFAULT");
         at.allows_marks = true;

@@ -62,6 +62,7 @@ mod record_functions;
 mod recursive_cte;
 mod routine_definition;
 mod row_comparison;
+mod row_domains;
 mod row_functions;
 mod row_query;
 mod row_security;
@@ -185,6 +186,8 @@ pub struct Binder<'a> {
     needs_host: bool,
     /// Whether SQL functions are called instead of inlined, because no subquery can be planned.
     forbids_inlining: bool,
+    /// Whether no user code can run, so that even simple PL/pgSQL functions are inlined.
+    needs_inlining: bool,
     /// The common table expressions in scope. Later entries shadow earlier ones of the same name.
     ctes: Vec<BoundCte>,
     /// The scopes of the enclosing queries, innermost last.
@@ -230,6 +233,8 @@ pub struct Binder<'a> {
     function_stack: Vec<u32>,
     /// The number of expression nodes that function inlining has added to the statement so far.
     inlined_nodes: usize,
+    /// The cost, in bytes of text, of the bodies that have been inlined into other functions.
+    nested_body_bytes: usize,
     /// An upper bound on the number of relations in the statement once its CTEs are inlined.
     expanded_relations: usize,
     /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
@@ -237,6 +242,8 @@ pub struct Binder<'a> {
     edits: Option<Vec<stored_text::TextEdit>>,
     /// Whether the query or expression being bound is only stored, so that its plan is not run.
     only_defines: bool,
+    /// Whether the text to store is the body of a function, which refers to relations by OID.
+    stores_body: bool,
     /// The rename to apply to a view's text, while the view is rebound for `ALTER … RENAME`.
     renaming: Option<view_rename::RelationRename>,
 }
@@ -358,6 +365,7 @@ impl<'a> Binder<'a> {
             calls_user_code: false,
             needs_host: false,
             forbids_inlining: false,
+            needs_inlining: false,
             ctes: Vec::new(),
             outer: Vec::new(),
             siblings: Vec::new(),
@@ -378,9 +386,11 @@ impl<'a> Binder<'a> {
             view_stack: Vec::new(),
             function_stack: Vec::new(),
             inlined_nodes: 0,
+            nested_body_bytes: 0,
             expanded_relations: 0,
             edits: None,
             only_defines: false,
+            stores_body: false,
             renaming: None,
         }
     }
@@ -467,6 +477,12 @@ impl<'a> Binder<'a> {
 
     fn find_relation(&self, name: &QualifiedName) -> Option<Relation> {
         let catalog = self.context.catalog;
+        if let Some(table) = Self::referenced_oid(name).and_then(|oid| catalog.table(TableId(oid)))
+        {
+            self.require_usage_of(&table.schema, name.span);
+            // An internal table has an OID, but must not be accessible.
+            return catalog.relation(&table.schema, &table.name).filter(|of| of.id() == table.id);
+        }
         self.require_schema_usage(name);
         let found = match &name.schema {
             Some(schema) => catalog.relation(self.resolve_schema_alias(schema), &name.name),

@@ -109,26 +109,6 @@ impl Binder<'_> {
         check_result(def, result.as_deref())
     }
 
-    /// Returns the text to store for an SQL-standard body that is not inlined, with its names
-    /// resolved.
-    pub(super) fn stored_statements(&self, def: &FunctionDef) -> SqlResult<String> {
-        let mut stored = Vec::new();
-        for span in split_statements(&def.query)? {
-            let text = def.query[span.range].trim_end_matches(';');
-            let Some(parsed) = parse_cached(text)? else { continue };
-            let Stmt::Sql(statement) = &parsed.stmt else {
-                return Err(SqlError::unsupported("a utility statement in an unquoted body"));
-            };
-            let source = parsed.source(text);
-            let mut binder = Binder::new(self.context, &source, def.types());
-            (binder.edits, binder.only_defines) = (Some(Vec::new()), true);
-            binder.variables = variables_of(def);
-            binder.statement(statement).map_err(super::copy::without_position)?;
-            stored.push(binder.apply_edits(0..text.len()));
-        }
-        Ok(stored.join(";\n "))
-    }
-
     /// Binds `DO`, as a call of a procedure that is not in the catalog.
     pub fn inline_block(&mut self, body: &str) -> BoundStatement {
         let procedure = Arc::new(FunctionDef::inline_block(body.to_owned()));
@@ -177,6 +157,32 @@ impl Binder<'_> {
             }
         }
     }
+}
+
+/// Returns the text to store for the SQL-standard body of `def`, with the names of `renaming` if that
+/// is given. Unlike those in a string, the names in such a body are resolved when it is created.
+pub(super) fn stored_statements(
+    context: super::BindContext<'_>,
+    def: &FunctionDef,
+    renaming: Option<&super::view_rename::RelationRename>,
+) -> SqlResult<String> {
+    let mut stored = Vec::new();
+    for span in split_statements(&def.query)? {
+        let text = def.query[span.range].trim_end_matches(';');
+        let Some(parsed) = parse_cached(text)? else { continue };
+        let Stmt::Sql(statement) = &parsed.stmt else {
+            return Err(SqlError::unsupported("a utility statement in an unquoted body"));
+        };
+        let source = parsed.source(text);
+        let mut binder = Binder::new(context, &source, def.types());
+        (binder.edits, binder.only_defines, binder.stores_body) = (Some(Vec::new()), true, true);
+        // The text does not depend on the bodies of the functions that it calls.
+        binder.forbids_inlining = true;
+        (binder.variables, binder.renaming) = (variables_of(def), renaming.cloned());
+        binder.statement(statement).map_err(super::copy::without_position)?;
+        stored.push(binder.apply_edits(0..text.len()));
+    }
+    Ok(stored.join(";\n "))
 }
 
 /// Returns the result type of a procedure with `parameters`.

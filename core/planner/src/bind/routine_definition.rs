@@ -7,7 +7,7 @@ use basalt_catalog::ddl::{DdlRequest, ObjectName};
 use basalt_expr::CastContext;
 use basalt_parser::{
     CreateFunctionStmt, FunctionName, FunctionStmt, FunctionText, ParameterStmt, ReturnsStmt,
-    RoutineKind, RoutineOption, SetValue, Stmt, object_name, parse_cached,
+    RoutineKind, RoutineOption, SetValue, object_name,
 };
 use basalt_plan::Ddl;
 use basalt_plan::catalog::Relation;
@@ -15,12 +15,10 @@ use basalt_types::function_def::{
     FunctionBody, FunctionDef, FunctionReturn, Parameter, ParameterMode, ROUTE_BY, RoutineSetting,
 };
 use basalt_types::{SqlType, stored_name};
-use sqlparser::ast::{self, Statement};
+use sqlparser::ast;
 
 use super::Binder;
-use super::procedure::output_columns;
-use super::sql_function::parameter_scope;
-use super::subquery::OuterScope;
+use super::procedure::{output_columns, stored_statements};
 
 impl Binder<'_> {
     pub(super) fn function_statement(&mut self, stmt: &FunctionStmt) -> SqlResult<Ddl> {
@@ -228,7 +226,7 @@ impl Binder<'_> {
 
     /// Validates a body in SQL, and resolves the names in an SQL-standard one.
     fn check_body(&mut self, def: &mut FunctionDef) -> SqlResult<()> {
-        let is_standard = matches!(def.body, FunctionBody::Return | FunctionBody::Atomic);
+        let is_standard = def.has_standard_body();
         let is_polymorphic = def.signature_types().any(SqlType::is_polymorphic);
         if is_standard && is_polymorphic {
             return Err(invalid_definition(
@@ -240,17 +238,22 @@ impl Binder<'_> {
             return Ok(());
         }
         self.route(def)?;
-        if is_standard && !self.may_inline(def) {
-            self.check_statements(def)?;
-            def.query = self.stored_statements(def)?;
-        } else if is_standard {
-            self.in_definition(|binder| binder.check_function(def))?;
-            def.query = self.stored_body(def)?;
-        } else if def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty() {
+        if is_standard
+            || def.body == FunctionBody::Text && !is_polymorphic && def.settings.is_empty()
+        {
             match self.may_inline(def) {
-                true => self.in_definition(|binder| binder.check_function(def))?,
+                true => match self.in_definition(|binder| binder.check_function(def)) {
+                    // As in PostgreSQL, the fields of a row are checked only when it is returned.
+                    Err(error) if error.state == SqlState::InvalidFunctionDefinition => {
+                        self.check_statements(def).map_err(|_| error)?
+                    }
+                    checked => checked?,
+                },
                 false => self.check_statements(def)?,
             }
+        }
+        if is_standard {
+            def.query = stored_statements(self.context, def, None)?;
         }
         Ok(())
     }
@@ -268,21 +271,6 @@ impl Binder<'_> {
         self.subqueries.truncate(subqueries);
         (self.access, self.view_owner) = (access, owner);
         checked
-    }
-
-    /// Returns the text to store for the SQL-standard body of `def`, which has been validated.
-    /// Unlike those in a string, its names are resolved when the function is created.
-    fn stored_body(&self, def: &FunctionDef) -> SqlResult<String> {
-        let parsed = parse_cached(&def.query)?;
-        let Some(parsed) = parsed.as_deref() else { return Ok(def.query.clone()) };
-        let Stmt::Sql(statement) = &parsed.stmt else { return Ok(def.query.clone()) };
-        let Statement::Query(query) = &**statement else { return Ok(def.query.clone()) };
-        let source = parsed.source(&def.query);
-        let mut binder = self.for_stored_text(&source);
-        binder.function_stack.push(def.oid);
-        binder.outer.push(OuterScope::new(&parameter_scope(def)?));
-        binder.query(query)?;
-        Ok(binder.apply_edits(0..source.text().len()))
     }
 
     fn return_type(

@@ -75,10 +75,11 @@ impl Binder<'_> {
         args: Vec<Expr>,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
-        match self.json_rows(name, args, None)? {
-            JsonRows::One(value) => Ok(value),
-            JsonRows::Set(rows) => self.expansion_in_expr(at, |_| Ok(rows)),
-        }
+        let row = match self.json_rows(name, args, None)? {
+            JsonRows::One(value) => value,
+            JsonRows::Set(rows) => self.expansion_in_expr(at, |_| Ok(rows))?,
+        };
+        self.with_field_checks(row)
     }
 
     /// Replaces each row among `columns`, which `call` has appended to `plan`, with its fields.
@@ -91,7 +92,8 @@ impl Binder<'_> {
         let types = plan.types();
         let mut exprs: Vec<Expr> = (0..).zip(types).map(|(at, ty)| Expr::column(at, ty)).collect();
         let values = exprs.split_off(exprs.len() - columns.len());
-        let mut expanded = Vec::new();
+        let (mut expanded, mut conditions) = (Vec::new(), Vec::new());
+        let builds_rows = is_json_record_function(&call.name) || call.name == "populate_record";
         for (value, column) in values.into_iter().zip(columns) {
             if !column.ty.is_row() {
                 exprs.push(value);
@@ -103,12 +105,20 @@ impl Binder<'_> {
                 declared => self.with_column_definitions(declared, call.alias)?,
             };
             let row = self.exprs.coerce(value, ty, -1, CastContext::Implicit)?;
+            if builds_rows {
+                conditions.extend(self.field_check(&row, call.alias)?);
+            }
             for (name, field) in self.exprs.fields(&row)? {
                 let (ty, typmod) = (field.ty(), field.typmod());
                 expanded.push(ResultColumn { name, ty, typmod, origin: None });
                 exprs.push(field);
             }
         }
+        // As a filter, the checks also apply to the columns that the query does not use.
+        let plan = match conditions.is_empty() {
+            true => plan,
+            false => Logical::Filter { input: Box::new(plan), conditions },
+        };
         Ok((Logical::Project { input: Box::new(plan), exprs }, expanded))
     }
 }

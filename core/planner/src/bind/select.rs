@@ -730,9 +730,18 @@ pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> SqlResult<SortKey
     if expr.ty().has_rows() && !memcomparable::is_orderable(expr.ty()) {
         return Err(memcomparable::not_orderable(expr.ty()));
     }
+    let (expr, descending) = match &item.options.sort {
+        // These operators compare bytes, as the default collation does.
+        Some(ast::OrderBySort::Using(operator))
+            if matches!(expr.ty().uncollated(), SqlType::Text | SqlType::Varchar)
+                && ["~<~", "~>~"].contains(&operator.to_string().as_str()) =>
+        {
+            (expr.with_collation(None), operator.to_string() == "~>~")
+        }
+        _ => (expr, is_descending(&item.options)?),
+    };
     check_sort_collation(expr.ty())?;
     let expr = expr.without_equivalent_collation().clone();
-    let descending = is_descending(&item.options)?;
     let nulls_first = item.options.nulls_first.unwrap_or(descending);
     Ok(SortKey { expr, descending, nulls_first })
 }

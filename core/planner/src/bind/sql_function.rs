@@ -40,10 +40,15 @@ use super::scope::{Scope, ScopeColumn, ScopeTable};
 use super::subquery::{Correlation, OuterScope};
 use super::{Binder, ExprBinder, OUTER_PARAM};
 
-/// The maximum nesting depth of SQL function calls.
+/// The maximum nesting depth of inlined calls.
 const CALL_DEPTH_MAX: usize = 32;
 /// The maximum number of expression nodes that inlining may add to one statement.
 const INLINED_NODES_MAX: usize = 100_000;
+/// The size of the bodies that one statement may bind for the calls within other functions. Further
+/// ones are not inlined, because their number can double at each level and planning does not yield.
+const NESTED_BODY_BYTES_MAX: usize = 64 << 10;
+/// The cost of binding an empty body, in bytes of text.
+const CALL_COST_BYTES: usize = 64;
 /// The maximum size, in expression nodes, of an argument that inlining may duplicate. A larger
 /// argument that is used more than once is not substituted into a scalar body.
 pub(super) const COPIED_NODES_MAX: usize = 64;
@@ -201,9 +206,14 @@ impl Binder<'_> {
     /// body becomes a subquery.
     pub(super) fn sql_call_value(
         &mut self,
-        call: SqlCall,
+        mut call: SqlCall,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Expr> {
+        if self.needs_inlining
+            && let Some(def) = super::user_call::as_sql_function(&call.def)
+        {
+            call.def = Arc::new(def);
+        }
         let Some(ty) = call.def.returns.ty.filter(|_| self.may_inline(&call.def)) else {
             return self.user_call_value(call, at);
         };
@@ -353,6 +363,12 @@ impl Binder<'_> {
         Ok((plan, scope))
     }
 
+    /// Returns whether the statement is too large, or the call too deep, for more inlining.
+    pub(super) fn has_inlined_enough(&self) -> bool {
+        self.function_stack.len() >= CALL_DEPTH_MAX
+            || !self.function_stack.is_empty() && self.nested_body_bytes >= NESTED_BODY_BYTES_MAX
+    }
+
     /// Binds a function's body like [`Binder::function_query`], for a call that is evaluated per
     /// row. A `VOLATILE` body sees the changes that the statement has made for earlier rows.
     fn per_row_function_query(
@@ -374,11 +390,10 @@ impl Binder<'_> {
         &mut self,
         def: &FunctionDef,
     ) -> SqlResult<(BoundQuery, Vec<CorrelatedParam>)> {
-        if self.function_stack.len() >= CALL_DEPTH_MAX {
-            return Err(SqlError::new(SqlState::StatementTooComplex, "stack depth limit exceeded"));
-        }
-        // Calls that copy no arguments count too, because their number can double at each level.
         self.charge_inlined_nodes(1)?;
+        if !self.function_stack.is_empty() {
+            self.nested_body_bytes += CALL_COST_BYTES + def.query.len();
+        }
         let parsed = parse_cached(&def.query)?;
         let query = match parsed.as_deref().map(|parsed| &parsed.stmt) {
             Some(Stmt::Sql(statement)) => match &**statement {
@@ -434,6 +449,13 @@ impl Binder<'_> {
                 &one[..]
             }
             None => &def.returns.columns,
+        };
+        // A single column that is a row stands for its fields.
+        let bound = match bound.columns.as_slice() {
+            [only] if declared.len() > 1 && matches!(only.ty, SqlType::Composite(_)) => {
+                self.expand_rows(bound.plan, &def.name)?
+            }
+            _ => bound,
         };
         if bound.columns.len() != declared.len() {
             let detail = match def.returns.ty {

@@ -50,6 +50,22 @@ impl Binder<'_> {
         Ok(bound)
     }
 
+    /// Like [`Binder::row_expression`], for a value that the replica sets compute. They cannot run user
+    /// code, so every call of a user-defined function must be inlined (`0A000`).
+    fn computed_expression(
+        &mut self,
+        expr: &ast::Expr,
+        table: &CreateTableRequest,
+        label: ExpressionLabel,
+    ) -> SqlResult<Expr> {
+        let saved = std::mem::replace(&mut self.needs_inlining, true);
+        let bound = self.row_expression(expr, table, label);
+        self.needs_inlining = saved;
+        let bound = bound?;
+        reject_user_code(&bound)?;
+        Ok(bound)
+    }
+
     /// Binds the generation expressions of `columns` and stores them in `table`. All columns must
     /// have been added first.
     pub(super) fn generated_columns(
@@ -84,7 +100,7 @@ impl Binder<'_> {
             singular: "column generation expression",
             plural: "column generation expressions",
         };
-        let bound = self.row_expression(expr, table, label)?;
+        let bound = self.computed_expression(expr, table, label)?;
         let column = &table.columns[at];
         let mut nested = None;
         bound.walk(&mut |part| {
@@ -100,7 +116,6 @@ impl Binder<'_> {
             let error = SqlError::new(SqlState::InvalidObjectDefinition, message);
             return Err(error.with_detail(detail));
         }
-        reject_user_code(&bound)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("generation expression is not immutable"));
         }
@@ -150,8 +165,7 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index expression", plural: "index expressions" };
-        let bound = self.row_expression(expr, table, label)?;
-        reject_user_code(&bound)?;
+        let bound = self.computed_expression(expr, table, label)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index expression must be marked IMMUTABLE"));
         }
@@ -165,10 +179,9 @@ impl Binder<'_> {
         table: &CreateTableRequest,
     ) -> SqlResult<Expr> {
         let label = ExpressionLabel { singular: "index predicate", plural: "index predicates" };
-        let bound = self.row_expression(expr, table, label)?;
+        let bound = self.computed_expression(expr, table, label)?;
         let bound = self.exprs.condition("WHERE", bound);
         let bound = bound.map_err(|error| self.with_position(error, expr.span()))?;
-        reject_user_code(&bound)?;
         if !is_immutable(&bound) {
             return Err(not_immutable("functions in index predicate must be marked IMMUTABLE"));
         }

@@ -7,7 +7,7 @@
 //!
 //! | written | stored |
 //! |---|---|
-//! | a relation `t` | `public.t` |
+//! | a relation `t` | `public.t`, or a reference by OID in a function's body |
 //! | `shop.public.t` | `public.t`, because a database can be renamed or copied |
 //! | a user-defined function or type | a reference by OID, see [`stored_name`] |
 //! | `nextval('s')`, `'s'::regclass` | `'16390'::regclass` |
@@ -83,6 +83,9 @@ impl Binder<'_> {
         if Extension::of_oid(relation.id().0).is_some() {
             return self.record_reference(name, relation.id().0);
         }
+        if let (true, Relation::Table(table)) = (self.stores_body, relation) {
+            return self.record_reference(name, table.id.0);
+        }
         self.remove_database(name);
         if self.edits.is_none() || name.schema.is_some() || name.span == Span::empty() {
             return;
@@ -106,7 +109,7 @@ impl Binder<'_> {
         }
     }
 
-    /// Records an edit that turns `name` into a reference to the function or type `oid`.
+    /// Records an edit that turns `name` into a reference to the object `oid`.
     pub(super) fn record_reference(&mut self, name: &QualifiedName, oid: u32) {
         if self.edits.is_none() || name.span == Span::empty() {
             return;
@@ -118,6 +121,14 @@ impl Binder<'_> {
             None => self.record_edit(name.span, stored_name::reference(oid, &name.name)),
             Some(schema) if schema.eq_ignore_ascii_case(first_part) => {
                 self.record_edit(name.span, stored_name::qualifier(oid));
+            }
+            Some(schema) if name.database.is_some() && !schema.contains('.') => {
+                let first = self.source.bytes(name.span).end;
+                let mut periods =
+                    self.source.part(first..self.source.text().len()).match_indices('.');
+                if let (Some((before, _)), Some((after, _))) = (periods.next(), periods.next()) {
+                    self.push_edit(first + before + 1..first + after, stored_name::qualifier(oid));
+                }
             }
             Some(_) => {}
         }
@@ -211,6 +222,23 @@ impl Binder<'_> {
         };
         self.push_edit(text.keyword, String::new());
         self.push_edit(text.end..text.end, condition);
+    }
+
+    /// Records an edit that lists the `columns` that an `INSERT` without a column list fills, so that
+    /// they do not shift when another one is dropped. The list follows the text at `after`.
+    pub(super) fn record_insert_columns<'n>(
+        &mut self,
+        after: Span,
+        columns: impl Iterator<Item = &'n str>,
+    ) {
+        if self.edits.is_none() || after == Span::empty() {
+            return;
+        }
+        let names: Vec<String> = columns.map(quote_identifier).collect();
+        let end = self.source.bytes(after).end;
+        if !names.is_empty() {
+            self.push_edit(end..end, format!(" ({})", names.join(", ")));
+        }
     }
 
     pub(super) fn record_edit(&mut self, span: Span, text: String) {

@@ -22,6 +22,7 @@ impl Binder<'_> {
     pub(super) fn may_inline(&self, def: &FunctionDef) -> bool {
         let is_plain = |ty: SqlType| !ty.is_row() && ty != SqlType::Void;
         let is_simple = !self.forbids_inlining
+            && !self.has_inlined_enough()
             && !matches!(def.body, FunctionBody::Plugin | FunctionBody::Plpgsql)
             && !def.is_procedure
             && !def.is_security_definer
@@ -197,6 +198,25 @@ impl Binder<'_> {
 pub(super) fn elements_of(array: Expr, ty: SqlType) -> Logical {
     let (input, sets) = (Box::new(Logical::one_row()), vec![SetExpansion { array, ty }]);
     Logical::ProjectSet(ProjectSet { input, sets, with_ordinality: false, keeps_empty: false })
+}
+
+/// Returns the SQL function that is equivalent to `def`, if that is an immutable PL/pgSQL function of
+/// the form `BEGIN RETURN expression; END`.
+pub(super) fn as_sql_function(def: &FunctionDef) -> Option<FunctionDef> {
+    fn after<'t>(keyword: &str, text: &'t str) -> Option<&'t str> {
+        let (word, rest) = text.trim_start().split_at_checked(keyword.len())?;
+        let is_continued = rest.starts_with(|c: char| c.is_alphanumeric() || c == '_');
+        (word.eq_ignore_ascii_case(keyword) && !is_continued).then_some(rest)
+    }
+    if def.body != FunctionBody::Plpgsql || def.volatility != FunctionVolatility::Immutable {
+        return None;
+    }
+    let parts = split_statements(&def.query).ok()?;
+    let mut parts = parts.map(|span| def.query[span.range].trim().trim_end_matches(';'));
+    let (first, end, None) = (parts.next()?, parts.next()?, parts.next()) else { return None };
+    let value = after("return", after("begin", first)?)?;
+    after("end", end).filter(|rest| rest.trim().is_empty())?;
+    Some(FunctionDef { body: FunctionBody::Text, query: format!("SELECT {value}"), ..def.clone() })
 }
 
 /// Returns whether the body of `def` seems to call `def` itself.

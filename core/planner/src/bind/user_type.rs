@@ -83,12 +83,28 @@ impl Binder<'_> {
     /// constraints of `domain`. Returns `0A000` for a volatile value, which would be evaluated more
     /// than once.
     pub(super) fn coerce_to_domain(&mut self, value: Expr, domain: &DomainDef) -> SqlResult<Expr> {
-        if is_volatile(&value) {
+        let conditions = self.domain_conditions(&value, domain)?;
+        if conditions.is_empty() {
+            return Ok(value);
+        }
+        let ty = value.ty();
+        let arms = vec![CaseArm { when: Expr::and(conditions), then: value.clone() }];
+        check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
+    }
+
+    /// Returns conditions that are true if `value` satisfies the constraints of `domain`, and
+    /// otherwise fail with the constraint's error.
+    pub(super) fn domain_conditions(
+        &mut self,
+        value: &Expr,
+        domain: &DomainDef,
+    ) -> SqlResult<Vec<Expr>> {
+        if is_volatile(value) {
             return Err(SqlError::unsupported("a volatile expression as a value of a domain"));
         }
-        check_domain_cast_size(&value, domain)?;
+        check_domain_cast_size(value, domain)?;
         let mut conditions = Vec::new();
-        for check in RowCheckStep::for_domain(domain, &value)? {
+        for check in RowCheckStep::for_domain(domain, value)? {
             let text = |text: String| Expr::constant(Datum::text(text), SqlType::Text);
             let constraint = match check.name.is_empty() {
                 true => Expr::null(SqlType::Text),
@@ -98,12 +114,7 @@ impl Binder<'_> {
             let args = vec![check.condition, text(check.domain.unwrap_or_default()), constraint];
             conditions.push(self.exprs.call(DOMAIN_CHECK, args)?);
         }
-        if conditions.is_empty() {
-            return Ok(value);
-        }
-        let ty = value.ty();
-        let arms = vec![CaseArm { when: Expr::and(conditions), then: value.clone() }];
-        check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(value)), ty })
+        Ok(conditions)
     }
 
     pub(super) fn find_type(&self, name: &QualifiedName) -> Option<Arc<TypeDef>> {

@@ -167,7 +167,7 @@ impl Binder<'_> {
         for (argument, value) in list.args.iter().zip(given) {
             match argument {
                 ast::FunctionArg::Unnamed(ast::FunctionArgExpr::QualifiedWildcard(name)) => {
-                    if self.edits.is_some() && !self.forbids_inlining {
+                    if self.edits.is_some() && (self.stores_body || !self.forbids_inlining) {
                         return Err(SqlError::unsupported("ROW(table.*) in a stored definition")
                             .with_hint("Use the table name without .* instead."));
                     }

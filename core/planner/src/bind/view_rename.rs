@@ -1,4 +1,4 @@
-//! Rewriting of stored views and policies when a relation or column that they read is renamed.
+//! Rewriting of stored views, policies and functions when a relation or column that they read is renamed.
 //!
 //! ```text
 //!   (original)                        SELECT t.a, u.c FROM public.t, public.u
@@ -9,6 +9,9 @@
 //! The new text is bound against the altered relation and must yield the same plan as the old text.
 //! If it does not, for example because the column appears in `USING`, the rename is rejected. The
 //! same comparison determines whether a view depends on a column that is dropped or changes type.
+//!
+//! The SQL-standard body of a function can change data, so its plans are not compared. Its stored text
+//! qualifies every column, and keeps its meaning if normalizing it again changes nothing.
 
 use std::sync::Arc;
 
@@ -16,17 +19,18 @@ use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, TableId, UserId}
 use basalt_catalog::ddl::{
     AlterTableRequest, DependentPolicy, DependentView, TableAlteration, dependent_generated_columns,
 };
-use basalt_parser::{Source, Stmt, object_name, parse_cached};
+use basalt_parser::{Source, Stmt, fold, object_name, parse_cached};
 use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::policy::{PolicyCondition, PolicyDef};
-use basalt_types::quote_identifier;
 use basalt_types::schema::{ColumnIndex, TableDef, TableRef, ViewDef};
 use basalt_types::user_type::TypeDef;
-use sqlparser::ast::{self, Ident, Spanned, Statement, TableAlias};
+use basalt_types::{quote_identifier, stored_name};
+use sqlparser::ast::{self, Ident, Spanned, Statement};
 use sqlparser::tokenizer::Span;
 
+use super::procedure::stored_statements;
 use super::scope::{ColumnLookup, Scope, ScopeColumn, ScopeTable};
 use super::{BindContext, Binder, SubqueryBody};
 
@@ -241,7 +245,37 @@ impl Binder<'_> {
         };
         let change =
             TableChange { table, renaming: &renaming, overlay: &overlay, removed: &removed };
-        (views.iter().zip(new).map(after).collect(), self.policies_after(change))
+        let functions = catalog.dependent_functions(table.id);
+        let functions = functions.iter().map(|def| self.function_after(def, change));
+        (views.iter().zip(new).map(after).chain(functions).collect(), self.policies_after(change))
+    }
+
+    /// Returns the effect of `change` on a function that refers to the table.
+    fn function_after(&self, def: &FunctionDef, change: TableChange<'_>) -> DependentView {
+        let (TableChange { table, renaming, overlay, removed }, catalog) =
+            (change, self.context.catalog);
+        let normalized = |catalog: &dyn Catalog, query: &str, renaming| {
+            let def = FunctionDef { query: query.to_owned(), ..def.clone() };
+            stored_statements(BindContext { catalog, ..self.context }, &def, renaming).ok()
+        };
+        let (query, required_columns) = match def.has_standard_body() {
+            true => {
+                let before = normalized(catalog, &def.query, None);
+                let reads = |column: &&ColumnIndex| {
+                    let relations = vec![hide_column(table, **column)];
+                    normalized(&CatalogOverlay { catalog, relations }, &def.query, None) != before
+                };
+                let name = |column: &ColumnIndex| table.columns[usize::from(*column)].name.clone();
+                let renamed = normalized(catalog, &def.query, Some(renaming));
+                (
+                    renamed.filter(|new| normalized(overlay, new, None).as_ref() == Some(new)),
+                    removed.iter().filter(reads).map(name).collect(),
+                )
+            }
+            // Only a parameter's default refers to the table.
+            false => (Some(def.query.clone()), Vec::new()),
+        };
+        DependentView { id: TableId(def.oid), version: def.version, query, required_columns }
     }
 
     /// Returns the effect of `change` on each policy that can refer to the table's columns.
@@ -403,22 +437,42 @@ impl Binder<'_> {
 
     /// Records an edit to a view's text that replaces the `FROM` item `name` with the relation's
     /// new name, if `name` is schema-qualified and refers to the relation being renamed. The old
-    /// name becomes the alias unless the item already has an `alias`.
+    /// name becomes the alias unless the item already has one.
     pub(super) fn rename_in_from(
         &mut self,
         name: &ast::ObjectName,
-        alias: Option<&TableAlias>,
+        has_alias: bool,
     ) -> SqlResult<()> {
         let Some(renaming) = &self.renaming else { return Ok(()) };
         let found = self.find_relation(&object_name(name)?);
         let found = found.filter(|found| found.id() == renaming.table && name.0.len() > 1);
         let (Some(relation), Some(new)) = (found, &renaming.relation) else { return Ok(()) };
-        let text = match alias {
-            Some(_) => new.clone(),
-            None => format!("{new} AS {}", quote_identifier(relation.name())),
+        let (new, keeps_name) = match self.stores_body {
+            true => (
+                stored_name::reference(renaming.table.0, &renaming.name),
+                renaming.name == relation.name(),
+            ),
+            false => (new.clone(), false),
+        };
+        let text = match has_alias || keeps_name {
+            true => new,
+            false => format!("{new} AS {}", quote_identifier(relation.name())),
         };
         self.record_edit(name.span(), text);
         Ok(())
+    }
+
+    /// Records an edit that replaces `ident`, a column of `table` that a statement assigns to, if that
+    /// column is being renamed.
+    pub(super) fn rename_target_column(&mut self, table: &TableDef, ident: &Ident) {
+        let Some(renaming) = self.renaming.as_ref().filter(|of| of.table == table.id) else {
+            return;
+        };
+        let Some(table) = self.context.catalog.table(table.id) else { return };
+        let number = table.column(&fold(ident)).and_then(|at| i16::try_from(at + 1).ok());
+        if let Some((_, to)) = renaming.columns.iter().find(|(of, _)| Some(*of) == number) {
+            self.record_edit(ident.span, quote_identifier(to));
+        }
     }
 }
 

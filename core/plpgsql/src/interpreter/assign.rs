@@ -1,18 +1,26 @@
 //! Casts, and assignments to variables, their fields and their elements.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::{CastContext, cast, step_budget};
+use basalt_expr::{CastContext, ExprBuilder, cast, step_budget};
+use basalt_types::collation::Collation;
 use basalt_types::composite::{CompositeField, CompositeType};
 use basalt_types::{Array, Datum, SqlType, text_format, typmod};
 
 use super::Interpreter;
-use crate::ast::{Selector, Slot, Subscript, Target, TypeSpec};
+use crate::ast::{Selector, Slot, Sql, Subscript, Target, TypeSpec};
 use crate::value::{Type, Value};
 
 impl Interpreter<'_> {
     /// Determines the type of a variable whose block is being entered, and sets it to NULL.
     pub(super) fn reset_variable(&mut self, slot: Slot) -> SqlResult<()> {
-        self.types[slot] = match &self.program.variables[slot].ty {
+        let program = self.program;
+        self.types[slot] = self.resolve_type(&program.variables[slot].ty)?;
+        self.values[slot] = Value::null(self.types[slot].ty);
+        Ok(())
+    }
+
+    fn resolve_type(&mut self, spec: &TypeSpec) -> SqlResult<Type> {
+        Ok(match spec {
             TypeSpec::Known(ty) => (*ty).into(),
             TypeSpec::SameAs(other, None) => self.types[*other].clone(),
             TypeSpec::SameAs(other, Some(name)) => {
@@ -21,15 +29,31 @@ impl Interpreter<'_> {
                 field_type(&row.def().fields[at])
             }
             TypeSpec::Query(sql) => {
-                let prepared = self.bind(sql, None)?.plan.prepared.clone();
-                let column = prepared.columns.iter().flatten().next();
-                let (ty, typmod) = column.map_or((SqlType::Text, -1), |of| (of.ty, of.typmod));
-                let is_domain = prepared.checks_domain();
-                Type { ty, typmod, domain: is_domain.then_some(prepared) }
+                let mut named = self.column_type(sql)?;
+                if self.collation.is_some() {
+                    named.ty = named.ty.with_collation(self.collation);
+                }
+                named
             }
-        };
-        self.values[slot] = Value::null(self.types[slot].ty);
-        Ok(())
+            TypeSpec::Column(sql) => self.column_type(sql)?,
+            TypeSpec::Collated(base, sql) => {
+                let mut base = self.resolve_type(base)?;
+                let collation = self.column_type(sql)?.ty.collation();
+                let collation = collation.unwrap_or_else(Collation::database_default);
+                base.ty = ExprBuilder::collated_type(base.ty, collation)?;
+                base
+            }
+        })
+    }
+
+    /// Returns the type of the only column of the query `sql`.
+    fn column_type(&mut self, sql: &Sql) -> SqlResult<Type> {
+        let prepared = self.bind(sql, None)?.plan.prepared.clone();
+        let column = prepared.columns.iter().flatten().next();
+        let (ty, typmod) = column.map_or((SqlType::Text, -1), |of| (of.ty, of.typmod));
+        // The fields of a row are assigned one by one, so the row cannot be checked as a whole.
+        let is_domain = prepared.checks_domain() && !ty.is_row();
+        Ok(Type { ty, typmod, domain: is_domain.then_some(prepared) })
     }
 
     /// Converts `value` with an assignment cast if there is one, and otherwise through its text.
@@ -195,6 +219,11 @@ impl Interpreter<'_> {
         if ty == SqlType::Jsonb {
             return self.replace_json_member(whole.to_datum(), subscripts, value);
         }
+        if let (SqlType::Hstore, [Subscript { upper: Some(key), is_slice: false, .. }]) =
+            (ty, subscripts)
+        {
+            return self.replace_hstore_value(whole.to_datum(), key, value);
+        }
         let Some(element) = ty.element() else {
             let ty = ty.info().sql_name;
             let message =
@@ -228,6 +257,15 @@ impl Interpreter<'_> {
         let changed = Datum::Array(changed);
         step_budget::check_size(&changed)?;
         Ok(Value::Plain(ty, changed))
+    }
+
+    /// Returns the `hstore` value `whole` with `value` stored under `key`.
+    fn replace_hstore_value(&mut self, whole: Datum, key: &Sql, value: Value) -> SqlResult<Value> {
+        let key = self.evaluate_as(key, SqlType::Text)?;
+        let value = self.cast(value, &SqlType::Text.into())?.to_datum();
+        let types = [SqlType::Hstore, SqlType::Text, SqlType::Text];
+        let set = self.host.prepare("SELECT hstore_set($1, $2, $3)", &types)?;
+        Ok(Value::Plain(SqlType::Hstore, self.evaluate_prepared(&set, &[whole, key, value])?))
     }
 
     /// Returns the `jsonb` value `whole` with the member at `subscripts` replaced by `value`.

@@ -22,6 +22,7 @@ use std::rc::Rc;
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_exec::Memory;
 use basalt_exec::hosted::{TransitionTable, TriggerCall};
+use basalt_types::collation::Collation;
 use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, SqlType};
 
@@ -67,6 +68,9 @@ struct Interpreter<'a> {
     /// The value of each variable. Rows are expanded.
     values: Vec<Value>,
     result_type: SqlType,
+    /// The collation of the arguments, which variables have unless they declare another. `None` is the
+    /// default.
+    collation: Option<Collation>,
     /// The value of `RETURN`.
     returned: Option<Value>,
     /// The rows of `RETURN NEXT` and `RETURN QUERY`.
@@ -162,6 +166,7 @@ impl<'a> Interpreter<'a> {
             types: known.clone().map(Type::from).collect(),
             values: known.map(Value::null).collect(),
             result_type,
+            collation: None,
             returned: None,
             set: None,
             row_count: 0,
@@ -177,6 +182,7 @@ impl<'a> Interpreter<'a> {
 
     fn set_parameters(&mut self, call: &FunctionCall<'_>) -> SqlResult<()> {
         let program = self.program;
+        self.collation = call.types.iter().find_map(|ty| ty.collation());
         let output_types: Vec<SqlType> = match (program.outputs.len(), call.result) {
             (2.., SqlType::Composite(row)) => {
                 row.def().fields.iter().map(|field| field.ty).collect()

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use basalt_base::{SqlError, SqlResult, SqlState};
+use basalt_base::{SqlResult, SqlState};
 use basalt_types::{SqlType, quote_literal};
 
 use super::{Parser, ScopeKind};
@@ -89,12 +89,15 @@ impl Parser<'_> {
 
     fn variable_declaration(&mut self, name: String) -> SqlResult<Variable> {
         let is_constant = self.consume("constant");
-        let ty = self.data_type(&[";", "collate", "not", "=", ":=", "default"])?;
+        let mut ty = self.data_type(&[";", "collate", "not", "=", ":=", "default"])?;
         if self.consume("collate") {
-            let collation = self.name()?;
-            if !["default", "C", "POSIX", "ucs_basic"].contains(&collation.as_str()) {
-                return Err(SqlError::unsupported(format_args!("collation \"{collation}\"")));
+            let start = self.at;
+            self.name()?;
+            if self.consume(".") {
+                self.name()?;
             }
+            let query = format!("SELECT $1::text COLLATE {}", self.source(start..self.at));
+            ty = TypeSpec::Collated(Box::new(ty), self.type_query(query, start)?);
         }
         let not_null_at = self.at;
         let is_not_null = self.consume("not");
@@ -166,14 +169,20 @@ impl Parser<'_> {
             }
             [_, _, ..] if is_derived("type") => {
                 let table = self.source(name.start..name.end - 2);
-                format!("SELECT ($1::{table}).{}", self.source(name.end - 1..name.end))
+                let query = format!("SELECT ($1::{table}).{}", self.source(name.end - 1..name.end));
+                return self.type_query(query, tokens.start).map(TypeSpec::Column);
             }
             _ => format!("SELECT $1::{}", self.source(tokens.clone())),
         };
+        self.type_query(query, tokens.start).map(TypeSpec::Query)
+    }
+
+    /// Validates a `query` that determines a type. Its errors get the position of the token `at`.
+    fn type_query(&mut self, query: String, at: usize) -> SqlResult<Sql> {
         if let Some(Err(error)) = self.validation.as_mut().map(|check| check(&query)) {
-            return Err(self.positioned(error, tokens.start));
+            return Err(self.positioned(error, at));
         }
-        Ok(TypeSpec::Query(self.generated(query)))
+        Ok(self.generated(query))
     }
 
     /// Resolves the `variable%TYPE` at the positions `tokens`.

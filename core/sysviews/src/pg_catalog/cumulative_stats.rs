@@ -198,8 +198,8 @@ fn tables(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row = |id: TableId, schema: &str, name: &str| {
         let mut row = vec![Datum::Oid(id.0), text(schema), text(name)];
         row.resize(TABLE_STAT_COLUMNS.len(), Datum::Null);
-        row[LIVE_ROWS_POSITION] =
-            view.activity.rows.get(&id).map_or(Datum::Null, |usage| bigint(usage.rows));
+        // No replica set reports a table whose creation has not committed.
+        row[LIVE_ROWS_POSITION] = bigint(view.activity.rows.get(&id).map_or(0, |usage| usage.rows));
         row
     };
     user_tables(view).map(|table| row(table.id, &table.schema, &table.name)).collect()

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use basalt_base::TableId;
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::sequences::referenced_sequences;
-use basalt_catalog::ddl::{PG_CLASS, PG_EXTENSION, PG_NAMESPACE};
-use basalt_types::function_def::{FunctionBody, FunctionDef};
+use basalt_catalog::ddl::{PG_CLASS, PG_EXTENSION, PG_NAMESPACE, bound_objects};
+use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::{CheckDef, TableDef, ViewDef};
 use basalt_types::user_type::{DomainDef, TypeKind};
 use basalt_types::{Datum, SqlType, stored_name};
@@ -23,6 +23,7 @@ const PG_ATTRDEF: u32 = 2604;
 const PG_CONSTRAINT: u32 = 2606;
 const PG_REWRITE: u32 = 2618;
 const PG_TRIGGER: u32 = 2620;
+const PG_POLICY: u32 = 3256;
 
 /// An object, as `pg_depend` identifies it.
 #[derive(Clone, Copy)]
@@ -129,6 +130,10 @@ impl Dependencies<'_> {
             self.add(Address::new(PG_TRIGGER, trigger.oid), own, 'a');
             self.add_normal(Address::new(PG_TRIGGER, trigger.oid), [trigger.function]);
         }
+        for policy in &relation.security.policies {
+            self.add(Address::new(PG_POLICY, policy.oid), own, 'a');
+            self.add_normal(Address::new(PG_POLICY, policy.oid), policy.sources().map(|id| id.0));
+        }
         for (position, column) in relation.columns.iter().enumerate().filter(|(_, c)| !c.hidden) {
             let ty = column.domain.as_ref().map(|domain| domain.oid).into_iter();
             self.add_normal(
@@ -172,21 +177,9 @@ impl Dependencies<'_> {
     }
 
     fn add_function(&mut self, function: &FunctionDef) {
-        let defaults = function.parameters.iter().filter_map(|given| given.default.as_ref());
-        // A body that is given as a string is resolved at run time and creates no dependency.
-        let body = Some(&function.query).filter(|_| function.body != FunctionBody::Text);
-        let texts = defaults.chain(&function.returns.relation).chain(body);
-        let mut used: Vec<u32> = texts.flat_map(|text| referenced(text)).collect();
-        used.extend(function.signature_types().filter_map(SqlType::definition_oid));
-        if let Some(body) = body {
-            // All relation names in the body are qualified.
-            let body = body.replace('"', "").to_lowercase();
-            let is_named = |table: &TableDef| {
-                let name = format!("{}.{}", table.schema, table.name);
-                body.contains(&name.replace('"', "").to_lowercase())
-            };
-            used.extend(self.catalog.tables.iter().filter(|t| is_named(t)).map(|t| t.id.0));
-        }
+        let returned = function.returns.relation.iter().flat_map(|text| referenced(text));
+        let types = function.signature_types().filter_map(SqlType::definition_oid);
+        let used = returned.chain(types).chain(bound_objects(function));
         self.add_normal(Address::new(PG_PROC, function.oid), used);
     }
 }

@@ -146,7 +146,7 @@ const DOMAIN_RECEIVE: u32 = 2598;
 const ARRAY_SUBSCRIPTS: u32 = 6179;
 const JSONB_SUBSCRIPTS: u32 = 6098;
 const ENUM_IO: IoFunctionOids =
-    IoFunctionOids { input: 3504, output: 3505, receive: 3506, send: 3507, prefix: "enum_" };
+    IoFunctionOids { input: 3506, output: 3507, receive: 3532, send: 3533, prefix: "enum_" };
 /// The OID of `anyenum`. It and the following pseudo-types occur only in function signatures.
 const ANY_ENUM: u32 = 3500;
 const CSTRING: u32 = 2275;
@@ -263,7 +263,7 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     {
         let pseudo = matches!(ty, SqlType::Unknown | SqlType::Void | SqlType::Record)
             || ty.is_signature_only();
-        rows.push(type_row(&TypeRow {
+        let own = TypeRow {
             oid: ty.info().oid,
             schema,
             owner,
@@ -290,32 +290,14 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
             alignment: alignment(ty),
             storage: storage(ty),
             collation: ty.collation_oid(),
-        }));
-        if ty.info().array_oid != 0 {
-            rows.push(type_row(&TypeRow {
-                oid: ty.info().array_oid,
-                schema,
-                owner,
-                name: format!("_{}", ty.info().name),
-                len: -1,
-                relation: 0,
-                by_value: false,
-                kind: 'b',
-                category: 'A',
-                preferred: false,
-                element: ty.info().oid,
-                array: 0,
-                io: ARRAY_IO,
-                alignment: if alignment(ty) == 'd' { 'd' } else { 'i' },
-                storage: 'x',
-                collation: ty.collation_oid(),
-            }));
-        }
+        };
+        rows.push(type_row(&own));
+        rows.extend(array_row(&own));
     }
-    rows.extend(catalog.types.iter().filter_map(|def| {
-        let schema = schema_oid(catalog, &def.schema);
-        Some(domain_row(view, def.domain()?, schema, def.owner.0))
-    }));
+    for def in catalog.types.iter() {
+        let Some(domain) = def.domain() else { continue };
+        rows.extend(domain_rows(view, domain, schema_oid(catalog, &def.schema), def.owner.0));
+    }
     for row in &mut rows {
         if let [Datum::Oid(oid), .., typacl] = &mut row[..] {
             *typacl = stored_acl(catalog, AclObject::Type(*oid));
@@ -324,15 +306,37 @@ fn types(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     rows
 }
 
-fn domain_row(
+/// Returns the row of the array type of `element`, or `None` if it has none.
+fn array_row(element: &TypeRow) -> Option<Vec<Datum>> {
+    let array = TypeRow {
+        oid: element.array,
+        name: format!("_{}", element.name),
+        len: -1,
+        relation: 0,
+        by_value: false,
+        kind: 'b',
+        category: 'A',
+        preferred: false,
+        element: element.oid,
+        array: 0,
+        io: ARRAY_IO,
+        alignment: if element.alignment == 'd' { 'd' } else { 'i' },
+        storage: 'x',
+        ..*element
+    };
+    (array.oid != 0).then(|| type_row(&array))
+}
+
+/// Returns the rows of a domain and of its array type.
+fn domain_rows(
     view: &VirtualTableContext<'_>,
     domain: &DomainDef,
     schema: u32,
     owner: u32,
-) -> Vec<Datum> {
+) -> impl Iterator<Item = Vec<Datum>> {
     let ty = domain.ty;
     let base = io(ty);
-    let mut row = type_row(&TypeRow {
+    let own = TypeRow {
         oid: domain.oid,
         schema,
         owner,
@@ -349,7 +353,8 @@ fn domain_row(
         alignment: alignment(ty),
         storage: storage(ty),
         collation: ty.collation_oid(),
-    });
+    };
+    let mut row = type_row(&own);
     let column = |name: &str| TABLES[1].columns.iter().position(|(known, _)| *known == name);
     let default = domain.default.as_deref();
     let shown = default.map(|default| default_display(view.ring, default));
@@ -366,7 +371,7 @@ fn domain_row(
             row[position] = value;
         }
     }
-    row
+    [row].into_iter().chain(array_row(&own))
 }
 
 struct TypeRow {
@@ -455,6 +460,15 @@ pub fn io_functions_of_types() -> impl Iterator<Item = IoFunction> {
     let types = SqlType::ALL.into_iter().filter(|ty| !is_array(*ty));
     let own = types.flat_map(|ty| io_functions(&io(ty), ty.info().sql_name, ty.info().oid));
     let own = own.chain(io_functions(&ENUM_IO, "anyenum", ANY_ENUM));
+    // A domain has the output and send functions of its base type.
+    let domain = IoFunctionOids {
+        input: DOMAIN_INPUT,
+        receive: DOMAIN_RECEIVE,
+        prefix: "domain_",
+        ..ARRAY_IO
+    };
+    let [input, _, receive, _] = io_functions(&domain, "\"any\"", ANY_OID);
+    let own = own.chain([input, receive]);
     // Types can share their functions, as all range types do.
     let mut seen = std::collections::BTreeSet::new();
     own.chain(io_functions(&ARRAY_IO, "anyarray", ANY_ARRAY)).filter(move |f| seen.insert(f.oid))
@@ -465,6 +479,7 @@ fn io_functions(io: &IoFunctionOids, type_name: &str, ty: u32) -> [IoFunction; 4
     // modifier.
     let takes_typmod = io.prefix == ARRAY_IO.prefix
         || [
+            "domain_",
             "varchar",
             "bpchar",
             "numeric_",

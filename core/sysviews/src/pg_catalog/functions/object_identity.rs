@@ -45,7 +45,7 @@ impl Identity {
         }
     }
 
-    /// Returns the identity of the constraint, trigger or rule `name` of this relation.
+    /// Returns the identity of the constraint, trigger, policy or rule `name` of this relation.
     fn member(self, kind: &'static str, name: &str) -> Identity {
         Identity {
             description: format!(
@@ -109,6 +109,10 @@ impl RingFunctions<'_> {
                     Some(self.relation_identity(table.id.0)?.member("trigger", &trigger.name))
                 })
             }
+            "pg_policy" => tables.find_map(|table| {
+                let policy = table.security.policies.iter().find(|of| of.oid == oid)?;
+                Some(self.relation_identity(table.id.0)?.member("policy", &policy.name))
+            }),
             "pg_rewrite" => {
                 tables.find(|view| view.query().is_some() && rule_oid(view) == oid).and_then(
                     |view| Some(self.relation_identity(view.id.0)?.member("rule", "_RETURN")),

@@ -223,8 +223,14 @@ impl RingFunctions<'_> {
     }
 
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
-    /// is not visible in the search path.
+    /// is not visible in the search path. Also names the built-in array types that exist only in
+    /// `pg_type`.
     pub(super) fn type_display_name(&self, oid: u32) -> Option<String> {
+        let has_array = |ty: &SqlType| oid != 0 && ty.info().array_oid == oid;
+        if let Some(element) = SqlType::ALL.into_iter().find(has_array) {
+            let provided = self.member_display_name(element.info().oid);
+            return Some(format!("{}[]", provided.as_deref().unwrap_or(element.info().sql_name)));
+        }
         let Some(def) = self.ring.catalog.types.by_oid(oid) else {
             // The row type of a relation has the relation's OID.
             let element = oid.checked_sub(ROW_ARRAY_OID_OFFSET);

@@ -1,11 +1,15 @@
-//! The sizes of relations on this instance, in bytes. A table is stored in the order of its primary
-//! key, so that index has size 0.
+//! The sizes of relations, in bytes.
 
 use basalt_base::{IndexId, SqlError, SqlResult, SqlState, TableId};
 use basalt_types::Datum;
 use basalt_types::schema::TableRef;
 
 use super::RingFunctions;
+use crate::pg_catalog::visible_indexes;
+
+/// The size of an empty index in PostgreSQL, which monitoring queries divide by. It is also the whole
+/// size of a primary key's index, whose entries are the table's rows.
+const EMPTY_INDEX_BYTES: u64 = 8_192;
 
 impl RingFunctions<'_> {
     /// Evaluates a size function of a relation. Returns `None` for any other function.
@@ -41,10 +45,12 @@ impl RingFunctions<'_> {
         if let Some(table) = tables.get(TableId(oid)) {
             let indexes =
                 table.indexes.iter().map(|index| self.bytes_of_index(table, index.id)).sum();
-            return (self.stored_bytes(table).saturating_sub(indexes), indexes);
+            let empty = visible_indexes(table).len() as u64 * empty_index_bytes(table);
+            return (self.stored_bytes(table).saturating_sub(indexes), indexes + empty);
         }
         let table = tables.iter().find(|table| table.has_index(IndexId(oid)));
-        (table.map_or(0, |table| self.bytes_of_index(table, IndexId(oid))), 0)
+        let bytes = |table| self.bytes_of_index(table, IndexId(oid)) + empty_index_bytes(table);
+        (table.map_or(0, bytes), 0)
     }
 
     fn bytes_of_index(&self, table: &TableRef, index: IndexId) -> u64 {
@@ -57,4 +63,8 @@ impl RingFunctions<'_> {
     pub(super) fn stored_bytes(&self, table: &TableRef) -> u64 {
         table.index_tables().chain([table]).map(|stored| (self.table_bytes)(stored.id)).sum()
     }
+}
+
+fn empty_index_bytes(table: &TableRef) -> u64 {
+    if table.is_partitioned() { 0 } else { EMPTY_INDEX_BYTES }
 }

@@ -1,0 +1,80 @@
+//! The domains of the fields of rows.
+//!
+//! A composite type knows only the base types of its fields. Wherever a statement builds a value of a
+//! table's row type from other values, the binder therefore adds the checks of the columns' domains.
+
+use std::sync::Arc;
+
+use basalt_base::{SqlResult, TableId};
+use basalt_expr::{CaseArm, Expr};
+use basalt_parser::fold;
+use basalt_types::SqlType;
+use basalt_types::user_type::DomainDef;
+use sqlparser::ast::TableAlias;
+
+use super::Binder;
+use super::sql_function::check_depth;
+
+/// The names of the fields that have a domain with constraints, each with that domain.
+type FieldDomains = Vec<(String, Arc<DomainDef>)>;
+
+impl Binder<'_> {
+    /// Wraps `row` in an expression that fails unless its fields satisfy their domains. Returns any
+    /// other value as it is.
+    ///
+    /// # Errors
+    /// `0A000` if such a field is volatile, because it would be evaluated more than once.
+    pub(super) fn with_field_checks(&mut self, row: Expr) -> SqlResult<Expr> {
+        let Some(when) = self.field_check(&row, None)? else { return Ok(row) };
+        let (ty, arms) = (row.ty(), vec![CaseArm { when, then: row.clone() }]);
+        check_depth(Expr::Case { operand: None, arms, otherwise: Some(Box::new(row)), ty })
+    }
+
+    /// Returns a condition that is true if `row` is NULL or its fields satisfy their domains, and that
+    /// otherwise fails. The column definitions of `alias` give the domains of an anonymous row. Returns
+    /// `None` if there is nothing to check.
+    pub(super) fn field_check(
+        &mut self,
+        row: &Expr,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<Option<Expr>> {
+        if row.as_constant().is_some_and(|value| value.is_null()) {
+            return Ok(None);
+        }
+        let mut conditions = Vec::new();
+        for (name, domain) in self.field_domains(row.ty(), alias)? {
+            let field = self.exprs.field(row, &name)?;
+            self.charge_inlined_nodes(row.node_count())?;
+            conditions.extend(self.domain_conditions(&field, &domain)?);
+        }
+        if conditions.is_empty() {
+            return Ok(None);
+        }
+        let when = Expr::IsNull { input: Box::new(row.clone()), negated: false };
+        let arms = vec![CaseArm { when, then: Expr::bool(true) }];
+        let otherwise = Some(Box::new(Expr::and(conditions)));
+        Ok(Some(Expr::Case { operand: None, arms, otherwise, ty: SqlType::Bool }))
+    }
+
+    fn field_domains(
+        &mut self,
+        ty: SqlType,
+        alias: Option<&TableAlias>,
+    ) -> SqlResult<FieldDomains> {
+        let (SqlType::Composite(row), mut domains) = (ty, Vec::new()) else {
+            return Ok(Vec::new());
+        };
+        if row.is_anonymous() {
+            for column in alias.iter().flat_map(|alias| &alias.columns) {
+                let Some(ty) = &column.data_type else { continue };
+                domains.extend(self.resolve_type(ty)?.domain.map(|of| (fold(&column.name), of)));
+            }
+        } else if let Some(table) = self.context.catalog.table(TableId(row.def().oid)) {
+            self.access.definitions.push(table.version);
+            let columns = table.columns.iter().filter(|column| !column.hidden);
+            domains.extend(columns.filter_map(|of| Some((of.name.clone(), of.domain.clone()?))));
+        }
+        domains.retain(|(_, domain)| !domain.nullable || !domain.checks.is_empty());
+        Ok(domains)
+    }
+}
