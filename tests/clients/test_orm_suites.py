@@ -16,9 +16,10 @@ import sys
 import tarfile
 import xml.etree.ElementTree as xml
 
+import psycopg
 import pytest
 
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import USER, Cluster
 from tests.harness.optional_dependencies import CACHE, install, pip
 from tests.harness.postgres import Postgres
 
@@ -63,6 +64,10 @@ def sqlalchemy(server, pattern):
     install("sqlalchemy")
     results = CACHE / f"sqlalchemy.{server.name}.xml"
     results.unlink(missing_ok=True)
+    # SQLAlchemy's README.unittests requires these schemas.
+    with psycopg.connect(server.url, autocommit=True) as connection:
+        for schema in ["test_schema", "test_schema_2"]:
+            connection.execute(f"CREATE SCHEMA IF NOT EXISTS {schema}")
     url = server.url.replace("postgresql:", "postgresql+psycopg:")
     # -c keeps our own pytest configuration and conftest.py out of the suite.
     command = [sys.executable, "-m", "pytest", "-q", "-c", "setup.cfg", "-p", "no:cacheprovider",
@@ -112,7 +117,7 @@ def django(server, pattern):
     directory = sources("django") / "tests"
     command = [
         sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput",
-        "--keepdb", *DJANGO_APPS,
+        *DJANGO_APPS,
     ]  # fmt: skip
     if pattern:
         command += ["-k", pattern]
@@ -158,6 +163,7 @@ def measure(name, url=None, pattern=None):
     if url:
         return compare(name, expected, suite(Server("basalt", url), pattern))
     with Cluster(1) as cluster:
+        cluster.live().admin(f"ALTER ROLE {USER} SUPERUSER;\n")
         return compare(name, expected, suite(Server("basalt", cluster.nodes[0].url()), pattern))
 
 

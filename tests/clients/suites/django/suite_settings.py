@@ -1,7 +1,5 @@
 """Django settings that run its test suite against the server in $URL.
 
-Basalt has a single database, so both connection aliases use it and the tests need `--keepdb`.
-
 Outcomes are written to the JSON file $RESULTS by test name: null for a skipped test, an empty
 string for a passed one, and otherwise the traceback.
 """
@@ -11,8 +9,6 @@ import os
 import unittest
 import urllib.parse
 
-from django.db import connections
-from django.test import TestCase, TransactionTestCase
 from django.test.runner import DiscoverRunner
 
 URL = urllib.parse.urlsplit(os.environ["URL"])
@@ -26,11 +22,10 @@ def database(name):
         "PASSWORD": URL.password,
         "HOST": URL.hostname,
         "PORT": URL.port,
-        "TEST": {"NAME": "basalt"},
     }
 
 
-DATABASES = {"default": database("basalt"), "other": database("basalt")}
+DATABASES = {"default": database("django"), "other": database("django_other")}
 SECRET_KEY = "not a secret"
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 DEFAULT_AUTO_FIELD = "django.db.models.AutoField"
@@ -45,17 +40,6 @@ class Result(unittest.TextTestResult):
         name = getattr(test, "test_case", test).id()
         if self.outcomes.get(name) in (None, ""):
             self.outcomes[name] = outcome
-
-    def stopTest(self, test):
-        super().stopTest(test)
-        # If a schema editor fails on exit, Django leaves its transaction open, which would fail
-        # all later tests.
-        if isinstance(test, TransactionTestCase) and not isinstance(test, TestCase):
-            for connection in connections.all(initialized_only=True):
-                if connection.in_atomic_block:
-                    # Django does not reconnect inside an atomic block.
-                    connection.in_atomic_block = False
-                    connection.close()
 
     def addSuccess(self, test):
         super().addSuccess(test)
