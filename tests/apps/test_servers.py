@@ -6,6 +6,7 @@ import getpass
 import json
 import time
 import urllib.request
+from ipaddress import ip_address
 
 import pytest
 
@@ -51,9 +52,19 @@ def test_superset(database, tmp_path):
     assert database.value("SELECT count(*) FROM ab_permission_view_role") > 100
 
 
+def test_kinto(database, tmp_path):
+    run_python("kinto", "kinto_records", database, tmp_path)
+    assert database.value("SELECT count(*) FROM objects WHERE resource_name = 'record'") == 10
+
+
 def test_optuna(database, tmp_path):
     run_python("optuna", "optuna_study", database, tmp_path)
     assert database.value("SELECT count(*) FROM trials WHERE state = 'COMPLETE'") == 20
+
+
+def test_tryton(database, tmp_path):
+    run_python("tryton", "tryton_parties", database, tmp_path)
+    assert database.rows("SELECT name FROM party_party") == [("Ann Granite",)]
 
 
 def test_trac(database, tmp_path):
@@ -82,11 +93,80 @@ def test_roundup(database, tmp_path):
     assert database.value("SELECT count(*) FROM tracker.__words WHERE _word = 'ANVILS'") == 1
 
 
+def test_jupyterhub(database, tmp_path):
+    (port,) = free_ports(1)
+    api, token = f"http://127.0.0.1:{port}/hub/api", "only-for-this-test"
+    settings = f"""
+from jupyterhub.proxy import Proxy
+
+class NoProxy(Proxy):
+    should_start = False
+    async def add_route(self, *route): pass
+    async def delete_route(self, route): pass
+    async def get_all_routes(self): return {{}}
+
+c.JupyterHub.proxy_class = NoProxy
+c.JupyterHub.authenticator_class = "null"
+c.JupyterHub.db_url = {database.url("postgresql+psycopg2")!r}
+c.JupyterHub.hub_port = {port}
+c.JupyterHub.services = [{{"name": "test", "api_token": {token!r}}}]
+c.JupyterHub.load_roles = [{{"name": "admin", "services": ["test"]}}]
+"""
+    write_files(tmp_path, {"jupyterhub_config.py": settings})
+    hub, token = install_application("jupyterhub") / "jupyterhub", f"token {token}"
+    with http_server([hub], api, cwd=tmp_path):
+        call(f"{api}/users", {"usernames": ["ann", "bob"]}, token)
+        call(f"{api}/groups/staff", {"users": ["ann"]}, token)
+        own = "token " + call(f"{api}/users/ann/tokens", {}, token)["token"]
+        assert call(f"{api}/user", None, own)["groups"] == ["staff"]
+        call(f"{api}/users/bob", None, token, "DELETE")
+    assert database.rows("SELECT name FROM users") == [("ann",)]
+
+
 @pytest.mark.needs("node", "npm")
 def test_parse_server(database, tmp_path):
     (port,) = free_ports(1)
     run_node("parse_server", ["parse-server@9.10.0"], database, tmp_path, PORT=str(port))
     assert database.value('SELECT sum(pages) FROM "Book"') == 16
+
+
+@pytest.mark.needs("kea-admin", "psql")
+def test_kea(database):
+    """The schema of the Kea DHCP server keeps its lease statistics with triggers."""
+    server = ["-h", database.host, "-P", str(database.port), "-n", database.name]
+    for command in ["db-init", "db-upgrade"]:
+        run("kea-admin", command, "pgsql", *server, "-u", database.user, "-p", database.password)
+    database.rows(
+        "INSERT INTO lease4 (address, hwaddr, valid_lifetime, expire, subnet_id, state) "
+        "SELECT n, 'ab', 60, now(), n % 2, 0 FROM generate_series(1, 10) n"
+    )
+    database.rows("DELETE FROM lease4 WHERE address = 1")
+    assert database.rows("SELECT subnet_id, leases FROM lease4_stat ORDER BY 1") == [(0, 5), (1, 4)]
+    assert database.value("SELECT min(address) FROM lease4DumpData()") == ip_address("0.0.0.2")
+
+
+@pytest.mark.needs("pdnsutil", "psql")
+def test_powerdns(database, tmp_path):
+    schema = "/usr/share/pdns-backend-pgsql/schema/schema.pgsql.sql"
+    run("psql", "-X", "-v", "ON_ERROR_STOP=1", "-f", schema, database.url())
+    settings = {
+        "host": database.host, "port": database.port, "user": database.user,
+        "password": database.password, "dbname": database.name, "dnssec": "yes",
+    }  # fmt: skip
+    lines = [f"gpgsql-{name}={value}" for name, value in settings.items()]
+    write_files(tmp_path, {"pdns.conf": "\n".join(["launch=gpgsql", *lines])})
+
+    def pdnsutil(*arguments):
+        return run("pdnsutil", f"--config-dir={tmp_path}", *arguments)
+
+    pdnsutil("create-zone", "example.com", "ns.example.com")
+    pdnsutil("add-record", "example.com", "ns", "A", "192.0.2.1")
+    pdnsutil("secure-zone", "example.com")
+    pdnsutil("rectify-zone", "example.com")
+    assert "0 errors" in pdnsutil("check-zone", "example.com")
+    assert "192.0.2.1" in pdnsutil("list-zone", "example.com")
+    # This exercises every query of the backend, including those for DNSSEC ordering.
+    pdnsutil("test-schema", "test.example")
 
 
 def test_synapse(database, tmp_path):
