@@ -125,7 +125,11 @@ def test_secrets_reach_neither_the_view_nor_the_page_nor_the_log(cluster, sessio
 
 @pytest.mark.parametrize(
     "setting",
-    ["log_min_duration_statement=0", "pg_stat_statements.track=none", "session_replication_role=replica"],
+    [
+        "log_min_duration_statement=0",
+        "pg_stat_statements.track=none",
+        "session_replication_role=replica",
+    ],
 )
 def test_startup_options_cannot_change_superuser_settings(cluster, setting):
     node = cluster.nodes[0]
@@ -138,11 +142,15 @@ def test_hot_bucket_and_top_statement_are_in_sql_and_in_the_api(cluster, session
     db = sessions[0]
     db.cursor().executemany("SELECT v AS hot FROM t WHERE id = %s", [[42]] * 1000)
     (bucket,) = db.execute("SELECT bucket_id('t', 42)").fetchone()
-    hottest = "SELECT relname, bucket_id FROM basalt_stat_hot_buckets ORDER BY reads_per_second DESC"
+    hottest = (
+        "SELECT relname, bucket_id FROM basalt_stat_hot_buckets ORDER BY reads_per_second DESC"
+    )
     assert sessions[1].execute(hottest).fetchone() == ("t", bucket)
     activity = json.loads(cluster.nodes[2].get("/api/v1/cluster"))["activity"]
     assert activity["hot_buckets"][0]["bucket"] == bucket
-    assert [top["calls"] for top in activity["top_statements"] if "hot FROM" in top["query"]] == [1000]
+    assert [top["calls"] for top in activity["top_statements"] if "hot FROM" in top["query"]] == [
+        1000
+    ]
 
 
 @pytest.mark.needs("pg_dump")
