@@ -5,6 +5,7 @@ Most cases come from bug reports on PostgreSQL, CockroachDB, YugabyteDB and thei
 
 import json
 
+import asyncpg
 import psycopg
 import pytest
 
@@ -74,8 +75,6 @@ def test_rows_of_utility_statements_and_portals(sessions):
 
 
 async def test_portal_that_is_fetched_in_parts_counts_once(cluster, sessions):
-    import asyncpg
-
     db = await asyncpg.connect(cluster.nodes[2].url())
     async with db.transaction():
         assert len([row async for row in db.cursor("SELECT id FROM t", prefetch=7)]) == 100
@@ -140,17 +139,17 @@ def test_startup_options_cannot_change_superuser_settings(cluster, setting):
 
 def test_hot_bucket_and_top_statement_are_in_sql_and_in_the_api(cluster, sessions):
     db = sessions[0]
-    db.cursor().executemany("SELECT v AS hot FROM t WHERE id = %s", [[42]] * 1000)
-    (bucket,) = db.execute("SELECT bucket_id('t', 42)").fetchone()
+    key = cluster.keys_by_replica_set("t", range(60, 90))["default_1"][0]
+    db.cursor().executemany("SELECT v AS hot FROM t WHERE id = %s", [[key]] * 1000)
+    (bucket,) = db.execute(f"SELECT bucket_id('t', {key})").fetchone()
     hottest = (
         "SELECT relname, bucket_id FROM basalt_stat_hot_buckets ORDER BY reads_per_second DESC"
     )
     assert sessions[1].execute(hottest).fetchone() == ("t", bucket)
     activity = json.loads(cluster.nodes[2].get("/api/v1/cluster"))["activity"]
     assert activity["hot_buckets"][0]["bucket"] == bucket
-    assert [top["calls"] for top in activity["top_statements"] if "hot FROM" in top["query"]] == [
-        1000
-    ]
+    calls = [top["calls"] for top in activity["top_statements"] if "hot FROM" in top["query"]]
+    assert calls == [1000]
 
 
 @pytest.mark.needs("pg_dump")

@@ -57,7 +57,9 @@ impl State {
 
     /// Measures the statements whose replies the last turn has sent.
     pub fn measure_statements(&mut self) {
-        if let Some(ring) = &self.ring {
+        if self.monitor.statements.has_released()
+            && let Some(ring) = &self.ring
+        {
             self.monitor.statements.measure_released(&ring.state);
         }
     }
