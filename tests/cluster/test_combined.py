@@ -7,6 +7,7 @@ accounts according to a global table. A continuous backup and a PostgreSQL subsc
 `--soak-seconds` sets the duration of the faults. `pytest -s` prints the use of resources.
 """
 
+import contextlib
 import itertools
 import os
 import random
@@ -16,10 +17,10 @@ import types
 import pytest
 
 from tests.cluster.test_backup import basalt, continuous_backup, sockets
-from tests.cluster.test_logical_replication import DEPOSITS, watching_total
+from tests.cluster.test_logical_replication import DEPOSITS
 from tests.cluster.test_plugins import deployment
 from tests.cluster.test_sites import wait_until_redundant
-from tests.cluster.test_transfers import Bank, Client, workload
+from tests.cluster.test_transfers import Bank, Client, check_total
 from tests.harness.cluster import Cluster
 from tests.harness.plugins import install_billing
 from tests.harness.postgres import Postgres
@@ -78,11 +79,28 @@ class Charges:
         assert db.execute("CALL billing.reserve(%s, %s, 3, NULL)", key).fetchone() == (CHARGE,)
         db.execute("CALL billing.settle(%s, %s)", key)
         self.settled += 1
-        time.sleep(0.02)
 
     def audit(self, db):
         spent = value(db, "SELECT sum(spent) FROM billing.account")
         assert spent in (CHARGE * self.settled, CHARGE * (self.settled + 1))
+
+
+@contextlib.contextmanager
+def paced_clients(cluster, *jobs):
+    """Runs each job in a client of its own, slowly enough for a long run on a small machine."""
+    clients = [
+        Client(cluster, number, lambda db, job=job: (job(db), time.sleep(0.2)))
+        for number, job in enumerate(jobs)
+    ]
+    for client in clients:
+        client.start()
+    try:
+        yield
+    finally:
+        for client in clients:
+            client.stop.set()
+            client.join()
+    assert [error for client in clients for error in client.errors] == []
 
 
 def wait_recovered(cluster, bank, charges):
@@ -135,10 +153,9 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
         source = connection_string(servers)
         subscriber.execute(f"CREATE SUBSCRIPTION bank CONNECTION '{source}' PUBLICATION bank")
         wait_copied(subscriber)
-        charging = Client(servers, 0, charges.charge)
-        with continuous_backup(servers, backup), watching_total(postgres.url):
-            with workload(types.SimpleNamespace(nodes=servers.nodes[::2]), bank):
-                charging.start()
+        jobs = [bank.transfer, bank.transfer, check_total, charges.charge]
+        with continuous_backup(servers, backup):
+            with paced_clients(servers, *jobs, lambda _: check_total(subscriber)):
                 for site, is_upgraded in [(1, True), (1, False), (1, True), (2, True), (3, True)]:
                     restart_site(cluster, f"dc{site}", is_upgraded)
                     wait_recovered(cluster, bank, charges)
@@ -155,9 +172,6 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
                     assert memory <= MEMORY and files < 150
                     if elapsed > pytestconfig.getoption("soak_seconds"):
                         break
-                charging.stop.set()
-                charging.join()
-        assert bank.errors + charging.errors == []
         with connect(cluster.live()) as db:
             bank.audit(db)
             charges.audit(db)

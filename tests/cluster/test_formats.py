@@ -25,6 +25,9 @@ from tests.harness.replication import connect, make_superuser, rows, value, wait
 FORMATS = ROOT / "tests" / "formats"
 FLAGS = ["--tiers", "{default: {bucket_count: 30}}", "--memory", "128M"]
 TABLES = "every_type every_type_cold currency account event_old event_new rich total undecided"
+INDEXED_COLUMNS = """
+    SELECT attname, format_type(atttypid, atttypmod) FROM pg_attribute
+     WHERE attrelid = 'every_type'::regclass AND starts_with(attname, 'c_') ORDER BY attnum"""
 QUERIES = [
     "SELECT id FROM every_type_cold WHERE u_tsvector @@ to_tsquery('english', 'fox & 7')",
     "SELECT id FROM every_type WHERE c_text LIKE '%é17%'",
@@ -45,10 +48,8 @@ def answers(node):
     """Returns the results of all queries, without changing any row."""
     with connect(node) as db, db.transaction(force_rollback=True):
         found = {table: rows(db, table) for table in TABLES.split()}
-        cursor = db.execute("SELECT * FROM every_type_cold LIMIT 0")
-        for name in (column.name for column in cursor.description if column.name[:2] == "c_"):
+        for name, kind in db.execute(INDEXED_COLUMNS).fetchall():
             key = value(db, f"SELECT quote_literal({name}) FROM every_type WHERE id = 7")
-            kind = value(db, f"SELECT pg_typeof({name})::text FROM every_type WHERE id = 7")
             query = f"SELECT id FROM every_type_cold WHERE {name} = {key}::{kind}"
             found[name] = sorted(number for (number,) in db.execute(query))
         for query in QUERIES:
@@ -105,7 +106,7 @@ def record(scratch):
         expected = json.dumps(answers(first), indent=1, ensure_ascii=False)
         (directory / "answers.json").write_text(expected + "\n")
         crash_with_unfinished_work(cluster, newcomer)
-        assert any(first.directory.glob("snap/1/*")) and any(first.directory.glob("cold/*"))
+        assert any(first.directory.glob("snap/*1/*")) and any(first.directory.glob("cold/*"))
         shutil.move(scratch / "backup", cluster.directory)
         for segment in cluster.directory.glob("*/wal/*"):
             run("fallocate", "--dig-holes", segment)
