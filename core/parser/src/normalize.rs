@@ -176,8 +176,15 @@ impl<'a> Normalizer<'a> {
         self.tokens.first().is_some_and(|first| first.is_any(commands))
     }
 
+    /// Returns whether the next token continues a list of constants outside parentheses.
+    fn continues_constants(&self) -> bool {
+        let [.., element, comma] = self.tokens.as_slice() else { return false };
+        self.groups.is_empty() && element.kind == Kind::Constant && comma.is(",")
+    }
+
     fn push(&mut self, mut token: Token<'a>) {
-        let is_setting = self.assigns_settings && self.follows(1, &["=", "to"]);
+        let is_setting =
+            self.assigns_settings && (self.follows(1, &["=", "to"]) || self.continues_constants());
         match token.text.as_bytes() {
             [b'$', digits @ ..] if digits.iter().all(u8::is_ascii_digit) => {
                 token.kind = Kind::Constant;
@@ -326,6 +333,8 @@ mod tests {
             ("ALTER USER u PASSWORD 'a''b'", "ALTER USER u PASSWORD $1"),
             ("alter role u set app.key to word", "alter role u set app.key to $1"),
             ("set app.key = \"word\"", "set app.key = $1"),
+            ("set app.key = a, b, \"c\"", "set app.key = $1, $2, $3"),
+            ("alter index i set (a = 1, b = 2)", "alter index i set (a = $1, b = $2)"),
             ("do $$ begin perform 'a'; end $$", "do $1"),
             ("rollback to savepoint s_17", "rollback to savepoint $1"),
             ("declare c7 cursor for select 1", "declare $1 cursor for select $2"),
