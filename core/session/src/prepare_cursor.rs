@@ -141,7 +141,9 @@ impl<E: Engine> Session<E> {
         };
         self.check_may_run(&prepared)?;
         let execution = execution(&self.context, &self.settings, &prepared, &params, formats);
-        execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply).await
+        let tag = execution::run(&mut self.client, &*self.engine, execution, RowDestination::Reply)
+            .await?;
+        self.finish_statement(&prepared, tag).await
     }
 
     /// Evaluates `text`, an argument of `EXECUTE`, as parameter `number` (1-based) of type `ty`.

@@ -287,6 +287,14 @@ impl<E: Engine> Session<E> {
         if standalone_command(&prepared.plan).is_some() {
             return self.commit_implicit_keeping_portals().await;
         }
+        // `EXECUTE` needs the transaction of the statement that it names.
+        let prepared = match &prepared.plan {
+            Plan::Session(SessionStmt::Execute { name, .. }) => match self.statements.get(name) {
+                Ok(Some(named)) => &**named,
+                _ => prepared,
+            },
+            _ => prepared,
+        };
         let is_compound = matches!(&prepared.plan, Plan::Ddl(ddl, _) if ddl.is_compound());
         // The end of the block undoes a local setting.
         let needs_block = is_compound || prepared.access.sets_locally;
