@@ -9,8 +9,14 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 
-use crate::Wire;
-use crate::format::FormatVersion;
+pub use crate::format_version::FormatVersion;
+
+#[cfg(feature = "testing")]
+thread_local! {
+    /// The decoder that most recently rejected an unknown tag on this thread.
+    pub(crate) static REJECTING_DECODER: std::cell::Cell<Option<&'static std::panic::Location<'static>>> =
+        const { std::cell::Cell::new(None) };
+}
 
 /// A decoding error. The input is corrupt or was written by an incompatible version. `subject`
 /// names the record or message being decoded.
@@ -68,17 +74,6 @@ impl Writer {
     #[inline]
     pub fn require(&mut self, format: FormatVersion) {
         self.required = self.required.max(format);
-    }
-
-    /// Writes a field that was added in the format `since`. Older formats omit the field, and can
-    /// represent only its default.
-    pub fn field_since<T: Wire + Default + PartialEq>(&mut self, since: FormatVersion, value: &T) {
-        if *value != T::default() {
-            self.require(since);
-        }
-        if self.format >= since {
-            value.write(self);
-        }
     }
 
     /// Switches to the required format and discards the bytes from the offset `start` on. Returns
@@ -254,11 +249,6 @@ impl Reader {
         self.format
     }
 
-    /// Reads a field that was added in the format `since`, or returns its default in older ones.
-    pub fn field_since<T: Wire + Default>(&mut self, since: FormatVersion) -> CodecResult<T> {
-        if self.format >= since { T::read(self) } else { Ok(T::default()) }
-    }
-
     /// Returns a reader that applies `relocation` to the IDs of relations and to strings.
     pub fn with_relocation(self, relocation: Arc<dyn Relocation>) -> Reader {
         Reader { relocation: Some(relocation), ..self }
@@ -307,7 +297,7 @@ impl Reader {
     #[track_caller]
     pub fn unknown_tag<T>(&self, tag: impl Into<u64>) -> CodecResult<T> {
         #[cfg(feature = "testing")]
-        crate::format::probe::REJECTING_DECODER.set(Some(std::panic::Location::caller()));
+        REJECTING_DECODER.set(Some(std::panic::Location::caller()));
         Err(CodecError::UnknownTag { subject: self.subject, tag: tag.into() })
     }
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::codec::{CodecResult, Reader, Writer};
+use super::codec::{CodecResult, FormatVersion, Reader, Writer};
 use super::error::{ErrorFields, QuotedValues, RetryReason, SqlError, SqlState};
 use super::ids::{
     BucketId, CatalogVersion, ConstraintId, DatabaseId, GroupId, IndexId, InstanceId, LogIndex,
@@ -30,16 +30,36 @@ pub trait Wire: Sized {
     fn read(r: &mut Reader) -> CodecResult<Self>;
 }
 
+impl Writer {
+    /// Writes a field that was added in the format `since`. Older formats omit the field, and can
+    /// represent only its default.
+    pub fn field_since<T: Wire + Default + PartialEq>(&mut self, since: FormatVersion, value: &T) {
+        if *value != T::default() {
+            self.require(since);
+        }
+        if self.format() >= since {
+            value.write(self);
+        }
+    }
+}
+
+impl Reader {
+    /// Reads a field that was added in the format `since`, or returns its default in older ones.
+    pub fn field_since<T: Wire + Default>(&mut self, since: FormatVersion) -> CodecResult<T> {
+        if self.format() >= since { T::read(self) } else { Ok(T::default()) }
+    }
+}
+
 /// Implements [`Wire`] for a struct by encoding the listed fields in order. A field marked
 /// `#[since(n)]` has its `Default` value in formats before `n`.
 #[macro_export]
 macro_rules! wire_struct {
     (@write $w:ident, $value:expr) => { $crate::encode::Wire::write($value, $w) };
     (@write $w:ident, $value:expr, $since:literal) => {
-        $w.field_since($crate::format::FormatVersion($since), $value)
+        $w.field_since($crate::codec::FormatVersion($since), $value)
     };
     (@read $r:ident) => { $crate::encode::Wire::read($r)? };
-    (@read $r:ident, $since:literal) => { $r.field_since($crate::format::FormatVersion($since))? };
+    (@read $r:ident, $since:literal) => { $r.field_since($crate::codec::FormatVersion($since))? };
     ($name:ident { $($(#[since($since:literal)])? $field:ident),* $(,)? }) => {
         impl $crate::encode::Wire for $name {
             fn write(&self, w: &mut $crate::codec::Writer) {
@@ -74,7 +94,7 @@ macro_rules! wire_enum {
             fn write(&self, w: &mut $crate::codec::Writer) {
                 match self {
                     $($name::$variant $({ $($field),* })? $(($one))? => {
-                        $(w.require($crate::format::FormatVersion($since));)?
+                        $(w.require($crate::codec::FormatVersion($since));)?
                         w.u8($tag);
                         $($($crate::encode::Wire::write($field, w);)*)?
                         $($crate::encode::Wire::write($one, w);)?
@@ -83,7 +103,7 @@ macro_rules! wire_enum {
             }
             fn read(r: &mut $crate::codec::Reader) -> $crate::codec::CodecResult<Self> {
                 Ok(match r.u8()? {
-                    $($tag $(if r.format() >= $crate::format::FormatVersion($since))? => {
+                    $($tag $(if r.format() >= $crate::codec::FormatVersion($since))? => {
                         $($(let $field = $crate::encode::Wire::read(r)?;)*)?
                         $(let $one = $crate::encode::Wire::read(r)?;)?
                         $name::$variant $({ $($field),* })? $(($one))?

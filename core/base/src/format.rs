@@ -15,47 +15,12 @@
 //! new fields at their defaults and avoids its new variants until the cluster's format allows them.
 //! The simulator checks that no frame is newer than the cluster's format.
 
-use std::fmt;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Wire;
 use crate::codec::{CodecResult, Reader, Writer};
-
-/// A version of the formats of messages, log entries and files. The default is the first one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FormatVersion(pub u8);
-
-impl FormatVersion {
-    /// The format of release 0.1.
-    pub const FIRST: FormatVersion = FormatVersion(1);
-    /// The format of the previous release, from which this one can upgrade a cluster.
-    pub const PREVIOUS: FormatVersion = FormatVersion(1);
-    /// The format of this release, in which it creates clusters.
-    pub const CURRENT: FormatVersion = FormatVersion(1);
-    /// The newest format that the decoders accept. Test builds also have a *trial format* after the
-    /// current one, so that one build can play both releases of an upgrade.
-    pub const NEWEST_READABLE: FormatVersion =
-        FormatVersion(FormatVersion::CURRENT.0 + cfg!(feature = "testing") as u8);
-
-    /// Returns the format of an encoded frame, or the first format if `frame` is empty.
-    pub fn of(frame: &[u8]) -> FormatVersion {
-        frame.first().copied().map_or(FormatVersion::FIRST, FormatVersion)
-    }
-}
-
-impl Default for FormatVersion {
-    fn default() -> FormatVersion {
-        FormatVersion::FIRST
-    }
-}
-
-impl fmt::Display for FormatVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+pub use crate::format_version::FormatVersion;
 
 impl Wire for FormatVersion {
     fn write(&self, w: &mut Writer) {
@@ -194,8 +159,6 @@ pub mod probe {
     thread_local! {
         pub(super) static NEWEST_ENCODED: Cell<FormatVersion> =
             const { Cell::new(FormatVersion::FIRST) };
-        pub(crate) static REJECTING_DECODER: Cell<Option<&'static Location<'static>>> =
-            const { Cell::new(None) };
     }
 
     /// Returns the newest format of the frames that were encoded since the last call.
@@ -203,9 +166,9 @@ pub mod probe {
         NEWEST_ENCODED.take()
     }
 
-    /// Returns the decoder that has last rejected an unknown tag since the last call.
+    /// Returns the decoder that most recently rejected an unknown tag since the last call.
     pub fn take_rejecting_decoder() -> Option<&'static Location<'static>> {
-        REJECTING_DECODER.take()
+        crate::codec::REJECTING_DECODER.take()
     }
 }
 

@@ -30,6 +30,7 @@ pub mod codec;
 pub mod encode;
 pub mod error;
 pub mod format;
+mod format_version;
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 pub mod histogram;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use basalt_base::format::FormatVersion;
 use basalt_runtime::PeerAddr;
 
 use super::catalog_lag::CatalogLag;
@@ -9,7 +10,6 @@ use super::discovery_state::Discovery;
 use super::identity::Identity;
 use super::peer_file::PeerFile;
 use super::status_report_state::ReportState;
-use super::upgrade::FormatFile;
 use crate::rpc::message::{Join, JoinReply};
 
 /// An instance's identity, its progress in joining the cluster, and its status reports.
@@ -43,4 +43,11 @@ pub struct MembershipState {
     pub waiting_joins: BTreeMap<PeerAddr, Join>,
     /// Whether a task is working through `waiting_joins`.
     pub is_admitting: bool,
+}
+
+/// The state of the `format` file.
+#[derive(Debug, Default)]
+pub struct FormatFile {
+    pub(super) recorded: FormatVersion,
+    pub(super) is_writing: bool,
 }

@@ -36,13 +36,6 @@ const FRAME: FileFraming =
 /// The delay before retrying a failed write, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The state of the `format` file.
-#[derive(Debug, Default)]
-pub struct FormatFile {
-    recorded: FormatVersion,
-    is_writing: bool,
-}
-
 impl From<FormatMismatch> for BootError {
     fn from(mismatch: FormatMismatch) -> BootError {
         BootError::Stop(StopReason::IncompatibleRelease(mismatch.to_string()))
@@ -94,7 +87,7 @@ pub fn advance(instance: &InstanceHandle) {
     if !matches!(state.phase, Phase::Running | Phase::ShuttingDown) {
         return;
     }
-    // An older format is no mismatch, because the ring's log may still be being replayed.
+    // An older format is not a mismatch, because the ring's log may still be being replayed.
     if let Err(mismatch @ FormatMismatch::TooOld { .. }) = state.config.formats.check(format) {
         return state.stop_incompatible(mismatch);
     }

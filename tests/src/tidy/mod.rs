@@ -78,6 +78,7 @@ const LAYERED_CRATES: [LayeredCrate; 4] = [
             "secret",
             "tls",
             "membership",
+            "upgrade",
             "process",
             "status",
             "demo",

@@ -1,6 +1,6 @@
 //! Functions and operators of the `inet` and `cidr` types.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_types::inet::Inet;

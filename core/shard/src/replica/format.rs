@@ -3,38 +3,12 @@
 //! Replicas learn of a finalized upgrade from the ring at different times. A rule for applying
 //! entries must therefore depend on this format, which is the same on all replicas at each index.
 
-use basalt_base::LogIndex;
 use basalt_base::format::FormatVersion;
 use basalt_consensus::raft::ProposeError;
 use basalt_runtime::Now;
 
 use super::ShardReplica;
 use crate::txn::ShardEntry;
-
-/// The formats that the log has switched to. Each is paired with the index of its entry, or with 0
-/// if it comes from a snapshot, and both ascend.
-#[derive(Debug)]
-pub(super) struct FormatHistory(Vec<(LogIndex, FormatVersion)>);
-
-impl FormatHistory {
-    pub(super) fn new(format: FormatVersion) -> FormatHistory {
-        FormatHistory(vec![(LogIndex(0), format)])
-    }
-
-    pub(super) fn switch(&mut self, index: LogIndex, format: FormatVersion) {
-        assert!(format > self.at(index), "entry {index} returns to format {format}");
-        self.0.push((index, format));
-    }
-
-    /// Forgets the switches by entries after `index`, which are rolled back.
-    pub(super) fn undo_above(&mut self, index: LogIndex) {
-        self.0.retain(|(at, _)| *at <= index);
-    }
-
-    fn at(&self, index: LogIndex) -> FormatVersion {
-        self.0.iter().rfind(|(at, _)| *at <= index).map_or(FormatVersion::FIRST, |last| last.1)
-    }
-}
 
 impl ShardReplica {
     /// Returns the format under which the next entry is applied, including on a leader that has
