@@ -340,3 +340,31 @@ fn share_locks_span_replica_sets() {
     assert!(world.returns(1, B, "commit", "COMMIT"), "{:?}", world.response(1, B));
     assert!(world.received(1, A, "UPDATE 2"), "{:?}", world.response(1, A));
 }
+
+/// The fence of a schema change is replicated, so it still blocks a request on an instance that has
+/// lost the leadership. Such a request used to retry forever without yielding.
+#[test]
+fn table_lock_conflict_fails_on_a_follower() {
+    use basalt_types::lock_tag::TableLockMode;
+
+    use crate::txn::lock_wait::{LockAcquirer, LockConflict};
+
+    let world = three_instances();
+    let follower = (0..3).find(|at| !world.state(*at, State::is_shard_leader)).unwrap();
+    let instance = &world.nodes[follower].instance.as_ref().unwrap().state;
+    let id = basalt_base::TransactionId { instance: instance.borrow().instance_id(), number: 1 };
+    let acquirer = LockAcquirer {
+        instance,
+        locker: basalt_shard::row_locks::Locker { id, statement: 1, is_distributed: false },
+        waiter: crate::rpc::message::WaitingSession { pid: 0, timeout_ms: None },
+        interrupt: &basalt_session::Interrupt::default(),
+    };
+    let mut attempts = 0;
+    let acquiring = std::pin::pin!(acquirer.acquire_waiting(|_| {
+        attempts += 1;
+        assert!(attempts < 10, "the request retries without waiting");
+        Ok(Some(LockConflict::TableLock((basalt_base::TableId(1), TableLockMode::RowExclusive))))
+    }));
+    let polled = acquiring.poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+    assert!(matches!(polled, std::task::Poll::Ready(Err(_))));
+}

@@ -72,6 +72,8 @@ impl LockAcquirer<'_> {
                 Some(LockConflict::TableLock(used)) => {
                     let uses = std::iter::once(used);
                     wait_for_tables(instance, Some(locker.id), uses, waiter, interrupt).await?;
+                    // The wait also ends with the term, but a schema change's fence outlasts it.
+                    instance.borrow().leading_term()?;
                     deadline = instance.borrow().leader_wait_deadline();
                 }
                 Some(LockConflict::Table) => {
