@@ -176,6 +176,7 @@ impl<E: Engine> Session<E> {
         // A portal runs only once, even if it fails.
         portal.state = PortalState::Finished;
         let is_last = self.client.sync_follows().await;
+        self.check_standalone(&prepared, false, "cannot be executed within a pipeline")?;
         self.enter_transaction(&prepared, is_last).await?;
         let start = self.start_timing(&prepared);
         let result = self.run_bound(name, &prepared, max_rows, is_last).await;

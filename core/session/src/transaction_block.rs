@@ -272,6 +272,24 @@ impl<E: Engine> Session<E> {
         }
     }
 
+    /// Fails with 25001 if `prepared` cannot run in a transaction block and would share an implicit
+    /// one, with an earlier statement or, if `has_successor`, with a later one. `place` completes
+    /// the message. Plugin statements are exempt, because Picodata's scripts combine them.
+    pub(super) fn check_standalone(
+        &self,
+        prepared: &Prepared,
+        has_successor: bool,
+        place: &str,
+    ) -> SqlResult<()> {
+        let is_shared = has_successor || self.block.is_some();
+        match standalone_command(&prepared.plan) {
+            Some(command) if is_shared && !matches!(prepared.plan, Plan::Plugin(_)) => {
+                Err(SqlError::new(SqlState::ActiveSqlTransaction, format!("{command} {place}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Sets up the transaction for the statement `prepared`. Starts an implicit block if there is
     /// no block and more statements follow (`is_last` is `false`), or if the statement consists of
     /// several. Commits an implicit block before a statement that cannot run in one.
