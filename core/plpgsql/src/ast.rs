@@ -80,8 +80,8 @@ pub enum TypeSpec {
     Known(SqlType),
     /// A query whose only column has the type, and which casts `$1` to it.
     Query(Sql),
-    /// Like `Query`, for `table.column%TYPE`, which has the column's collation.
-    Column(Sql),
+    /// `table.column%TYPE`, as a query that casts `$1` to the table's row type, and the column's name.
+    Column(Sql, String),
     /// `variable%TYPE`, or `variable.field%TYPE`.
     SameAs(Slot, Option<String>),
     /// A type with a `COLLATE` clause, and a query whose only column has that collation.

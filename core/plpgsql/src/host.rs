@@ -7,6 +7,7 @@ use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_exec::{Host, Memory};
 use basalt_parser::Fetch;
 use basalt_plan::Prepared;
+use basalt_types::composite::CompositeType;
 use basalt_types::{Datum, TextContext};
 
 use crate::trace::Trace;
@@ -18,6 +19,10 @@ pub trait RoutineHost: Host {
 
     /// Evaluates a query that [is an expression](Prepared::is_expression).
     fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum>;
+
+    /// Returns SQL text that names the domain of `column`, if `row` is a table's row type and that
+    /// column has a domain with constraints.
+    fn column_domain(&self, row: CompositeType, column: &str) -> Option<String>;
 
     /// Returns the settings for converting between values and text.
     fn text_context(&self) -> TextContext<'_>;

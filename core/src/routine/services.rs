@@ -4,14 +4,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use basalt_base::{SqlError, SqlResult, UserId};
+use basalt_base::{SqlError, SqlResult, TableId, UserId};
 use basalt_exec::Memory;
 use basalt_parser::Fetch;
 use basalt_plan::Prepared;
 use basalt_plpgsql::{Fetched, OpenCursor, RoutineHost, Trace};
 use basalt_session::cursors::{RoutineCursor, fetch_first, no_cursor};
 use basalt_session::{Engine, Notice};
-use basalt_types::{Datum, TextContext};
+use basalt_types::composite::CompositeType;
+use basalt_types::{Datum, TextContext, stored_name};
 
 use super::frames::Savepoint;
 use super::host::SqlHost;
@@ -34,6 +35,15 @@ impl RoutineHost for SqlHost<'_> {
 
     fn evaluate(&mut self, query: &Prepared, params: &[Datum]) -> SqlResult<Datum> {
         self.evaluate_expression(query, params)
+    }
+
+    fn column_domain(&self, row: CompositeType, column: &str) -> Option<String> {
+        let state = self.instance.borrow();
+        let ring = state.ring_for(&self.context).ok()?;
+        let table = ring.catalog.by_id(TableId(row.def().oid))?;
+        let domain = table.columns[usize::from(table.column(column)?)].domain.as_ref()?;
+        let has_constraints = !domain.nullable || !domain.checks.is_empty();
+        has_constraints.then(|| stored_name::reference(domain.oid, &domain.name))
     }
 
     fn text_context(&self) -> TextContext<'_> {

@@ -157,7 +157,7 @@ impl Binder<'_> {
             Ok(index) => {
                 self.qualify_column_name(parts, at.scope, index);
                 self.require_reads(at.scope, [index]);
-                Ok(column_ref(at, index, parts[0].span))
+                self.with_current_name(column_ref(at, index, parts[0].span), at.scope)
             }
             Err((error, span)) => {
                 if error.state == SqlState::UndefinedColumn {
@@ -215,7 +215,7 @@ impl Binder<'_> {
             ColumnLookup::Column(index) => {
                 self.qualify_column_name(parts, at.scope, index);
                 self.require_reads(at.scope, [index]);
-                Ok(column_ref(at, index, table.span))
+                self.with_current_name(column_ref(at, index, table.span), at.scope)
             }
             ColumnLookup::Ambiguous => {
                 let (error, span) = ambiguous(name);
@@ -466,11 +466,7 @@ impl Binder<'_> {
         let ResolvedType { ty, typmod, domain } = self.resolve_type(ty)?;
         // A cast keeps the collation, unless it is to a domain that has its own.
         let ty = ty.with_collation(ty.collation().or(input.ty().collation()));
-        let is_converted = input.ty() != ty;
-        let mut value = self.exprs.coerce(input, ty, typmod, CastContext::Explicit)?;
-        if is_converted {
-            value = self.with_field_checks(value)?;
-        }
+        let mut value = self.coerce_checking_fields(input, ty, typmod, CastContext::Explicit)?;
         // The result has the cast's type modifier: `c::varchar` has no length limit even if `c` is
         // a `varchar(5)`.
         if typmod != value.typmod() {
@@ -790,10 +786,8 @@ impl Binder<'_> {
         column: &basalt_types::schema::ColumnDef,
     ) -> SqlResult<Expr> {
         let from = expr.ty();
-        let mut result = self.exprs.coerce(expr, column.ty, column.typmod, CastContext::Assignment);
-        if from != column.ty {
-            result = result.and_then(|value| self.with_field_checks(value));
-        }
+        let result =
+            self.coerce_checking_fields(expr, column.ty, column.typmod, CastContext::Assignment);
         result.map_err(|error| match error.state {
             // An error with a detail is more specific than the generic mismatch, so keep it.
             SqlState::CannotCoerce if error.fields.detail.is_none() => {

@@ -24,6 +24,7 @@ use basalt_plan::catalog::Relation;
 use basalt_plan::logical::{CorrelatedParam, Join, JoinKind, Scan, Series};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_sysviews::virtual_table;
+use basalt_types::extension::ExtensionDef;
 use basalt_types::stored_name;
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
@@ -234,6 +235,12 @@ impl Binder<'_> {
         }
         self.count_relation()?;
         if let Some((name, query)) = find_query_function(factor) {
+            let is_installed = |of: &ExtensionDef| of.extension.name() == name;
+            if name == "pg_stat_statements"
+                && !self.context.catalog.extensions().iter().any(is_installed)
+            {
+                return Err(basalt_expr::overload::no_function(name, &[SqlType::Bool]));
+            }
             return self.query_function(name, &query, alias_of(factor));
         }
         match factor {
@@ -396,7 +403,6 @@ impl Binder<'_> {
 
     /// Makes the `regclass` and similar columns of `scan` show the current names of their objects.
     fn with_current_names(&mut self, scan: Logical, scope: &Scope) -> SqlResult<Logical> {
-        let has_names = |ty: SqlType| ty.element().unwrap_or(ty).is_oid_alias();
         if !scope.columns.iter().any(|column| has_names(column.ty)) {
             return Ok(scan);
         }
@@ -406,6 +412,18 @@ impl Binder<'_> {
         };
         let exprs = (0..scope.columns.len()).map(current).collect::<SqlResult<_>>()?;
         Ok(Logical::Project { input: Box::new(scan), exprs })
+    }
+
+    /// Makes `value`, a reference to a column of `scope`, show the current name of its object if it
+    /// is a `regclass` or similar column of a table that the statement changes. Such a table is not
+    /// read through [`Binder::with_current_names`].
+    pub(super) fn with_current_name(&mut self, value: Expr, scope: &Scope) -> SqlResult<Expr> {
+        let Expr::Column { index, ty, .. } = value else { return Ok(value) };
+        let origin = scope.columns.get(index).and_then(|column| column.origin);
+        match origin.is_some_and(|(table, _)| self.access.writes.contains(&table)) {
+            true if has_names(ty) => self.exprs.object(value, ty),
+            _ => Ok(value),
+        }
     }
 
     /// Returns a scan of all columns of a relation and its scope, with table and column aliases
@@ -879,6 +897,11 @@ fn cross_join(left: Logical, right: Logical) -> Logical {
 pub(super) fn scope_expr(scope: &Scope, index: usize) -> Expr {
     let column = &scope.columns[index];
     Expr::Column { index, ty: column.ty, typmod: column.typmod }
+}
+
+/// Returns whether values of `ty` hold the names of catalog objects.
+fn has_names(ty: SqlType) -> bool {
+    ty.element().unwrap_or(ty).is_oid_alias()
 }
 
 fn shared_names(left: &Scope, right: &Scope) -> Vec<String> {

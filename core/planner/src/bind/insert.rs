@@ -494,6 +494,7 @@ pub(super) fn target_scope(table: &TableRef, name: &str) -> SqlResult<Scope> {
     let entry = ScopeTable {
         name: name.to_owned(),
         schema: (name == table.name).then(|| table.schema.clone()),
+        relation: Some(table.id),
         row_type: Some(table.id),
         key,
         ..ScopeTable::default()

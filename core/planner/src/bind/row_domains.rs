@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use basalt_base::{SqlResult, TableId};
-use basalt_expr::{CaseArm, Expr};
+use basalt_base::{SqlError, SqlResult, TableId};
+use basalt_expr::{CaseArm, CastContext, Expr};
 use basalt_parser::fold;
 use basalt_types::SqlType;
 use basalt_types::user_type::DomainDef;
@@ -23,7 +23,8 @@ impl Binder<'_> {
     /// other value as it is.
     ///
     /// # Errors
-    /// `0A000` if such a field is volatile, because it would be evaluated more than once.
+    /// `0A000` if such a field is volatile, because it would be evaluated more than once, or for
+    /// an array of such rows.
     pub(super) fn with_field_checks(&mut self, row: Expr) -> SqlResult<Expr> {
         let Some(when) = self.field_check(&row, None)? else { return Ok(row) };
         let (ty, arms) = (row.ty(), vec![CaseArm { when, then: row.clone() }]);
@@ -42,6 +43,20 @@ impl Binder<'_> {
             return Ok(None);
         }
         let mut conditions = Vec::new();
+        if let Some(element) = row.ty().element()
+            && self.has_field_domains(element)?
+        {
+            return Err(SqlError::unsupported("an array of rows with a field of a domain"));
+        }
+        if let SqlType::Composite(ty) = row.ty() {
+            for field in &ty.def().fields {
+                if self.has_field_domains(field.ty)? {
+                    let nested = self.exprs.field(row, &field.name)?;
+                    self.charge_inlined_nodes(row.node_count())?;
+                    conditions.extend(self.field_check(&nested, None)?);
+                }
+            }
+        }
         for (name, domain) in self.field_domains(row.ty(), alias)? {
             let field = self.exprs.field(row, &name)?;
             self.charge_inlined_nodes(row.node_count())?;
@@ -54,6 +69,38 @@ impl Binder<'_> {
         let arms = vec![CaseArm { when, then: Expr::bool(true) }];
         let otherwise = Some(Box::new(Expr::and(conditions)));
         Ok(Some(Expr::Case { operand: None, arms, otherwise, ty: SqlType::Bool }))
+    }
+
+    /// Converts `value` to `ty`, and checks the domains of its fields unless it had that type.
+    pub(super) fn coerce_checking_fields(
+        &mut self,
+        value: Expr,
+        ty: SqlType,
+        typmod: i32,
+        context: CastContext,
+    ) -> SqlResult<Expr> {
+        // A parameter of the row type comes straight from a client or from `COPY`.
+        let is_checked = value.ty() == ty && !matches!(value, Expr::Param { .. });
+        let value = self.exprs.coerce(value, ty, typmod, context)?;
+        if is_checked { Ok(value) } else { self.with_field_checks(value) }
+    }
+
+    /// Returns whether a value of `ty` has, at any depth, a field whose domain has constraints.
+    pub(super) fn has_field_domains(&mut self, ty: SqlType) -> SqlResult<bool> {
+        let (mut pending, mut seen) = (vec![ty], Vec::new());
+        while let Some(ty) = pending.pop() {
+            let ty = ty.element().unwrap_or(ty);
+            let SqlType::Composite(row) = ty else { continue };
+            if seen.contains(&ty) {
+                continue;
+            }
+            if !self.field_domains(ty, None)?.is_empty() {
+                return Ok(true);
+            }
+            seen.push(ty);
+            pending.extend(row.def().fields.iter().map(|field| field.ty));
+        }
+        Ok(false)
     }
 
     fn field_domains(

@@ -74,7 +74,8 @@ impl Binder<'_> {
         if let Some(table) = at.scope.table(None, name) {
             let row = WholeRow::new(at.scope, table);
             self.require_reads(at.scope, row.fields.iter().map(|(_, index)| *index));
-            let values = row.columns().map(|index| column_ref(at, index, span)).collect();
+            let value = |index| self.with_current_name(column_ref(at, index, span), at.scope);
+            let values = row.columns().map(value).collect::<SqlResult<_>>()?;
             return self.assemble_row(row, values).map(Some);
         }
         let mut outer = self.outer.iter().enumerate().rev();

@@ -465,6 +465,8 @@ impl Binder<'_> {
         let mut outputs = self.select_list(items, at)?;
         for (expr, column) in outputs.exprs.iter_mut().zip(&mut outputs.columns) {
             self.unknown_to_text(expr)?;
+            // This covers the columns of `*`.
+            *expr = self.with_current_name(expr.clone(), at.scope)?;
             (column.ty, column.typmod) = (expr.ty(), expr.typmod());
         }
         Ok((outputs.exprs, outputs.columns))

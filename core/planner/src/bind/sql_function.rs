@@ -158,7 +158,7 @@ impl Binder<'_> {
                     (_, Some(default)) if values.is_empty() => self.parameter_default(default)?,
                     (Some(element), _) => {
                         let values = values.into_iter().map(|value| {
-                            self.exprs.coerce(value, element, -1, CastContext::Implicit)
+                            self.coerce_checking_fields(value, element, -1, CastContext::Implicit)
                         });
                         Expr::Array { elements: values.collect::<SqlResult<_>>()?, ty: *ty }
                     }
@@ -168,7 +168,7 @@ impl Binder<'_> {
             all.push(if keeps_row_type {
                 arg
             } else {
-                self.exprs.coerce(arg, *ty, -1, CastContext::Implicit)?
+                self.coerce_checking_fields(arg, *ty, -1, CastContext::Implicit)?
             });
         }
         self.record_reference(name, def.oid);
@@ -486,6 +486,11 @@ impl Binder<'_> {
                     ),
                 ),
             })?);
+            if column.ty != *ty
+                && let Some(value) = exprs.pop()
+            {
+                exprs.push(self.with_field_checks(value)?);
+            }
             name.clone_into(&mut column.name);
             (column.ty, column.typmod, column.origin) = (*ty, -1, None);
         }

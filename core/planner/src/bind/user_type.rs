@@ -121,7 +121,10 @@ impl Binder<'_> {
         let catalog = self.context.catalog;
         if let Some(def) = Self::referenced_oid(name).and_then(|oid| catalog.user_type_by_oid(oid))
         {
-            self.require_usage_of(&def.schema, name.span);
+            // PL/pgSQL refers to the domain of a column in this way, which needs no privilege.
+            if def.domain().is_none() {
+                self.require_usage_of(&def.schema, name.span);
+            }
             return Some(def);
         }
         self.require_schema_usage(name);

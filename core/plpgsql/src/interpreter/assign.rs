@@ -26,7 +26,7 @@ impl Interpreter<'_> {
             TypeSpec::SameAs(other, Some(name)) => {
                 let found = self.values[*other].position_of(name);
                 let (row, at) = found.ok_or_else(|| self.missing_field(*other, name))?;
-                field_type(&row.def().fields[at])
+                self.field_type(row, at)?
             }
             TypeSpec::Query(sql) => {
                 let mut named = self.column_type(sql)?;
@@ -35,7 +35,19 @@ impl Interpreter<'_> {
                 }
                 named
             }
-            TypeSpec::Column(sql) => self.column_type(sql)?,
+            TypeSpec::Column(table, name) => match self.column_type(table)?.ty {
+                SqlType::Composite(row) => {
+                    let at = row.def().fields.iter().position(|field| field.name == *name);
+                    let missing = || {
+                        SqlError::new(
+                            SqlState::UndefinedColumn,
+                            format!("column \"{name}\" does not exist"),
+                        )
+                    };
+                    self.field_type(row, at.ok_or_else(missing)?)?
+                }
+                _ => return Err(SqlError::internal("the type of a table is not a row")),
+            },
             TypeSpec::Collated(base, sql) => {
                 let mut base = self.resolve_type(base)?;
                 let collation = self.column_type(sql)?.ty.collation();
@@ -56,6 +68,16 @@ impl Interpreter<'_> {
         Ok(Type { ty, typmod, domain: is_domain.then_some(prepared) })
     }
 
+    /// Returns the type of the field `at` of `row`, with the domain of the table's column.
+    fn field_type(&mut self, row: CompositeType, at: usize) -> SqlResult<Type> {
+        let CompositeField { name, ty, typmod } = &row.def().fields[at];
+        let domain = match self.host.column_domain(row, name) {
+            Some(domain) => Some(self.host.prepare(&format!("SELECT $1::{domain}"), &[*ty])?),
+            None => None,
+        };
+        Ok(Type { ty: *ty, typmod: *typmod, domain })
+    }
+
     /// Converts `value` with an assignment cast if there is one, and otherwise through its text.
     pub(super) fn cast(&mut self, value: Value, to: &Type) -> SqlResult<Value> {
         let datum = match (value, to.ty) {
@@ -66,6 +88,10 @@ impl Interpreter<'_> {
                 return self.cast_row(value, row);
             }
             (Value::Plain(from, datum), ty) if from == ty || datum.is_null() => datum,
+            (value, SqlType::Composite(row)) => {
+                let parsed = Value::Plain(to.ty, self.convert(&value, to.ty)?);
+                return self.cast_fields(parsed, row);
+            }
             (value, ty) => self.convert(&value, ty)?,
         };
         let datum =
@@ -99,16 +125,25 @@ impl Interpreter<'_> {
 
     /// Converts a row field by field. Surplus fields are dropped, and missing ones become NULL.
     fn cast_row(&mut self, value: Value, to: CompositeType) -> SqlResult<Value> {
-        let (from, fields) = match value.expanded()? {
-            Value::Row(from, fields) if !from.is_identical(to) => (from, fields),
-            same => return Ok(same),
+        match value.expanded()? {
+            Value::Row(from, fields) if !from.is_identical(to) => {
+                self.cast_fields(Value::Row(from, fields), to)
+            }
+            same => Ok(same),
+        }
+    }
+
+    fn cast_fields(&mut self, row: Value, to: CompositeType) -> SqlResult<Value> {
+        let Value::Row(from, fields) = row.expanded()? else {
+            return Ok(Value::null(SqlType::Composite(to)));
         };
         let mut given = from.def().fields.iter().zip(fields);
         let mut converted = Vec::with_capacity(to.def().fields.len());
-        for field in &to.def().fields {
+        for (at, field) in to.def().fields.iter().enumerate() {
             let value = given.next().map(|(of, datum)| Value::Plain(of.ty, datum));
             let value = value.unwrap_or(Value::null(field.ty));
-            converted.push(self.cast(value, &field_type(field))?.to_datum());
+            let ty = self.field_type(to, at)?;
+            converted.push(self.cast(value, &ty)?.to_datum());
         }
         Ok(Value::Row(to, converted))
     }
@@ -145,7 +180,8 @@ impl Interpreter<'_> {
                 current.position_of(name).ok_or_else(|| self.missing_field(*slot, name))?;
             // The common case of `NEW.column := …` does not copy the row.
             if let (Value::Row(..), [_]) = (current, path.as_slice()) {
-                let datum = self.cast(value, &field_type(&row.def().fields[at]))?.to_datum();
+                let ty = self.field_type(row, at)?;
+                let datum = self.cast(value, &ty)?.to_datum();
                 if let Value::Row(_, fields) = &mut self.values[*slot] {
                     fields[at] = datum;
                 }
@@ -169,10 +205,13 @@ impl Interpreter<'_> {
             && path.is_empty()
             && self.types[*slot].ty.is_row()
         {
-            return self.assign_variable(
-                *slot,
-                row.map_or_else(|| Value::nulls(ty), |row| Value::Row(ty, row)),
-            );
+            // A missing row is not converted, so its NULLs do not violate domains.
+            let value = match (row, self.types[*slot].ty) {
+                (Some(row), _) => Value::Row(ty, row),
+                (None, SqlType::Composite(own)) => Value::nulls(own),
+                (None, _) => Value::nulls(ty),
+            };
+            return self.assign_variable(*slot, value);
         }
         let mut columns = ty.def().fields.iter().zip(row.into_iter().flatten());
         for target in targets {
@@ -205,7 +244,8 @@ impl Interpreter<'_> {
             Value::Row(_, fields) => fields,
             Value::Plain(..) => vec![Datum::Null; row.def().fields.len()],
         };
-        fields[at] = self.cast(part, &field_type(&row.def().fields[at]))?.to_datum();
+        let ty = self.field_type(row, at)?;
+        fields[at] = self.cast(part, &ty)?.to_datum();
         Ok(Value::Row(row, fields))
     }
 
@@ -298,8 +338,4 @@ impl Interpreter<'_> {
         let set = self.host.prepare(set, &types)?;
         Ok(Value::Plain(SqlType::Jsonb, self.evaluate_prepared(&set, &[whole, key, member])?))
     }
-}
-
-fn field_type(field: &CompositeField) -> Type {
-    Type { ty: field.ty, typmod: field.typmod, domain: None }
 }

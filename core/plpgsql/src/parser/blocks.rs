@@ -167,10 +167,13 @@ impl Parser<'_> {
             _ if is_derived("type") && self.lookup(&parts).is_some() => {
                 return self.same_type(tokens);
             }
-            [_, _, ..] if is_derived("type") => {
+            [_, .., column] if is_derived("type") => {
+                let column = column.to_string();
                 let table = self.source(name.start..name.end - 2);
                 let query = format!("SELECT ($1::{table}).{}", self.source(name.end - 1..name.end));
-                return self.type_query(query, tokens.start).map(TypeSpec::Column);
+                self.type_query(query, tokens.start)?;
+                let table = self.generated(format!("SELECT $1::{table}"));
+                return Ok(TypeSpec::Column(table, column));
             }
             _ => format!("SELECT $1::{}", self.source(tokens.clone())),
         };

@@ -456,7 +456,8 @@ impl CopyLoader<'_> {
             rows_max: 1 << fit.ilog2(),
             received: 0,
             inserted: 0,
-            may_pack: copy.columns.iter().all(|column| column.named_type.is_none()),
+            // Names must be looked up, and the fields of rows checked against their domains.
+            may_pack: copy.columns.iter().all(|of| of.named_type.is_none() && !of.ty.has_rows()),
             pending: Vec::new(),
             pending_rows: 0,
             pending_bytes: 0,
