@@ -23,6 +23,8 @@ pub struct Mutant {
     pub aim: Aim,
     /// The names of the checks that are expected to detect the bug, separated by spaces.
     pub expected_checks: &'static str,
+    /// The seed at which the search starts.
+    pub first_seed: u64,
 }
 
 impl Mutant {
@@ -38,6 +40,7 @@ impl Mutant {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Detection {
     pub check: &'static str,
+    pub seed: u64,
     /// The scenario, the seed and the check's explanation.
     pub message: String,
 }
@@ -69,7 +72,7 @@ impl MutantResult {
         let Mutant { name, expected_checks, .. } = self.mutant;
         let (detected, runs, seconds) =
             (self.detections.len(), self.runs, self.elapsed.as_secs_f64());
-        let brief = |Detection { check, message }: &Detection| {
+        let brief = |Detection { check, message, .. }: &Detection| {
             let line = message.lines().next().unwrap_or_default();
             format!("{check}: {}", line.chars().take(110).collect::<String>())
         };
@@ -88,7 +91,8 @@ impl MutantResult {
 
 /// Returns the bugs that can be planted in `subject`.
 pub fn mutants(subject: &str) -> Vec<Mutant> {
-    let of = |name, expected_checks| Mutant { name, aim: Aim::of(name), expected_checks };
+    let of =
+        |name, expected_checks| Mutant { name, aim: Aim::of(name), expected_checks, first_seed: 0 };
     if subject.starts_with("toy-") {
         return toy::BUGS
             .iter()
@@ -129,12 +133,12 @@ pub fn test_mutants(
 fn test_mutant(mutant: Mutant, search: Search, make: &dyn Fn(u64, &str) -> Plan) -> MutantResult {
     let (started, expected) = (Instant::now(), mutant.expected());
     let (mut runs, mut detections, mut unexpected) = (0, Vec::new(), None);
-    for mut plan in mutant.aim.plans(make).take(search.runs_max) {
+    for mut plan in mutant.aim.plans(mutant.first_seed, make).take(search.runs_max) {
         runs += 1;
         plan.canaries = vec![mutant.name.to_owned()];
         let Some(failure) = run_seeking(&plan, &expected).failure else { continue };
         let message = format!("{} seed {}: {}", plan.scenario, plan.seed, failure.message);
-        let detection = Detection { check: failure.check.name(), message };
+        let detection = Detection { check: failure.check.name(), seed: plan.seed, message };
         if !expected.contains(&failure.check) {
             unexpected.get_or_insert(detection);
             continue;

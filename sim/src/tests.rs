@@ -67,23 +67,41 @@ fn each_toy_bug_is_detected_by_an_expected_check() {
 
 /// Checks that each planted bug is detected by a check that is expected to find it, using the plans
 /// that are aimed at the bug.
+///
+/// To save time, each search starts at the seed in `mutants/seeds.txt`, which detected the bug when
+/// the file was recorded. If that seed no longer does, the search continues. Set
+/// `BASALT_RECORD_SEEDS=1` to update the file.
 #[test]
 fn each_database_bug_is_detected_by_an_expected_check() {
     let capabilities = subject("basalt").expect("the database");
     let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
     let search = Search { runs_max: 100, detections: 1 };
     let print = |result: &MutantResult| println!("{}", result.describe());
-    let results = test_mutants(&mutants("basalt"), search, 2, &make, &print);
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/mutants/seeds.txt");
+    let (seeds, mut mutants) = (std::fs::read_to_string(path).unwrap(), mutants("basalt"));
+    for (name, seed) in seeds.lines().filter_map(|line| line.split_once(' ')) {
+        let mutant = mutants.iter_mut().find(|mutant| mutant.name == name).expect(name);
+        mutant.first_seed = seed.parse().unwrap();
+    }
+    let results = test_mutants(&mutants, search, 2, &make, &print);
+    if std::env::var_os("BASALT_RECORD_SEEDS").is_some() {
+        let line = |result: &MutantResult| {
+            Some(format!("{} {}\n", result.mutant.name, result.detections.first()?.seed))
+        };
+        let mut lines: Vec<String> = results.iter().filter_map(line).collect();
+        lines.sort();
+        std::fs::write(path, lines.concat()).unwrap();
+    }
     let missed = results.iter().filter(|result| result.detections.is_empty());
     let missed: Vec<String> = missed.map(MutantResult::describe).collect();
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
-/// Runs eight seeds of every scenario against the database.
+/// Runs three seeds of every scenario against the database. `basalt-sim sweep` runs more.
 #[test]
 fn the_database_passes_every_scenario() {
     let plans: Vec<(u64, String)> =
-        SCENARIOS.iter().flat_map(|s| (0..8).map(|seed| (seed, s.name.to_owned()))).collect();
+        SCENARIOS.iter().flat_map(|s| (0..3).map(|seed| (seed, s.name.to_owned()))).collect();
     let capabilities = subject("basalt").expect("the database");
     let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
     let failures = std::sync::Mutex::new(Vec::new());

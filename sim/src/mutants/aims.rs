@@ -34,13 +34,18 @@ impl Aim {
         listed.map_or(ordinary("everything", |_| true), |(aim, _)| *aim)
     }
 
-    /// Returns the plans of this aim, in the order of their seeds. `make` builds the plan for a
-    /// seed and scenario name.
-    pub fn plans(self, make: &dyn Fn(u64, &str) -> Plan) -> impl Iterator<Item = Plan> {
+    /// Returns the plans of this aim, in the order of their seeds from `first_seed` on. `make`
+    /// builds the plan for a seed and scenario name.
+    pub fn plans(
+        self,
+        first_seed: u64,
+        make: &dyn Fn(u64, &str) -> Plan,
+    ) -> impl Iterator<Item = Plan> {
         let has_workload =
             move |seed: &u64| self.contention.is_none_or(|c| c == Contention::of_seed(*seed));
-        let plans =
-            (0..SEEDS_SEARCHED).filter(has_workload).map(move |seed| make(seed, self.scenario));
+        let plans = (first_seed..first_seed + SEEDS_SEARCHED)
+            .filter(has_workload)
+            .map(move |seed| make(seed, self.scenario));
         // Global tables have one bucket that never moves, follower reads bypass the leaders, and
         // cold tables bypass much of the in-memory store. Each hides many other bugs, so only the
         // aims that ask for them get them.
@@ -85,11 +90,15 @@ pub(super) const AIMS: &[(Aim, &[&str])] = &[
     // A rolling upgrade.
     (ordinary("everything", |plan| plan.limits.contains_key(UPGRADE)), &["SwitchFormatEarly"]),
     (
-        ordinary("everything", |plan| {
-            let is_long_outage = |fault: &Fault| {
-                fault.kind == ProcessKill && fault.for_ms.is_some_and(|length| length > 3_000)
+        ordinary("rebalance", |plan| {
+            // A stopped instance is offline at once. The others mostly start with the new release.
+            let is_long_stop = |fault: &Fault| {
+                fault.kind == ProcessStop && fault.for_ms.is_some_and(|length| length > 500)
             };
-            plan.limits.contains_key(UPGRADE) && plan.faults.iter().any(is_long_outage)
+            plan.limits.contains_key(UPGRADE)
+                && (3..=4).contains(&plan.topology.nodes.len())
+                && count(plan, ProcessStop) + count(plan, ProcessKill) == 1
+                && plan.faults.iter().any(is_long_stop)
         }),
         &["FinalizeIgnoresOffline"],
     ),

@@ -93,7 +93,7 @@ impl<N: Node> World<'_, N> {
         self.deliver(host, Event::Peer { from: PeerAddr::new(OPERATOR), msg });
     }
 
-    /// Notices if `host` has finalized the upgrade in its last turn, and checks that it was safe.
+    /// Records whether `host` has finalized the upgrade in its last turn, and checks that it was safe.
     pub(super) fn observe_finalization(&mut self, host: u16) {
         let Some(upgrade) = self.upgrade.as_mut().filter(|upgrade| !upgrade.is_finalized) else {
             return;
