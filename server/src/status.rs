@@ -29,6 +29,9 @@ fn request_status(peer: &str, secrets: &Secrets, tls: Option<&PeerTls>) -> Resul
     let request = 1;
     client.send(&Msg { cluster: 0, body: Body::Status { request } })?;
     match client.receive::<Msg>(REQUEST_TIMEOUT)?.body {
+        Body::StatusReply { text, .. } if text.trim().is_empty() => {
+            bail!("{peer} has not joined a cluster yet; see its log")
+        }
         Body::StatusReply { text, .. } => Ok(text),
         other => bail!("unexpected response from {peer}: {other:?}"),
     }
