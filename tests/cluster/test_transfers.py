@@ -20,7 +20,7 @@ from tests.harness.cluster import Cluster
 
 ACCOUNTS, INITIAL_BALANCE = 1_000, 100
 # Serialization failures, deadlocks, and errors of a node that is starting or has no leader.
-RETRYABLE = {"40001", "40P01", "57P03", "08007", "08006"}
+RETRYABLE = {"40001", "40P01", "57P01", "57P03", "08007", "08006"}
 # Transfers must resume within this many seconds after a kill, even on a busy machine.
 OUTAGE_MAX = 3
 

@@ -53,12 +53,21 @@ fn view_chain_that_doubles_is_not_inlined() {
 }
 
 #[test]
-fn function_chain_that_doubles_reaches_the_size_limit() {
+fn function_chain_that_doubles_is_planned_in_bounded_time() {
     let create = |level: usize, body: &str| {
         format!("CREATE FUNCTION f{level}(x float8) RETURNS float8 LANGUAGE sql AS 'SELECT {body}'")
     };
     let link = |level| create(level, &format!("f{0}(random()) + f{0}(random())", level - 1));
-    run_chain(&format!("{};", create(0, "x")), 17, link, "SELECT f3(1);");
+    let directory = tempfile::tempdir().unwrap();
+    let (server, _) = Process::listening(&on_free_ports(directory.path()));
+    let socket = directory.path().join("data/admin.sock");
+    assert!(wait_until_ready(&socket).0);
+    // Inlining all calls of the last function would bind 2^40 bodies.
+    let chain: Vec<String> = [create(0, "x")].into_iter().chain((1..=40).map(link)).collect();
+    let script = format!("{}; EXPLAIN SELECT f40(1); SELECT f3(1);", chain.join(";\n"));
+    let (succeeded, _, errors) = process::admin(&socket, &script);
+    assert!(succeeded, "{errors}");
+    assert!(server.stop("-TERM"));
 }
 
 #[test]
