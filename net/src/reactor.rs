@@ -236,7 +236,7 @@ struct Reactor<P: Platform, M: Machine> {
     timer: Timer,
     spin: SpinPolicy,
     memory: Option<MemoryShare>,
-    /// The end of the last turn, if the machine wants to know it.
+    /// The end of the last turn, if the machine has requested it.
     turn_ended: Option<Mono>,
     /// The events collected so far for the next turn.
     events: Vec<Event<M::Msg>>,

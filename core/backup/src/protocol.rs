@@ -143,7 +143,7 @@ pub fn invalid_message(error: CodecError) -> SqlError {
     match error {
         CodecError::NewerVersion { version, .. } => {
             SqlError::unsupported(format_args!("format {version} of the backup protocol"))
-                .with_hint("Use the newer release that has written the data.")
+                .with_hint("Use the newer release that wrote the data.")
         }
         _ => SqlError::new(SqlState::ProtocolViolation, error.to_string()),
     }

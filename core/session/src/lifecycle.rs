@@ -159,7 +159,7 @@ async fn log_in<E: Engine>(
         (Some(other), _) => return unexpected_event(client, &other),
         (None, _) => {}
     }
-    // Leaving without an answer is no failure: psql does so before it prompts for the password.
+    // Disconnecting without a response is not a failure: psql does so before it prompts for the password.
     if let Some(error) = &client.fatal_error {
         engine.login_ended(&attempt, Some(error));
     }

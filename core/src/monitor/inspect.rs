@@ -137,9 +137,7 @@ impl State {
         let reason = match self.phase {
             Phase::Booting => "reading the data directory",
             Phase::Joining => "a cluster to accept this instance",
-            Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => {
-                "nothing: this instance is stopping"
-            }
+            Phase::ShuttingDown | Phase::Damaged | Phase::Stopped => "this instance to stop",
             Phase::Running => match self.diagnose_leaderless() {
                 Some(waiting) => return Some(waiting.to_string()),
                 None if self.leader_of(self.data_group()).is_none() => {

@@ -81,7 +81,7 @@ pub struct StatementTracker {
     held: VecDeque<(CommitBarrier, Execution)>,
     /// The executions whose replies are sent by the end of the current turn, or were in the last.
     released: Vec<Execution>,
-    /// The end of the last turn that released replies, or its start if the host does not tell.
+    /// The end of the last turn that released replies, or its start if the host does not report the end.
     pub turn_ended: Mono,
     pub log_threshold: ClusterLogThreshold,
     /// The index of the ring's log from which `log_threshold` was read.

@@ -103,7 +103,7 @@ fn hash_result_types(prepared: &Prepared) -> u32 {
 }
 
 /// Returns the plan `planned` of `forwarded`. Fails with [`SqlError::other_release`] if the sender
-/// has got other result types, or has accepted syntax that this instance does not.
+/// inferred other result types, or has accepted syntax that this instance does not.
 fn check_same_plan(
     forwarded: &ForwardedStatement,
     planned: SqlResult<Arc<Prepared>>,
