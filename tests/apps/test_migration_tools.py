@@ -55,7 +55,10 @@ def test_graphile_migrate(database, server_url, tmp_path):
         return run(command, *arguments, cwd=tmp_path, env={**env, "ROOT_DATABASE_URL": server_url})
 
     migrate("init")
-    for change in ["CREATE TABLE book (id serial PRIMARY KEY);", "ALTER TABLE book ADD title text;"]:
+    for change in [
+        "CREATE TABLE book (id serial PRIMARY KEY);",
+        "ALTER TABLE book ADD title text;",
+    ]:
         write_files(tmp_path, {"migrations/current.sql": change})
         # This recreates the shadow database and replays all migrations in it.
         migrate("commit")

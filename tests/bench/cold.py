@@ -81,14 +81,18 @@ class Measured:
         self.db.execute(f"CREATE TABLE kv (k bigint PRIMARY KEY, v bytea) {engine}")
         for first in range(0, rows, BATCH):
             series = f"generate_series({first}::bigint, {min(first + BATCH, rows) - 1}) g"
-            self.db.execute(f"INSERT INTO kv SELECT g * {STRIDE} % {rows} * 2, {VALUE} FROM {series}")
+            self.db.execute(
+                f"INSERT INTO kv SELECT g * {STRIDE} % {rows} * 2, {VALUE} FROM {series}"
+            )
         self.settle()
         return rows
 
     def pgbench(self, statement):
         """Repeats a statement with a random row number `:g`, and returns the number of times."""
         script = self.server.directory / "script.sql"
-        script.write_text(f"\\set g random(0, {self.options.rows - 1})\n\\set k :g * 2\n{statement};")
+        script.write_text(
+            f"\\set g random(0, {self.options.rows - 1})\n\\set k :g * 2\n{statement};"
+        )
         seconds = str(self.options.seconds)
         flags = ["-n", "-M", "prepared", "-c", "16", "-T", seconds, "-f", str(script)]
         report = run("pgbench", *flags, self.server.url(), timeout=None)
@@ -148,7 +152,12 @@ def measure_rocksdb(directory, options):
     )
     result = {"insert": insert, "amplification": written / flushed if flushed else None}
     result["disk"] = sum(file.stat().st_size for file in data.glob("*.sst")) / MIB
-    steps = {"get": "readrandom", "absent": "readmissing", "scan": "readseq", "update": "updaterandom"}
+    steps = {
+        "get": "readrandom",
+        "absent": "readmissing",
+        "scan": "readseq",
+        "update": "updaterandom",
+    }
     return result | {step: db_bench(name, "--use_existing_db")[0] for step, name in steps.items()}
 
 

@@ -98,7 +98,9 @@ def check_rows(node, rows):
         assert totals == (rows, rows * (rows + 1) // 2, rows * ROW_BYTES)
         found = db.execute("SELECT id FROM t WHERE grp = -1 ORDER BY id").fetchall()
         assert found == [(key,) for key in range(1, moved + 1)]
-        found = db.execute(f"SELECT g, note = {NOTE} FROM t, LATERAL (SELECT id) s (g) WHERE grp = 7")
+        found = db.execute(
+            f"SELECT g, note = {NOTE} FROM t, LATERAL (SELECT id) s (g) WHERE grp = 7"
+        )
         assert sorted(found) == [(key, True) for key in range(7, rows + 1, GROUPS) if key > moved]
 
 
@@ -169,5 +171,7 @@ def test_transaction_larger_than_memory(pytestconfig):
         restart(cluster.leader())
         totals = client.run("SELECT count(*), sum(length(note)), min(grp) FROM t")
         assert totals == [(rows, rows * ROW_BYTES, 1)]
-        assert client.run("SELECT count(*) FROM t WHERE grp = 1") == [(len(range(0, rows, GROUPS)),)]
+        assert client.run("SELECT count(*) FROM t WHERE grp = 1") == [
+            (len(range(0, rows, GROUPS)),)
+        ]
         assert max(peaks.values()) <= MEMORY, peaks
