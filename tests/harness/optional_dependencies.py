@@ -15,7 +15,9 @@ def pip(*arguments):
     """Runs pip in the current virtual environment."""
     if sys.prefix == sys.base_prefix:
         raise RuntimeError("not in a virtual environment; run the tests with tests/pytest")
-    run(sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check", *arguments)
+    quiet = ["--quiet", "--disable-pip-version-check"]
+    # Superset alone has more than a hundred dependencies.
+    run(sys.executable, "-m", "pip", *quiet, *arguments, timeout=1800)
 
 
 def install(group):
