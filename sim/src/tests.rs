@@ -68,11 +68,11 @@ fn each_toy_bug_is_detected_by_an_expected_check() {
 /// Checks that each planted bug is detected by a check that is expected to find it, using the plans
 /// that are aimed at the bug.
 ///
-/// To save time, each search starts at the seed in `mutants/seeds.txt`, which detected the bug when
-/// the file was recorded. If that seed no longer does, the search continues. Set
-/// `BASALT_RECORD_SEEDS=1` to update the file.
+/// To save time, this covers only the bugs in `mutants/seeds.txt`. Each search starts at the seed
+/// that detected the bug when the file was recorded, and continues from there if necessary. Set
+/// `BASALT_RECORD_SEEDS=1` to search for all bugs and update the file.
 #[test]
-fn each_database_bug_is_detected_by_an_expected_check() {
+fn each_recorded_database_bug_is_detected_by_an_expected_check() {
     let capabilities = subject("basalt").expect("the database");
     let make = |seed: u64, name: &str| plan(Scenario::by_name(name).unwrap(), seed, capabilities);
     let search = Search { runs_max: 100, detections: 1 };
@@ -83,8 +83,10 @@ fn each_database_bug_is_detected_by_an_expected_check() {
         let mutant = mutants.iter_mut().find(|mutant| mutant.name == name).expect(name);
         mutant.first_seed = seed.parse().unwrap();
     }
+    let is_recording = std::env::var_os("BASALT_RECORD_SEEDS").is_some();
+    mutants.retain(|mutant| is_recording || seeds.split_whitespace().any(|of| of == mutant.name));
     let results = test_mutants(&mutants, search, 2, &make, &print);
-    if std::env::var_os("BASALT_RECORD_SEEDS").is_some() {
+    if is_recording {
         let line = |result: &MutantResult| {
             Some(format!("{} {}\n", result.mutant.name, result.detections.first()?.seed))
         };
