@@ -217,6 +217,8 @@ def test_garbage_after_peer_handshake(server):
             for _ in range(10):
                 payload = bytes([1, rng.randrange(24)]) + rng.randbytes(rng.randrange(60))
                 send_ignoring_errors(s, peer_frame(rng.choice((0, 0, 0, 1, 2, 3)), payload))
+            # Unknown tags may come from a newer release, so only a malformed message is an error.
+            send_ignoring_errors(s, peer_frame(0, bytes([1])))
             assert is_closed_within(s, 5), "a peer that sent invalid frames was not disconnected"
     server.assert_healthy()
 
