@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
+use basalt_core::base::format::FormatRange;
 use basalt_net::{Secrets, reactor};
 use tokio::sync::watch;
 
@@ -133,7 +134,7 @@ fn instance_options(
         tiers: options.tiers.clone(),
         replication_factor: options.init_replication_factor,
         failure_domain: options.failure_domain.clone(),
-        formats: crate::upgrade::formats()?,
+        formats: supported_formats()?,
         limits,
         times: basalt_core::Times::production(),
     };
@@ -210,6 +211,19 @@ fn client_address(listen: &HostPort, advertised: &HostPort) -> HostPort {
 
 fn available_cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// The environment variable that makes a test build act as the next release.
+const TRIAL_VARIABLE: &str = "BASALT_TRIAL_FORMAT";
+
+/// Returns the formats that this process's instances support. Fails if the trial format is requested
+/// from a build that lacks it.
+fn supported_formats() -> Result<FormatRange> {
+    match std::env::var_os(TRIAL_VARIABLE) {
+        None => Ok(FormatRange::RELEASE),
+        Some(_) => FormatRange::trial()
+            .with_context(|| format!("{TRIAL_VARIABLE} is supported only by test builds")),
+    }
 }
 
 #[cfg(test)]
