@@ -63,12 +63,12 @@ macro_rules! wire_struct {
     ($name:ident { $($(#[since($since:literal)])? $field:ident),* $(,)? }) => {
         impl $crate::encode::Wire for $name {
             fn write(&self, w: &mut $crate::codec::Writer) {
-                $($crate::wire_struct!(@write w, &self.$field $(, $since)?);)*
+                $($crate::encode::wire_struct!(@write w, &self.$field $(, $since)?);)*
             }
             fn read(
                 r: &mut $crate::codec::Reader,
             ) -> $crate::codec::CodecResult<Self> {
-                Ok($name { $($field: $crate::wire_struct!(@read r $(, $since)?),)* })
+                Ok($name { $($field: $crate::encode::wire_struct!(@read r $(, $since)?),)* })
             }
         }
     };
@@ -78,7 +78,7 @@ macro_rules! wire_struct {
 #[macro_export]
 macro_rules! wire_tags {
     ($name:ident { $($(#[since($since:literal)])? $variant:ident = $tag:literal),* $(,)? }) => {
-        $crate::wire_enum!($name { $($(#[since($since)])? $tag = $variant,)* });
+        $crate::encode::wire_enum!($name { $($(#[since($since)])? $tag = $variant,)* });
     };
 }
 
@@ -114,6 +114,10 @@ macro_rules! wire_enum {
         }
     };
 }
+
+// The macros refer to themselves through this module, so that it does not depend on the crate root.
+#[doc(hidden)]
+pub use {wire_enum, wire_struct};
 
 macro_rules! wire_varint {
     ($($name:ty),*) => {$(
