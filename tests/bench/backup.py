@@ -51,7 +51,8 @@ def socket(server):
 
 
 def admin(server, sql):
-    return run(BINARY, "admin", socket(server), "--csv", "-c", sql).split()[-1]
+    """Runs a statement as the administrator, and returns the last line of its CSV output."""
+    return run(BINARY, "admin", socket(server), "--csv", "-c", sql).strip().rpartition("\n")[2]
 
 
 def cpu(server, *command):
@@ -109,7 +110,7 @@ def live_copy(postgres, basalt, rows):
     theirs = seconds_until(lambda: run(*psql, is_copied) == "t\n")
     run(*psql, "DROP SUBSCRIPTION s")
     rate, _ = updates(basalt, rows)
-    admin(basalt, "CREATE PUBLICATION p FOR ALL TABLES WITH (publish_schema = true); SELECT 1")
+    admin(basalt, "CREATE PUBLICATION p FOR ALL TABLES WITH (publish_schema = true)")
     with new_basalt(basalt.directory, "copy") as copy:
         admin(copy, subscribe.format(basalt.url()))
         is_copied = "SELECT NOT pg_is_in_recovery() AND EXISTS (SELECT FROM pg_publication)"
@@ -156,7 +157,7 @@ def effect_on_clients(basalt, rows):
     rate, cost = updates(basalt, rows)
     admin(basalt, "SELECT pg_create_logical_replication_slot('idle', 'pgoutput')")
     _, recording = updates(basalt, rows)
-    admin(basalt, "SELECT pg_drop_replication_slot('idle'); SELECT 1")
+    admin(basalt, "SELECT pg_drop_replication_slot('idle')")
     print(f"CPU per update with a slot that is not read: {recording / cost:.2f}x of {cost:.1f} us")
     location = basalt.directory / "continuous"
     command = [BINARY, "backup", "--continuous", "--connect", socket(basalt), "--to", location]
