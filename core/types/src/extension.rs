@@ -24,6 +24,7 @@ pub enum Extension {
     BtreeGist,
     Unaccent,
     PgStatStatements,
+    Bloom,
 }
 
 wire_tags!(Extension {
@@ -36,10 +37,11 @@ wire_tags!(Extension {
     BtreeGist = 6,
     Unaccent = 7,
     PgStatStatements = 8,
+    Bloom = 9,
 });
 
 impl Extension {
-    pub const ALL: [Extension; 9] = [
+    pub const ALL: [Extension; 10] = [
         Extension::Citext,
         Extension::Hstore,
         Extension::PgTrgm,
@@ -49,6 +51,7 @@ impl Extension {
         Extension::BtreeGist,
         Extension::Unaccent,
         Extension::PgStatStatements,
+        Extension::Bloom,
     ];
 
     /// Returns the name, the version that PostgreSQL 15 has, and a description.
@@ -65,6 +68,7 @@ impl Extension {
             Extension::PgStatStatements => {
                 ["pg_stat_statements", "1.10", "statistics of the statements of the whole cluster"]
             }
+            Extension::Bloom => ["bloom", "1.0", "indexes for equality on any of several columns"],
         }
     }
 
@@ -82,7 +86,7 @@ impl Extension {
 
     /// Returns whether a role other than a superuser may install the extension, as in PostgreSQL.
     pub fn is_trusted(self) -> bool {
-        self != Extension::PgStatStatements
+        !matches!(self, Extension::PgStatStatements | Extension::Bloom)
     }
 
     /// Returns the names of the extension's views.

@@ -255,7 +255,7 @@ wire_struct!(TableDef {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::inverted::{InvertedIndex, OperatorClass};
+    use crate::inverted::{InvertedIndex, InvertedMethod, OperatorClass};
     use bytes::Bytes;
 
     use crate::SqlType;
@@ -305,7 +305,7 @@ mod tests {
                 is_partial: true,
                 nulls_not_distinct: false,
                 include: vec![0],
-                method: IndexMethod::Inverted(InvertedIndex::new(&[OperatorClass::Jsonb], false)),
+                method: IndexMethod::Inverted(InvertedIndex::new(&[OperatorClass::Jsonb], InvertedMethod::Gin)),
                 exclusion: None,
             }],
             constraints: Constraints {

@@ -237,7 +237,7 @@ impl Dependence {
 
     fn on_index(self, table: &TableDef, index: &IndexDef) -> bool {
         let has_class = matches!(index.method, IndexMethod::Inverted(inverted)
-            if inverted.classes().any(|class| class.extension(inverted.is_gist) == Some(self.0)));
+            if inverted.classes().any(|class| class.extension(inverted.method) == Some(self.0)));
         let mut columns = index.columns.iter().map(|key| &table.columns[usize::from(key.column)]);
         has_class || columns.any(|column| column.hidden && self.on_generated(column))
     }
@@ -291,7 +291,7 @@ pub(super) fn check_operator_classes(table: &TableDef) -> SqlResult<()> {
         let IndexMethod::Inverted(inverted) = index.method else { continue };
         let mut columns = index.inverted_columns(table).into_iter().map(|(_, column)| column);
         if let Some(column) = columns.find(|column| !column.class.accepts(column.ty)) {
-            return Err(column.class.mismatch(column.ty, inverted.is_gist));
+            return Err(column.class.mismatch(column.ty, inverted.method));
         }
     }
     Ok(())

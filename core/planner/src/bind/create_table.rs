@@ -21,13 +21,12 @@ use basalt_types::SqlType;
 use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, IndexMethod, TableRef};
 use sqlparser::ast::{
-    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, IndexType, OnCommit,
+    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, OnCommit,
     Statement,
 };
 
 use super::alter::table_draft;
 use super::constraint::{add_unique, dedup_unique_constraints, set_primary_key};
-use super::gin_index::InvertedMethod;
 use super::scope::Scope;
 use super::select::{column_name, is_descending};
 use super::sequence::serial_type;
@@ -322,7 +321,7 @@ impl Binder<'_> {
     }
 
     fn create_index(&mut self, create: &CreateIndex) -> SqlResult<Ddl> {
-        let inverted = check_index_options(create)?;
+        let inverted = self.index_method(create)?;
         let (schema, table) = self.index_table(create)?;
         let name = match &create.name {
             Some(name) => Some(object_name(name)?.name),
@@ -391,7 +390,7 @@ impl Binder<'_> {
             predicate,
             include: create.include.iter().map(fold).collect(),
             method: inverted.map_or(IndexMethod::Tree, |method| {
-                IndexMethod::Inverted(InvertedIndex::new(&classes, method.is_gist()))
+                IndexMethod::Inverted(InvertedIndex::new(&classes, method))
             }),
             expected_version: uses_column_indexes.then_some(table.version),
         };
@@ -566,14 +565,3 @@ fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
     }
 }
 
-/// Rejects unsupported index options and methods. Returns `None` for a B-tree.
-fn check_index_options(create: &CreateIndex) -> SqlResult<Option<InvertedMethod>> {
-    match &create.using {
-        // Hash and BRIN indexes are built as B-trees, which support the same lookups.
-        None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => Ok(None),
-        Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => Ok(None),
-        Some(IndexType::GIN) => InvertedMethod::Gin.check_clauses(create).map(Some),
-        Some(IndexType::GiST) => InvertedMethod::Gist.check_clauses(create).map(Some),
-        Some(other) => Err(SqlError::unsupported(format_args!("index method {other}"))),
-    }
-}

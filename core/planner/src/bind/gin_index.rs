@@ -1,61 +1,63 @@
-//! Binding of `CREATE INDEX … USING gin` and `USING gist`, both of which create an
+//! Binding of `CREATE INDEX` with `USING gin`, `gist` or `bloom`, all of which create an
 //! [inverted index](basalt_types::inverted).
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::identifiers::QualifiedName;
 use basalt_types::SqlType;
-use basalt_types::inverted::OperatorClass;
-use sqlparser::ast::{CreateIndex, OrderByOptions};
+use basalt_types::extension::Extension;
+use basalt_types::inverted::{InvertedMethod, OperatorClass};
+use sqlparser::ast::{CreateIndex, IndexType, OrderByOptions};
 
 use super::Binder;
 
-/// The access method that a statement names for an inverted index.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum InvertedMethod {
-    Gin,
-    Gist,
+fn lacks<T>(method: InvertedMethod, feature: &str) -> SqlResult<T> {
+    let message = format!("access method \"{}\" does not support {feature}", method.name());
+    Err(SqlError::new(SqlState::FeatureNotSupported, message))
 }
 
-impl InvertedMethod {
-    pub fn is_gist(self) -> bool {
-        self == InvertedMethod::Gist
+/// Returns the error for a key of type `ty` that names no operator class and has no default one.
+fn no_default_class(method: InvertedMethod, ty: SqlType) -> SqlError {
+    let name = ty.info().sql_name;
+    if method == InvertedMethod::Gist && (ty.subtype().is_some() || ty == SqlType::Point) {
+        return SqlError::unsupported(format_args!("a GiST index on type {name}"));
     }
-
-    fn name(self) -> &'static str {
-        if self.is_gist() { "gist" } else { "gin" }
-    }
-
-    fn lacks<T>(self, feature: &str) -> SqlResult<T> {
-        let message = format!("access method \"{}\" does not support {feature}", self.name());
-        Err(SqlError::new(SqlState::FeatureNotSupported, message))
-    }
-
-    /// Rejects `UNIQUE`, and `INCLUDE` for GIN, with PostgreSQL's `0A000` errors.
-    pub fn check_clauses(self, create: &CreateIndex) -> SqlResult<InvertedMethod> {
-        match self {
-            _ if create.unique => self.lacks("unique indexes"),
-            InvertedMethod::Gin if !create.include.is_empty() => self.lacks("included columns"),
-            _ => Ok(self),
-        }
-    }
-
-    /// Returns the error for a key of type `ty` that names no operator class and has no default one.
-    fn no_default_class(self, ty: SqlType) -> SqlError {
-        let name = ty.info().sql_name;
-        if self.is_gist() && (ty.subtype().is_some() || ty == SqlType::Point) {
-            return SqlError::unsupported(format_args!("a GiST index on type {name}"));
-        }
-        let method = self.name();
-        let message = format!(
-            "data type {name} has no default operator class for access method \"{method}\""
-        );
-        SqlError::new(SqlState::UndefinedObject, message).with_hint(
-            "You must specify an operator class for the index or define a default operator class for the data type.",
-        )
-    }
+    let method = method.name();
+    let message =
+        format!("data type {name} has no default operator class for access method \"{method}\"");
+    SqlError::new(SqlState::UndefinedObject, message).with_hint(
+        "You must specify an operator class for the index or define a default operator class for the data type.",
+    )
 }
 
 impl Binder<'_> {
+    /// Returns the access method of an inverted index, or `None` for a B-tree.
+    ///
+    /// # Errors
+    /// `0A000` if the method is not supported or does not allow `UNIQUE` or `INCLUDE`, `42704` if
+    /// its extension is not installed.
+    pub(super) fn index_method(&self, create: &CreateIndex) -> SqlResult<Option<InvertedMethod>> {
+        let method = match &create.using {
+            // Hash and BRIN indexes are built as B-trees, which support the same lookups.
+            None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => return Ok(None),
+            Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => return Ok(None),
+            Some(IndexType::GIN) => InvertedMethod::Gin,
+            Some(IndexType::GiST) => InvertedMethod::Gist,
+            Some(IndexType::Bloom) if self.exprs.installed.contains(Extension::Bloom) => InvertedMethod::Bloom,
+            Some(IndexType::Bloom) => {
+                let message = "access method \"bloom\" does not exist";
+                return Err(SqlError::new(SqlState::UndefinedObject, message));
+            }
+            Some(other) => return Err(SqlError::unsupported(format_args!("index method {other}"))),
+        };
+        if create.unique {
+            return lacks(method, "unique indexes");
+        }
+        if method != InvertedMethod::Gist && !create.include.is_empty() {
+            return lacks(method, "included columns");
+        }
+        Ok(Some(method))
+    }
+
     /// Returns the operator class for a key of type `ty`, which is the one called `name` or else the
     /// default one.
     ///
@@ -70,26 +72,25 @@ impl Binder<'_> {
         options: &OrderByOptions,
     ) -> SqlResult<OperatorClass> {
         if options.sort.is_some() {
-            return method.lacks("ASC/DESC options");
+            return lacks(method, "ASC/DESC options");
         }
         if options.nulls_first.is_some() {
-            return method.lacks("NULLS FIRST/LAST options");
+            return lacks(method, "NULLS FIRST/LAST options");
         }
-        let is_gist = method.is_gist();
         let mut classes = OperatorClass::ALL.into_iter().filter(|class| {
             let is_visible = |extension| match name {
                 Some(name) => self.is_in_extension(name, extension),
                 None => self.exprs.installed.contains(extension),
             };
-            (!is_gist || class.has_gist_form()) && class.extension(is_gist).is_none_or(is_visible)
+            class.exists_for(method) && class.extension(method).is_none_or(is_visible)
         });
         let Some(name) = name else {
             let default = classes.find(|class| class.is_default() && class.accepts(ty));
-            return default.ok_or_else(|| method.no_default_class(ty));
+            return default.ok_or_else(|| no_default_class(method, ty));
         };
-        match classes.find(|class| class.name(ty, is_gist) == name.name) {
+        match classes.find(|class| class.name(ty, method) == name.name) {
             Some(class) if class.accepts(ty) => Ok(class),
-            Some(class) => Err(class.mismatch(ty, is_gist)),
+            Some(class) => Err(class.mismatch(ty, method)),
             None => {
                 let (name, method) = (name.display(), method.name());
                 let message = format!(

@@ -4,7 +4,7 @@
 use basalt_base::{BucketId, GroupId, LogIndex, TableId, Term, Timestamp};
 use basalt_runtime::{Executor, Rng};
 use basalt_types::RowWrite;
-use basalt_types::inverted::{InvertedIndex, OperatorClass};
+use basalt_types::inverted::{InvertedIndex, InvertedMethod, OperatorClass};
 use basalt_types::schema::IndexMethod;
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -98,7 +98,7 @@ fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
 #[test]
 fn inverted_index_is_built_in_slices() {
     let mut def = basalt_types::schema::TableDef::clone(&table(1, true));
-    let method = InvertedIndex::new(&[OperatorClass::Scalar], false);
+    let method = InvertedIndex::new(&[OperatorClass::Scalar], InvertedMethod::Gin);
     def.indexes[0].method = IndexMethod::Inverted(method);
     let (id, index, def) = (def.id, def.indexes[0].id, std::sync::Arc::new(def));
     let (mut source, mut store) = (Store::new(), Store::new());

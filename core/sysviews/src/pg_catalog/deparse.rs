@@ -82,11 +82,7 @@ pub(super) fn create_index(table: &TableDef, index: &IndexInfo<'_>, style: Depar
         index_key(table, key, style) + &class.map_or(String::new(), |name| format!(" {name}"))
     });
     let keys: Vec<String> = keys.collect();
-    let method = match index.method {
-        _ if index.is_gist() => "gist",
-        IndexMethod::Tree => "btree",
-        IndexMethod::Inverted(_) => "gin",
-    };
+    let method = index.method_name();
     let only = if table.is_partitioned() { "ONLY " } else { "" };
     let mut text = format!(
         "CREATE {unique}INDEX {} ON {only}{}.{} USING {method} ({})",
@@ -234,7 +230,7 @@ fn exclusion_constraint(table: &TableDef, index: &IndexInfo<'_>, style: DeparseS
         .iter()
         .zip(operators)
         .map(|(key, of)| format!("{} WITH {}", name(key.column), of.operator));
-    let method = if index.is_gist() { "gist" } else { "btree" };
+    let method = index.method_name();
     let mut text = format!("EXCLUDE USING {method} ({})", elements.collect::<Vec<_>>().join(", "));
     if !index.include.is_empty() {
         let columns: Vec<String> = index.include.iter().map(|column| name(*column)).collect();

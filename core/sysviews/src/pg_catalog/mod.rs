@@ -59,6 +59,8 @@ use basalt_catalog::catalog::Catalog;
 use basalt_catalog::ddl::namespaces::{INFORMATION_SCHEMA, PG_CATALOG};
 use basalt_catalog::roles::ADMIN;
 use basalt_types::exclusion::{Exclusion, ExclusionKind};
+use basalt_types::extension::Extension;
+use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::{ColumnIndex, Deferral, IndexColumn, IndexMethod, TableDef};
 use basalt_types::{Datum, SqlType};
 
@@ -74,8 +76,6 @@ const HEAP: u32 = 2;
 /// The OID of the access method of cold tables, from the range that PostgreSQL leaves unassigned.
 const VINYL: u32 = 9_000;
 const BTREE: u32 = 403;
-const GIST: u32 = 783;
-const GIN: u32 = 2742;
 
 /// Returns all virtual tables in `pg_catalog` and `information_schema`, except the `_pico_*`
 /// tables.
@@ -163,11 +163,12 @@ fn table_access_method(table: &basalt_types::schema::TableDef) -> u32 {
     if table.is_cold() { VINYL } else { HEAP }
 }
 
-/// Returns the OID of an index access method.
-fn access_method(method: IndexMethod) -> u32 {
+/// Returns the OID of an access method in `pg_am`.
+fn inverted_method_oid(method: InvertedMethod) -> u32 {
     match method {
-        IndexMethod::Tree => BTREE,
-        IndexMethod::Inverted(_) => GIN,
+        InvertedMethod::Gin => 2742,
+        InvertedMethod::Gist => 783,
+        InvertedMethod::Bloom => Extension::Bloom.first_oid(),
     }
 }
 
@@ -236,9 +237,15 @@ fn is_by_value(ty: SqlType) -> bool {
 }
 
 impl IndexInfo<'_> {
-    /// Returns whether the index was declared `USING gist`.
-    fn is_gist(&self) -> bool {
-        self.exclusion.is_some_and(|exclusion| exclusion.kind == ExclusionKind::Gist)
-            || matches!(self.method, IndexMethod::Inverted(inverted) if inverted.is_gist)
+    /// Returns the access method with which the index was declared, or `None` for a B-tree.
+    fn declared_method(&self) -> Option<InvertedMethod> {
+        match self.method {
+            IndexMethod::Inverted(inverted) => Some(inverted.method),
+            IndexMethod::Tree => (self.exclusion?.kind == ExclusionKind::Gist).then_some(InvertedMethod::Gist),
+        }
+    }
+
+    fn method_name(&self) -> &'static str {
+        self.declared_method().map_or("btree", InvertedMethod::name)
     }
 }

@@ -1,14 +1,14 @@
-//! `pg_opclass`: the B-tree, GIN and GiST operator classes. `pg_index` references one for each key
+//! `pg_opclass`: the operator classes of all index methods. `pg_index` references one for each key
 //! column.
 
 use basalt_catalog::roles::ADMIN;
 use basalt_types::SqlType::{Bool, Name, Oid};
 use basalt_types::extension::Extension;
-use basalt_types::inverted::OperatorClass;
+use basalt_types::inverted::{InvertedMethod, OperatorClass};
 use basalt_types::schema::IndexMethod;
 use basalt_types::{Datum, SqlType, stored_name};
 
-use super::{BTREE, GIN, GIST, extensions, table};
+use super::{BTREE, extensions, inverted_method_oid, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, text};
 
 pub(super) static TABLE: VirtualTable = table(
@@ -60,7 +60,7 @@ static BTREE_CLASSES: &[(u32, &str, u32, u32)] = &[
     (11_090, "citext_ops", 11_090, 11_000),
 ];
 
-/// The types that have a class of their own in `btree_gin` and `btree_gist`.
+/// The types that have a class of their own in `btree_gin`, `btree_gist` and `bloom`.
 fn scalar_types() -> impl Iterator<Item = SqlType> {
     SqlType::ALL
         .into_iter()
@@ -71,7 +71,7 @@ fn scalar_types() -> impl Iterator<Item = SqlType> {
 #[derive(Clone, Copy)]
 struct InvertedClass {
     class: OperatorClass,
-    is_gist: bool,
+    method: InvertedMethod,
     /// The input type, which distinguishes only the scalar classes.
     ty: SqlType,
 }
@@ -91,19 +91,20 @@ impl InvertedClass {
             .into_iter()
             .chain(scalar_types().chain([SqlType::AnyEnum]).map(|ty| (Scalar, ty)));
         let all = typed.flat_map(|(class, ty)| {
-            [false, true].map(|is_gist| InvertedClass { class, is_gist, ty })
+            InvertedMethod::ALL.map(|method| InvertedClass { class, method, ty })
         });
-        all.filter(|of| !of.is_gist || of.class.has_gist_form())
+        all.filter(|of| of.class.exists_for(of.method))
     }
 
     fn oid(self) -> u32 {
-        let first = self.class.extension(self.is_gist).map_or(0, Extension::first_oid);
+        let first = self.class.extension(self.method).map_or(0, Extension::first_oid);
+        let gist = u32::from(self.method == InvertedMethod::Gist);
         match self.class {
             OperatorClass::Elements => 10_064,
-            OperatorClass::Lexemes => 10_073 - u32::from(self.is_gist),
+            OperatorClass::Lexemes => 10_073 - gist,
             OperatorClass::Jsonb => 10_090,
             OperatorClass::JsonbPaths => 10_091,
-            OperatorClass::Trigrams | OperatorClass::Hstore => first + 90 + u32::from(self.is_gist),
+            OperatorClass::Trigrams | OperatorClass::Hstore => first + 90 + gist,
             OperatorClass::Scalar => {
                 let ty =
                     if self.ty == SqlType::Citext { SqlType::Text } else { self.ty.uncollated() };
@@ -113,7 +114,7 @@ impl InvertedClass {
     }
 
     fn name(self) -> String {
-        self.class.name(self.ty, self.is_gist).replace("anyenum", "enum")
+        self.class.name(self.ty, self.method).replace("anyenum", "enum")
     }
 }
 
@@ -134,14 +135,14 @@ pub(super) fn inverted_name(oid: u32) -> Option<String> {
 /// Returns the name of the operator class with this OID, and that of its access method.
 pub(super) fn name_and_method(oid: u32) -> Option<(String, &'static str)> {
     match InvertedClass::all().find(|class| class.oid() == oid) {
-        Some(class) => Some((class.name(), if class.is_gist { "gist" } else { "gin" })),
+        Some(class) => Some((class.name(), class.method.name())),
         None => BTREE_CLASSES.iter().find(|of| of.0 == oid).map(|of| (of.1.to_owned(), "btree")),
     }
 }
 
 fn inverted_class(ty: SqlType, method: IndexMethod, at: usize) -> Option<InvertedClass> {
     let IndexMethod::Inverted(inverted) = method else { return None };
-    Some(InvertedClass { class: inverted.classes().nth(at)?, is_gist: inverted.is_gist, ty })
+    Some(InvertedClass { class: inverted.classes().nth(at)?, method: inverted.method, ty })
 }
 
 /// Returns the stored name of the operator class that [`operator_class`] finds, unless it is a default.
@@ -178,7 +179,7 @@ fn rows(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let trees = BTREE_CLASSES.iter().map(|of| row([of.0, BTREE, of.2, of.3], of.1, true));
     // Each class of inverted indexes is a family of its own.
     let inverted = InvertedClass::all().map(|of| {
-        let method = if of.is_gist { GIST } else { GIN };
+        let method = inverted_method_oid(of.method);
         row([of.oid(), method, of.oid(), of.ty.info().oid], &of.name(), of.class.is_default())
     });
     trees.chain(inverted).flatten().collect()

@@ -24,7 +24,7 @@ use super::deparse::{create_index, view_definition};
 use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, IndexInfo, access_method, alignment, constraints, is_by_value, schema_oid, storage,
+    HEAP, IndexInfo, inverted_method_oid, alignment, constraints, is_by_value, schema_oid, storage,
     table, visible_indexes,
 };
 use crate::virtual_table::{
@@ -303,11 +303,7 @@ fn classes(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                 name: index.name,
                 schema,
                 owner,
-                access_method: if index.is_gist() {
-                    super::GIST
-                } else {
-                    access_method(index.method)
-                },
+                access_method: index.declared_method().map_or(super::BTREE, inverted_method_oid),
                 kind: if table.is_partitioned() { 'I' } else { 'i' },
                 columns: index.columns.len() + index.include.len(),
                 checks: 0,

@@ -14,11 +14,12 @@ use basalt_types::datetime::zone::{self, TimeZone};
 use basalt_types::privilege::RoleAttribute::{
     self, BypassRls, CreateDb, CreateRole, Inherit, Login, Replication, Superuser,
 };
+use basalt_types::inverted::InvertedMethod;
 use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;
 use super::types_and_functions::PLPGSQL;
-use super::{BTREE, GIN, HEAP, SchemaInfo, schemas, table};
+use super::{BTREE, HEAP, SchemaInfo, schemas, table};
 use crate::virtual_table::{VirtualTable, VirtualTableContext, array, letter, text, text_or_null};
 
 /// PostgreSQL's encoding ID for UTF8.
@@ -255,16 +256,18 @@ fn tablespaces(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     vec![row(1663, "pg_default"), row(1664, "pg_global")]
 }
 
-fn access_methods(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
+fn access_methods(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let row =
         |oid, name: &str, kind| vec![Datum::Oid(oid), text(name), Datum::Oid(0), letter(kind)];
-    vec![
-        row(HEAP, "heap", 't'),
-        row(BTREE, "btree", 'i'),
-        row(super::GIST, "gist", 'i'),
-        row(GIN, "gin", 'i'),
-        row(super::VINYL, "vinyl", 't'),
-    ]
+    let mut rows = vec![row(HEAP, "heap", 't'), row(BTREE, "btree", 'i')];
+    for method in [InvertedMethod::Gist, InvertedMethod::Gin, InvertedMethod::Bloom] {
+        let oid = super::inverted_method_oid(method);
+        if super::extensions::schema_of(&view.ring.catalog, oid).is_some() {
+            rows.push(row(oid, method.name(), 'i'));
+        }
+    }
+    rows.push(row(super::VINYL, "vinyl", 't'));
+    rows
 }
 
 fn languages(_: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {

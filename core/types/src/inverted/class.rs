@@ -10,6 +10,31 @@ use crate::{SqlType, memcomparable};
 /// The maximum number of columns in an index.
 pub const COLUMNS_MAX: usize = 32;
 
+/// The access method with which an inverted index is declared. All methods build the same
+/// structure, and differ in the operator classes that they offer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InvertedMethod {
+    Gin,
+    Gist,
+    Bloom,
+}
+
+wire_tags!(InvertedMethod { Gin = 0, Gist = 1, Bloom = 2 });
+
+impl InvertedMethod {
+    pub const ALL: [InvertedMethod; 3] =
+        [InvertedMethod::Gin, InvertedMethod::Gist, InvertedMethod::Bloom];
+
+    /// Returns the name that follows `USING`.
+    pub fn name(self) -> &'static str {
+        match self {
+            InvertedMethod::Gin => "gin",
+            InvertedMethod::Gist => "gist",
+            InvertedMethod::Bloom => "bloom",
+        }
+    }
+}
+
 /// The way in which the values of a column are split into terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperatorClass {
@@ -73,42 +98,49 @@ impl OperatorClass {
         !matches!(self, OperatorClass::JsonbPaths | OperatorClass::Trigrams)
     }
 
-    /// Returns whether PostgreSQL has the class for GiST indexes too.
-    pub fn has_gist_form(self) -> bool {
-        !matches!(self, OperatorClass::Jsonb | OperatorClass::JsonbPaths | OperatorClass::Elements)
+    /// Returns whether PostgreSQL has the class for `method`.
+    pub fn exists_for(self, method: InvertedMethod) -> bool {
+        use OperatorClass::{Elements, Jsonb, JsonbPaths, Scalar};
+        match method {
+            InvertedMethod::Gin => true,
+            InvertedMethod::Gist => !matches!(self, Jsonb | JsonbPaths | Elements),
+            InvertedMethod::Bloom => self == Scalar,
+        }
     }
 
     /// Returns the name of the class for a column of type `ty`.
-    pub fn name(self, ty: SqlType, is_gist: bool) -> String {
-        let method = if is_gist { "gist" } else { "gin" };
+    pub fn name(self, ty: SqlType, method: InvertedMethod) -> String {
         match self {
             OperatorClass::Lexemes => "tsvector_ops".to_owned(),
             OperatorClass::Jsonb => "jsonb_ops".to_owned(),
             OperatorClass::JsonbPaths => "jsonb_path_ops".to_owned(),
             OperatorClass::Elements => "array_ops".to_owned(),
-            OperatorClass::Trigrams => format!("{method}_trgm_ops"),
-            OperatorClass::Hstore => format!("{method}_hstore_ops"),
+            OperatorClass::Trigrams => format!("{}_trgm_ops", method.name()),
+            OperatorClass::Hstore => format!("{}_hstore_ops", method.name()),
             OperatorClass::Scalar => {
                 let ty = if matches!(ty, SqlType::Enum(_)) { "enum" } else { ty.info().name };
-                format!("{}{ty}_ops", if is_gist { "gist_" } else { "" })
+                format!("{}{ty}_ops", if method == InvertedMethod::Gist { "gist_" } else { "" })
             }
         }
     }
 
     /// Returns the error (42804) for a column of a type `ty` that the class does not accept.
-    pub fn mismatch(self, ty: SqlType, is_gist: bool) -> SqlError {
-        let (class, ty) = (self.name(ty, is_gist), ty.info().sql_name);
+    pub fn mismatch(self, ty: SqlType, method: InvertedMethod) -> SqlError {
+        let (class, ty) = (self.name(ty, method), ty.info().sql_name);
         let message = format!("operator class \"{class}\" does not accept data type {ty}");
         SqlError::new(SqlState::DatatypeMismatch, message)
     }
 
     /// Returns the extension that provides the class, or `None` if it is built in.
-    pub fn extension(self, is_gist: bool) -> Option<Extension> {
+    pub fn extension(self, method: InvertedMethod) -> Option<Extension> {
         match self {
             OperatorClass::Trigrams => Some(Extension::PgTrgm),
             OperatorClass::Hstore => Some(Extension::Hstore),
-            OperatorClass::Scalar if is_gist => Some(Extension::BtreeGist),
-            OperatorClass::Scalar => Some(Extension::BtreeGin),
+            OperatorClass::Scalar => Some(match method {
+                InvertedMethod::Gin => Extension::BtreeGin,
+                InvertedMethod::Gist => Extension::BtreeGist,
+                InvertedMethod::Bloom => Extension::Bloom,
+            }),
             _ => None,
         }
     }
@@ -117,15 +149,15 @@ impl OperatorClass {
 /// The part of an index definition that is specific to an inverted index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvertedIndex {
-    /// Whether the index was declared with `USING gist`. This affects only the system catalogs.
-    pub is_gist: bool,
+    /// The declared method, which affects only the system catalogs.
+    pub method: InvertedMethod,
     classes: [Option<OperatorClass>; COLUMNS_MAX],
 }
 
 impl InvertedIndex {
     /// Creates a definition with the given class for each declared column, up to [`COLUMNS_MAX`].
-    pub fn new(classes: &[OperatorClass], is_gist: bool) -> InvertedIndex {
-        InvertedIndex { is_gist, classes: std::array::from_fn(|at| classes.get(at).copied()) }
+    pub fn new(classes: &[OperatorClass], method: InvertedMethod) -> InvertedIndex {
+        InvertedIndex { method, classes: std::array::from_fn(|at| classes.get(at).copied()) }
     }
 
     /// Returns the class of each declared column.
@@ -137,7 +169,7 @@ impl InvertedIndex {
 impl Wire for InvertedIndex {
     fn write(&self, w: &mut Writer) {
         self.classes().collect::<Vec<_>>().write(w);
-        self.is_gist.write(w);
+        self.method.write(w);
     }
 
     fn read(r: &mut Reader) -> CodecResult<InvertedIndex> {

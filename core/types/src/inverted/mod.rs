@@ -18,7 +18,7 @@ mod tokens;
 #[cfg(test)]
 mod tests;
 
-pub use class::{COLUMNS_MAX, InvertedIndex, OperatorClass};
+pub use class::{COLUMNS_MAX, InvertedIndex, InvertedMethod, OperatorClass};
 pub use query::TermQuery;
 pub use search::Strategy;
 pub use term::split_key;

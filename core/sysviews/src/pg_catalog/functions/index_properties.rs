@@ -2,10 +2,11 @@
 //! Information Functions"). An unknown object or property gives NULL.
 
 use basalt_types::Datum;
+use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::IndexMethod;
 
 use super::RingFunctions;
-use crate::pg_catalog::{BTREE, GIN, GIST, IndexInfo, visible_indexes};
+use crate::pg_catalog::{BTREE, IndexInfo, inverted_method_oid, visible_indexes};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that describes an index. Returns `None` for any other function.
@@ -39,8 +40,9 @@ impl RingFunctions<'_> {
 }
 
 fn of_method(method: u32, property: &str) -> Option<bool> {
+    let is_inverted = InvertedMethod::ALL.map(inverted_method_oid).contains(&method);
     match property {
-        _ if ![BTREE, GIN, GIST].contains(&method) => None,
+        _ if method != BTREE && !is_inverted => None,
         "can_order" | "can_unique" | "can_exclude" | "can_include" => Some(method == BTREE),
         "can_multi_col" => Some(true),
         _ => None,
