@@ -29,7 +29,17 @@ CONFIGURATION = pathlib.Path(__file__).with_name("suites")
 COUNTS = CONFIGURATION / "counts.json"
 SUITE_SECONDS = 3600
 
-DJANGO_APPS = ["basic", "queries", "transactions", "migrations", "aggregation", "bulk_create"]
+# The parts of Django's suite that test the ORM and the database backend.
+DJANGO_APPS = """
+    aggregation aggregation_regress annotations backends basic bulk_create composite_pk
+    constraints custom_columns custom_lookups custom_pk dates datetimes db_functions defer
+    delete delete_regress distinct_on_fields expressions expressions_case expressions_window
+    extra_regress field_defaults filtered_relation fixtures foreign_object generic_relations
+    get_or_create indexes inspectdb introspection lookup m2m_through many_to_many many_to_one
+    migrations model_fields model_inheritance model_regress multiple_database one_to_one
+    ordering postgres_tests prefetch_related queries raw_query schema select_for_update
+    select_related timezones transaction_hooks transactions update
+""".split()
 
 
 def sources(package):
