@@ -305,7 +305,10 @@ mod tests {
                 is_partial: true,
                 nulls_not_distinct: false,
                 include: vec![0],
-                method: IndexMethod::Inverted(InvertedIndex::new(&[OperatorClass::Jsonb], InvertedMethod::Gin)),
+                method: IndexMethod::Inverted(InvertedIndex::new(
+                    &[OperatorClass::Jsonb],
+                    InvertedMethod::Gin,
+                )),
                 exclusion: None,
             }],
             constraints: Constraints {

@@ -22,6 +22,8 @@ pub struct Tables {
     /// An index over `by_id`, keyed by schema and then by name. Names are unique among a schema's
     /// tables and indexes.
     by_name: BTreeMap<String, BTreeMap<String, Relation>>,
+    /// The indexes and primary keys of the tables in `by_id`, each with its table.
+    by_index: BTreeSet<(IndexId, TableId)>,
     /// The hidden tables of the global indexes of the tables in `by_id`.
     index_tables: BTreeMap<TableId, TableRef>,
 }
@@ -41,6 +43,12 @@ impl Tables {
 
     pub fn get(&self, id: TableId) -> Option<&TableRef> {
         self.by_id.get(&id)
+    }
+
+    /// Returns the table that has the index or primary key `id`.
+    pub fn by_index(&self, id: IndexId) -> Option<&TableRef> {
+        let (index, table) = self.by_index.range((id, TableId(0))..).next()?;
+        self.get(*table).filter(|_| *index == id)
     }
 
     /// Returns the hidden tables of global indexes, which the other methods omit, by ID.
@@ -149,6 +157,7 @@ impl Tables {
             );
         }
         self.index_tables.extend(table.index_tables().map(|hidden| (hidden.id, hidden.clone())));
+        self.by_index.extend(index_ids(&table).map(|index| (index, table.id)));
         self.by_id.insert(table.id, table);
     }
 
@@ -156,6 +165,9 @@ impl Tables {
     pub fn remove(&mut self, id: TableId) {
         let Some(table) = self.by_id.remove(&id) else { return };
         table.index_tables().for_each(|hidden| drop(self.index_tables.remove(&hidden.id)));
+        for index in index_ids(&table) {
+            self.by_index.remove(&(index, id));
+        }
         let Some(taken) = self.by_name.get_mut(&table.schema) else { return };
         for (name, _) in names(&table) {
             taken.remove(name);
@@ -164,6 +176,10 @@ impl Tables {
             self.by_name.remove(&table.schema);
         }
     }
+}
+
+fn index_ids(table: &TableDef) -> impl Iterator<Item = IndexId> {
+    table.indexes.iter().map(|index| index.id).chain([table.primary_key_id])
 }
 
 pub(super) fn names(table: &TableDef) -> impl Iterator<Item = (&str, Relation)> {

@@ -21,8 +21,7 @@ use basalt_types::SqlType;
 use basalt_types::inverted::InvertedIndex;
 use basalt_types::schema::{ColumnDef, ColumnIndex, Identity, IndexMethod, TableRef};
 use sqlparser::ast::{
-    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, OnCommit,
-    Statement,
+    self, ColumnOption, CreateIndex, CreateTableOptions, GeneratedAs, OnCommit, Statement,
 };
 
 use super::alter::table_draft;
@@ -564,4 +563,3 @@ fn reject_unsupported_clauses(create: &ast::CreateTable) -> SqlResult<()> {
         other => Err(SqlError::unsupported(format_args!("CREATE TABLE … {other}"))),
     }
 }
-

@@ -39,10 +39,14 @@ impl Binder<'_> {
         let method = match &create.using {
             // Hash and BRIN indexes are built as B-trees, which support the same lookups.
             None | Some(IndexType::BTree | IndexType::Hash | IndexType::BRIN) => return Ok(None),
-            Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => return Ok(None),
+            Some(IndexType::Custom(name)) if name.value.eq_ignore_ascii_case("tree") => {
+                return Ok(None);
+            }
             Some(IndexType::GIN) => InvertedMethod::Gin,
             Some(IndexType::GiST) => InvertedMethod::Gist,
-            Some(IndexType::Bloom) if self.exprs.installed.contains(Extension::Bloom) => InvertedMethod::Bloom,
+            Some(IndexType::Bloom) if self.exprs.installed.contains(Extension::Bloom) => {
+                InvertedMethod::Bloom
+            }
             Some(IndexType::Bloom) => {
                 let message = "access method \"bloom\" does not exist";
                 return Err(SqlError::new(SqlState::UndefinedObject, message));

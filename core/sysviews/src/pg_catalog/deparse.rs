@@ -9,8 +9,8 @@ use basalt_expr::function::Body;
 use basalt_expr::{Expr, user_function};
 use basalt_types::quote_identifier;
 use basalt_types::schema::{
-    CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, IndexMethod, ReferentialAction,
-    TableDef, ViewDef,
+    CheckDef, ColumnIndex, Deferral, ForeignKeyDef, IndexColumn, ReferentialAction, TableDef,
+    ViewDef,
 };
 
 use super::{IndexInfo, visible_indexes};
@@ -65,11 +65,10 @@ pub(super) fn view_definition(view: &ViewDef) -> String {
     format!(" {};", view.query)
 }
 
-fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> {
-    ring.catalog.tables.iter().find_map(|table| {
-        let index = visible_indexes(table).into_iter().find(|i| i.oid == oid)?;
-        Some((&**table, index))
-    })
+pub(super) fn find_index(ring: &RingState, oid: u32) -> Option<(&TableDef, IndexInfo<'_>)> {
+    let table = ring.catalog.tables.by_index(basalt_base::IndexId(oid))?;
+    let index = visible_indexes(table).into_iter().find(|index| index.oid == oid)?;
+    Some((&**table, index))
 }
 
 /// Deparses an index, such as `CREATE UNIQUE INDEX t_pkey ON public.t USING btree (a, b

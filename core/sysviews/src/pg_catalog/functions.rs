@@ -350,13 +350,11 @@ impl RingFunctions<'_> {
         if let Some(table) = tables.get(TableId(oid)) {
             return Some((&table.schema, &table.name));
         }
-        for table in tables.iter() {
-            if table.primary_key_id.0 == oid {
-                return Some((&table.schema, &table.primary_key_name));
-            }
-            if let Some(index) = table.indexes.iter().find(|i| i.id.0 == oid) {
-                return Some((&table.schema, &index.name));
-            }
+        if let Some(table) = tables.by_index(IndexId(oid)) {
+            return Some(match table.indexes.iter().find(|index| index.id.0 == oid) {
+                Some(index) => (&table.schema, &index.name),
+                None => (&table.schema, &table.primary_key_name),
+            });
         }
         let composite = self.ring.catalog.types.iter().find(|def| def.relation_oid() == Some(oid));
         if let Some(def) = composite {

@@ -241,7 +241,9 @@ impl IndexInfo<'_> {
     fn declared_method(&self) -> Option<InvertedMethod> {
         match self.method {
             IndexMethod::Inverted(inverted) => Some(inverted.method),
-            IndexMethod::Tree => (self.exclusion?.kind == ExclusionKind::Gist).then_some(InvertedMethod::Gist),
+            IndexMethod::Tree => {
+                (self.exclusion?.kind == ExclusionKind::Gist).then_some(InvertedMethod::Gist)
+            }
         }
     }
 

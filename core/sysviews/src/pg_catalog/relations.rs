@@ -24,7 +24,7 @@ use super::deparse::{create_index, view_definition};
 use super::functions::stored_text::default_display;
 use super::operator_classes::operator_class;
 use super::{
-    HEAP, IndexInfo, inverted_method_oid, alignment, constraints, is_by_value, schema_oid, storage,
+    HEAP, IndexInfo, alignment, constraints, inverted_method_oid, is_by_value, schema_oid, storage,
     table, visible_indexes,
 };
 use crate::virtual_table::{

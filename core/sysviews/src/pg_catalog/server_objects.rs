@@ -11,10 +11,10 @@ use basalt_types::SqlType::{
     Bool, Char, Int4, Int4Array, Interval, Name, Oid, Text, TextArray, TimestampTz,
 };
 use basalt_types::datetime::zone::{self, TimeZone};
+use basalt_types::inverted::InvertedMethod;
 use basalt_types::privilege::RoleAttribute::{
     self, BypassRls, CreateDb, CreateRole, Inherit, Login, Replication, Superuser,
 };
-use basalt_types::inverted::InvertedMethod;
 use basalt_types::{Datum, datetime};
 
 use super::acl::stored_acl;

@@ -6,15 +6,13 @@ use basalt_types::inverted::InvertedMethod;
 use basalt_types::schema::IndexMethod;
 
 use super::RingFunctions;
-use crate::pg_catalog::{BTREE, IndexInfo, inverted_method_oid, visible_indexes};
+use crate::pg_catalog::deparse::find_index;
+use crate::pg_catalog::{BTREE, IndexInfo, inverted_method_oid};
 
 impl RingFunctions<'_> {
     /// Evaluates a function that describes an index. Returns `None` for any other function.
     pub(super) fn evaluate_index_property(&self, function: &str, args: &[Datum]) -> Option<Datum> {
-        let index = |oid: &u32| {
-            let mut all = self.ring.catalog.tables.iter().flat_map(|table| visible_indexes(table));
-            all.find(|index| index.oid == *oid)
-        };
+        let index = |oid: &u32| find_index(self.ring, *oid).map(|(_, index)| index);
         let has = match (function, args) {
             ("pg_indexam_has_property", [Datum::Oid(method), Datum::Text(name)]) => {
                 of_method(*method, &name.to_lowercase())

@@ -1,7 +1,7 @@
 //! The functions that describe partition trees (PostgreSQL manual, "Partitioning Information
 //! Functions"). A tree consists of either tables or indexes.
 
-use basalt_base::TableId;
+use basalt_base::{IndexId, TableId};
 use basalt_catalog::ddl::partition_bounds::partition_constraint;
 use basalt_catalog::index_deparse::deparse_expr;
 use basalt_expr::deparse::DeparseStyle;
@@ -62,10 +62,8 @@ impl RingFunctions<'_> {
 
     /// Returns whether `oid` is a partitioned table or an index of one.
     fn is_partitioned(&self, oid: u32) -> bool {
-        let mut tables = self.ring.catalog.tables.iter().filter(|table| table.is_partitioned());
-        tables.any(|of| {
-            [of.id.0, of.primary_key_id.0].contains(&oid)
-                || of.indexes.iter().any(|index| index.id.0 == oid)
-        })
+        let tables = &self.ring.catalog.tables;
+        let table = tables.get(TableId(oid)).or_else(|| tables.by_index(IndexId(oid)));
+        table.is_some_and(|table| table.is_partitioned())
     }
 }

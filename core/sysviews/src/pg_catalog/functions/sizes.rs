@@ -48,8 +48,9 @@ impl RingFunctions<'_> {
             let empty = visible_indexes(table).len() as u64 * empty_index_bytes(table);
             return (self.stored_bytes(table).saturating_sub(indexes), indexes + empty);
         }
-        let owns = |table: &&TableRef| visible_indexes(table).iter().any(|index| index.oid == oid);
-        let table = tables.iter().find(owns);
+        let is_visible =
+            |table: &&TableRef| visible_indexes(table).iter().any(|index| index.oid == oid);
+        let table = tables.by_index(IndexId(oid)).filter(is_visible);
         let bytes = |table| self.bytes_of_index(table, IndexId(oid)) + empty_index_bytes(table);
         (table.map_or(0, bytes), 0)
     }
