@@ -512,7 +512,7 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let is_known = |f: &&Function| io_functions_list.iter().any(|known| known.oid == f.oid);
     let others = function::all()
         .chain(function::of_extensions())
-        .filter(|f| !is_known(f))
+        .filter(|f| !is_known(f) && !is_spread_form(f))
         .map(builtin_function_row);
     let rows = io_functions_list.iter().map(|f| {
         function_row(&FunctionRow {
@@ -535,6 +535,18 @@ fn functions(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let routines = built_in_routines::all().map(|def| user_function_row(catalog, def));
     let own = catalog.functions.iter().map(|def| user_function_row(catalog, def));
     built_in.chain(routines).chain(own).collect()
+}
+
+/// Returns whether `f` only takes as separate arguments the array that another function of its name
+/// takes. PostgreSQL has one entry for both forms.
+fn is_spread_form(f: &Function) -> bool {
+    let Some((element, leading)) = f.args.split_last().filter(|_| f.variadic) else { return false };
+    function::all().any(|other| {
+        other.name == f.name
+            && other.args.split_last().is_some_and(|(array, before)| {
+                before == leading && array.element() == Some(*element)
+            })
+    })
 }
 
 fn aggregate_row(aggregate: &Aggregate) -> Vec<Datum> {
