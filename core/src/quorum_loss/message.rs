@@ -3,6 +3,7 @@
 use basalt_base::{
     BucketId, CatalogVersion, GroupId, InstanceId, LogIndex, TransactionId, wire_struct,
 };
+use basalt_cluster::draft_registry::CommittedDraft;
 use basalt_shard::txn::commit_history::RecentCommits;
 use std::collections::BTreeMap;
 
@@ -35,6 +36,8 @@ pub struct InstanceFacts {
     pub witnesses: BTreeMap<GroupId, LogEnd>,
     /// The schema version of the catalog.
     pub catalog_schema: CatalogVersion,
+    /// The committed schema changes that some participant may not have applied yet.
+    pub schema_commits: BTreeMap<TransactionId, CommittedDraft>,
     /// The owner of each bucket, according to the ring.
     pub bucket_owners: BTreeMap<BucketId, GroupId>,
     /// The schema version of the stored tables.
@@ -66,6 +69,7 @@ wire_struct!(InstanceFacts {
     shard,
     witnesses,
     catalog_schema,
+    schema_commits,
     bucket_owners,
     shard_schema,
     buckets,

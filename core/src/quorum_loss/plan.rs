@@ -56,7 +56,7 @@ impl RecoveryPlan {
         }
         plan.check_survivors(ring, survey)?;
         if plan.groups.iter().any(|group| !group.is_lossless) {
-            check_agreement(ring, survey)?;
+            check_agreement(ring, survey, &plan.groups)?;
             plan.reconcile_transactions(survey);
         }
         Ok(plan)
@@ -178,8 +178,8 @@ impl RecoveryPlan {
 }
 
 /// Checks that the most up-to-date replicas of all groups agree on the schema and on the owner of
-/// every bucket.
-fn check_agreement(ring: &RingState, survey: &Survey) -> SqlResult<()> {
+/// every bucket. `groups` are the groups to recover.
+fn check_agreement(ring: &RingState, survey: &Survey, groups: &[GroupRecovery]) -> SqlResult<()> {
     let best = |group| best_replica(survey, group).map(|(id, _)| &survey[&id]);
     let Some(metadata) = best(GroupId::RING) else { return Ok(()) };
     let mut sets: BTreeSet<GroupId> = survey.values().map(|facts| facts.shard.group).collect();
@@ -191,10 +191,13 @@ fn check_agreement(ring: &RingState, survey: &Survey) -> SqlResult<()> {
         };
         let owners = metadata.bucket_owners.iter();
         let expected = owners.filter(|(_, owner)| **owner == set).map(|(bucket, _)| *bucket);
+        let has_whole_log = groups.iter().all(|one| one.request.group != set || one.is_lossless);
         let problem = if !expected.eq(facts.buckets.iter().copied()) {
             format!("{name} and the ring disagree on a bucket move")
         } else if facts.shard_schema > metadata.catalog_schema {
             format!("the ring has missed a schema change that {name} has")
+        } else if has_whole_log && can_reach_schema(set, facts, metadata) {
+            continue;
         } else if let Some(table) = &facts.outdated_table {
             format!("{name} has missed a change of table \"{table}\"")
         } else if facts.catalog_schema < metadata.catalog_schema {
@@ -206,6 +209,17 @@ fn check_agreement(ring: &RingState, survey: &Survey) -> SqlResult<()> {
         return Err(refusal(problem).with_hint(hint));
     }
     Ok(())
+}
+
+/// Returns whether the replica set `set`, which has lost no committed entry, can still apply every
+/// schema change of the ring. It cannot if the surviving ring log ends in a commit that the lost
+/// majority had replaced by an abort.
+fn can_reach_schema(set: GroupId, facts: &InstanceFacts, metadata: &InstanceFacts) -> bool {
+    metadata.schema_commits.iter().all(|(id, commit)| {
+        !commit.participants.contains(&set)
+            || commit.version <= facts.shard_schema
+            || facts.prepared.contains_key(id)
+    })
 }
 
 fn replicas(survey: &Survey, group: GroupId) -> impl Iterator<Item = (InstanceId, &ReplicaFacts)> {

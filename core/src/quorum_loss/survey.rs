@@ -1,6 +1,6 @@
 //! A survivor's part in a recovery: describing its replicas, and forcing one of them.
 
-use basalt_base::{BucketId, LogIndex, SqlError, SqlResult, SqlState};
+use basalt_base::{BucketId, GroupId, LogIndex, SqlError, SqlResult, SqlState};
 use basalt_cluster::{RingEntry, RingState};
 use basalt_consensus::group::Group;
 use basalt_consensus::raft::{Entry, EntryKind};
@@ -43,6 +43,11 @@ impl State {
                         commits.entry(*primary).or_default().push(transaction);
                     }
                 }
+                Ok(ShardEntry::End { commit: None, transaction, .. })
+                    if prepared.get(&transaction) == Some(&GroupId::RING) =>
+                {
+                    prepared.remove(&transaction);
+                }
                 _ => {}
             }
         }
@@ -60,6 +65,7 @@ impl State {
             shard: replica_facts(&shard.group, shard.applied)?,
             witnesses: self.witnesses.iter().map(|(id, own)| (*id, log_end(&own.group))).collect(),
             catalog_schema: catalog.schema_version,
+            schema_commits: metadata.drafts.committed.clone(),
             bucket_owners: owners.collect(),
             shard_schema,
             prepared,

@@ -188,6 +188,23 @@ fn survivor_that_missed_a_rewrite_or_a_bucket_move_is_refused() {
 }
 
 #[test]
+fn schema_change_in_progress_is_completed_if_only_the_ring_may_have_lost_entries() {
+    // The ring has three voters, and the replica set has four.
+    let mut world = cluster(4, 4);
+    let schema = |world: &World| world.state(2, |s| s.recovery_facts().unwrap().catalog_schema);
+    let before = schema(&world);
+    world.query(0, A, "alter table t alter id type text");
+    while schema(&world) == before {
+        world.run(Duration::from_micros(50));
+    }
+    lose(&mut world, &[0, 1]);
+    assert!(world.state(2, |s| s.recovery_facts().unwrap().outdated_table.is_some()));
+    plan_and_apply(&mut world, 2);
+    world.expect(2, A, &[("select 'n', max(id), count(*) from t", "n99100")]);
+    world.check_stores();
+}
+
+#[test]
 fn replica_set_without_a_survivor_is_refused() {
     let mut world = cluster(2, 1);
     lose(&mut world, &[1]);
