@@ -241,6 +241,11 @@ impl PendingRequests {
         self.waiting.values().map(|w| w.deadline).min().unwrap_or(Mono::NEVER)
     }
 
+    /// Returns the recipient of each pending request.
+    pub fn recipients(&self) -> impl Iterator<Item = InstanceId> {
+        self.waiting.values().map(|pending| pending.to)
+    }
+
     /// Returns the number of pending requests.
     pub fn len(&self) -> usize {
         self.waiting.len()

@@ -57,6 +57,10 @@ impl State {
         for id in self.permanent_peers() {
             self.rpc.reachability.watch(id, Interest::Active, now);
         }
+        // Otherwise a lost request could outlast the route that its retry needs.
+        for id in self.rpc.requests.recipients() {
+            self.rpc.reachability.watch(id, Interest::Active, now);
+        }
         let instances = self.ring.as_ref().map(|ring| &ring.state.instances);
         let is_expelled = |id: InstanceId| {
             let known = instances.and_then(|instances| instances.get(&id));
