@@ -178,12 +178,23 @@ const REGRESSION_SEEDS: [(&str, u64); 19] = [
     ("hot-arbiter", 1_134),
 ];
 
+/// Regression seeds that run with the table engines that they draw.
+const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
+    // The route around a broken link expired just before each retry of a lost request.
+    ("forever", 960_028),
+    // The ring lost its quorum while it was committing a schema change.
+    ("hot-recovery", 960_033),
+];
+
 #[test]
 fn regression_seeds_pass() {
     let capabilities = subject("basalt").expect("the database");
-    for (name, seed) in REGRESSION_SEEDS {
-        let plan = plan(Scenario::by_name(name).expect("a scenario"), seed, capabilities);
-        let verdict = run(&without_cold_tables(plan));
+    let make = |(name, seed): &(&str, u64)| {
+        plan(Scenario::by_name(name).expect("a scenario"), *seed, capabilities)
+    };
+    let in_memory = REGRESSION_SEEDS.iter().map(make).map(without_cold_tables);
+    for plan in in_memory.chain(REGRESSION_SEEDS_WITH_ENGINES.iter().map(make)) {
+        let (verdict, name, seed) = (run(&plan), &plan.scenario, plan.seed);
         assert_eq!(verdict.failure, None, "{name} {seed}\n{}", verdict.event_log.join("\n"));
     }
 }

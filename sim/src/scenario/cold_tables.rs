@@ -7,7 +7,7 @@
 use basalt_core::runtime::Rng;
 
 use super::{ROW_MEMORY, max_rows};
-use crate::plan::{COLD_SPILL_BYTES, COLD_TABLES, FLUSH_BYTES, Plan};
+use crate::plan::{COLD_SPILL_BYTES, COLD_TABLES, FLUSH_BYTES, Plan, SLICE_ROWS};
 use crate::workload::{ENGINE_CHOICES, Op, SchemaChange};
 
 /// The remainders of the seeds with cold tables, modulo [`PERIOD`].
@@ -19,6 +19,10 @@ const SMALL_TABLE_ROWS: u64 = 700;
 const FLUSHES_MAX: u64 = 32;
 /// The largest flush threshold of a dense plan whose transactions spill.
 const DENSE_FLUSH_BYTES_MAX: u64 = 1 << 10;
+const BUCKETS_MAX: u64 = 3_000;
+/// A scan of a cold table pays for a seek in every bucket. A reduced time slice grows by one row per
+/// this many seeks, because each slice costs a pause and statements would otherwise time out.
+const SEEKS_PER_SLICE_ROW: u64 = 8;
 
 /// Chooses the engines of the tables of `plan`, if its seed selects that.
 pub(super) fn add_to(plan: &mut Plan) {
@@ -38,6 +42,9 @@ pub(super) fn add_to(plan: &mut Plan) {
     plan.limits.insert(COLD_TABLES.to_owned(), tables);
     plan.limits.insert(FLUSH_BYTES.to_owned(), flush_bytes);
     add_spills(plan, flush_bytes);
+    if let Some(slice_rows) = plan.limits.get_mut(SLICE_ROWS) {
+        *slice_rows += rows.min(BUCKETS_MAX) / SEEKS_PER_SLICE_ROW;
+    }
     for op in plan.clients.iter_mut().flat_map(|client| &mut client.ops) {
         let Op::Schema { change } = op else { continue };
         *change = match *change {
