@@ -1000,6 +1000,12 @@ impl Transactions {
             if open.writes.table(table.id).is_none() {
                 open.writes.create_table(table.clone());
             }
+            // A distributed statement announces only the tables of its first batch, but the commit
+            // must lock and validate all of them.
+            if !open.draft.is_private(table.id) {
+                let version = || shard.store.incompatible_since(table.id);
+                open.table_versions.entry(table.id).or_insert_with(version);
+            }
         }
         let number = progress.completed_statements + 1;
         let position = write_position(number, part);
@@ -1143,12 +1149,17 @@ impl ShardReplica {
     }
 
     /// Removes deletes of rows that do not exist in the store, which remain when a transaction
-    /// inserts a row and deletes it again.
+    /// inserts a row and deletes it again. Deletes in buckets that are not owned are kept for
+    /// [`ShardReplica::check_writes`] to reject, because their rows may exist at the new owner.
     pub fn without_noop_deletes(&self, mut writes: Vec<RowWrite>) -> Vec<RowWrite> {
         let stored = |write: &RowWrite| {
             self.store.cached_row(write.table, write.bucket, &write.key, Timestamp::MAX)
         };
-        writes.retain(|write| write.row.is_some() || !matches!(stored(write), Ok(None)));
+        writes.retain(|write| {
+            write.row.is_some()
+                || !self.ledger.owns(write.bucket)
+                || !matches!(stored(write), Ok(None))
+        });
         writes
     }
 }
