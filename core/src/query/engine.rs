@@ -527,6 +527,14 @@ async fn execute(instance: &InstanceHandle, call: &Call<'_>, rows: &mut dyn RowS
     };
     let state = &mut *instance.borrow_mut();
     state.monitor.collector.record_statement(state.now.mono, began, None, false);
+    if call.prepared.access.notifies
+        && call.context.transaction.is_none()
+        && let Err(error) = &outcome.result
+        && error.state == SqlState::TransactionResolutionUnknown
+    {
+        // The statement may have committed, but its session sends no notifications after an error.
+        state.lose_notifications();
+    }
     if let Some(route) = remote_route.get() {
         state.record_remote_statement(call, route, &mut outcome);
     }
