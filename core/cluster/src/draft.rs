@@ -397,6 +397,11 @@ impl Draft {
         self.state = Rc::new(state);
     }
 
+    /// Returns the number of changes in the draft. A rebase does not affect it.
+    pub fn step_count(&self) -> usize {
+        self.steps.len()
+    }
+
     /// Returns the committed state that the draft is based on.
     pub fn base(&self) -> &RingState {
         &self.base

@@ -64,6 +64,7 @@ impl SqlHost<'_> {
         let mut whole = CopyEvents { is_last: true, ..CopyEvents::default() };
         let CopyEvents { events, memory, is_last } = copy.unwrap_or(&mut whole);
         let memory = &*memory.get_or_insert_with(|| self.instance.borrow().statement_memory());
+        let steps_before = self.draft_steps();
         let outer_tables = self.frames.tables_in_use.len();
         self.frames.tables_in_use.extend(plan.tables.iter().map(|changed| changed.table.clone()));
         let result = self.with_callbacks(prepared, params, |host, eval| {
@@ -82,13 +83,22 @@ impl SqlHost<'_> {
             // The pending writes of enclosing statements can be dropped too. A savepoint would have
             // written them, so no handler can keep those statements from failing.
             self.frames.pending.clear();
-            if let Some(in_use) = self.changed_by_own_code(prepared, &error) {
+            // Without a new step, the draft has at most been rebased on a concurrent change.
+            if self.draft_steps() > steps_before
+                && let Some(in_use) = self.changed_by_own_code(prepared, &error)
+            {
                 return self.doom(in_use);
             }
             let transaction = self.context.transaction.as_deref();
             let (user, database) = (self.context.user, self.context.database);
             self.engine().redact(user, database, transaction, &prepared.access.required, error)
         })
+    }
+
+    /// Returns the number of catalog changes that the current transaction has made.
+    fn draft_steps(&self) -> usize {
+        let Some(transaction) = &self.context.transaction else { return 0 };
+        transaction.draft.borrow().as_ref().map_or(0, |draft| draft.step_count())
     }
 
     /// Fails with 55006 if `prepared` would drop, empty or alter a table that a running statement changes.
