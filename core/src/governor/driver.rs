@@ -91,6 +91,13 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
     driver.update_reachability(now.mono, timeout, || governor::auto_offline_timeout(&ring.state));
     let is_balancing_due = governor::balancing_period(&ring.state)
         .is_some_and(|period| now.mono.since(driver.balanced_at) >= period);
+    let mut has_full_disk = false;
+    if now.mono.since(driver.disks_checked_at) >= governor::FULL_DISK_PERIOD {
+        let instances = driver.instance_facts(now.mono);
+        has_full_disk = instances.values().any(|i| i.disk.is_some_and(|disk| disk.available == 0));
+        driver.disks_checked_at = now.mono;
+        driver.dirty |= has_full_disk;
+    }
     let has_changes = driver.dirty || driver.planned_at != ring.applied || is_balancing_due;
     // A stalled leader plans nothing, but still tracks reachability above.
     if !has_changes || ring.group.is_stalled() {
@@ -114,6 +121,9 @@ fn plan(state: &mut State, term: Term) -> Vec<Step> {
         groups: driver.group_facts(),
     };
     let mut steps = governor::plan(&view);
+    if has_full_disk {
+        steps.extend(governor::replace_full_leaders(&view));
+    }
     if is_balancing_due {
         let transfers = governor::balance_leaders(&view, &driver.last_transfers);
         for transfer in &transfers {

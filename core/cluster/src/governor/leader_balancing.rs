@@ -30,6 +30,34 @@ pub fn balancing_period(ring: &RingState) -> Option<Duration> {
 
 /// Each period allows one transfer, plus one for every this many replica sets.
 const SETS_PER_TRANSFER: usize = 10;
+/// The interval between checks for leaders with full disks.
+pub const FULL_DISK_PERIOD: Duration = Duration::from_secs(5);
+/// The disk space, in bytes, that the successor of such a leader must have available. The margin
+/// keeps leadership from circulating among replicas that are all nearly full.
+const SUCCESSOR_SPACE_MIN: u64 = 64 << 20;
+
+/// Returns the transfers from leaders with full disks to replicas that have space. Raft cannot
+/// detect such a leader, because it refuses writes to cold tables before they reach its log.
+pub fn replace_full_leaders(view: &GovernorView<'_>) -> Vec<Step> {
+    let transfers = view.ring.replicasets.values().filter_map(|set| {
+        let status = view.groups.get(&set.id)?;
+        if available_space(view, status.leader?)? > 0 {
+            return None;
+        }
+        let voters = status.voters.iter().copied();
+        let (space, to) = voters
+            .filter(|id| is_leader_candidate(view, status, *id, FULL_DISK_PERIOD))
+            .filter_map(|id| Some((available_space(view, id)?, id)))
+            .max()?;
+        (space >= SUCCESSOR_SPACE_MIN).then_some(Step::TransferLeader { group: set.id, to })
+    });
+    transfers.collect()
+}
+
+/// Returns the disk space that the instance `id` has left for cold tables, if it has reported it.
+fn available_space(view: &GovernorView<'_>, id: InstanceId) -> Option<u64> {
+    Some(view.instances.get(&id)?.disk?.available)
+}
 
 /// Returns the leadership transfers that most reduce the imbalance between failure domains. Never
 /// repeats one of the `last` transfers, because it must have failed if it is still needed.
@@ -68,13 +96,16 @@ pub fn balance_leaders(view: &GovernorView<'_>, last: &[Step]) -> Vec<Step> {
 
 /// Returns whether leader balancing may transfer the leadership of `group` to the voter `id`. The
 /// instance must be Online, not being expelled, caught up, and reachable for at least `period`, and
-/// the group must have no membership change in progress.
+/// the group must have no membership change in progress. An instance with a full disk is excluded.
 fn is_leader_candidate(
     view: &GovernorView<'_>,
     group: &ObservedGroup,
     id: InstanceId,
     period: Duration,
 ) -> bool {
+    if available_space(view, id) == Some(0) {
+        return false;
+    }
     let is_active = view.ring.instances.get(&id).is_some_and(|i| i.is_member() && i.is_online());
     let is_stable =
         view.instances.get(&id).is_some_and(|i| i.reachable && i.unchanged_for >= period);

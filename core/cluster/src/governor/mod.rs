@@ -37,7 +37,9 @@ use crate::ring_entry::RingEntry;
 pub use cluster_view::{
     DiskUse, GovernorView, ObservedGroup, ObservedInstance, RESTART_GRACE, auto_offline_timeout,
 };
-pub use leader_balancing::{balance_leaders, balancing_period};
+pub use leader_balancing::{
+    FULL_DISK_PERIOD, balance_leaders, balancing_period, replace_full_leaders,
+};
 
 use std::collections::BTreeSet;
 use std::fmt;
