@@ -17,6 +17,8 @@ use crate::workload::{ClientAction, Role};
 const CONNECTIONS_MAX: u16 = 8;
 /// The time after which an attempt to connect fails.
 const CONNECT_TIMEOUT_NS: u64 = 1_000_000_000;
+/// The silence after which TCP sends a keepalive probe, as in the production host.
+const KEEPALIVE_NS: u64 = 10_000_000_000;
 /// The bit that distinguishes these connections from those of plugins.
 const UPSTREAM: u64 = 1 << 63;
 
@@ -90,7 +92,7 @@ impl<N: Node> World<'_, N> {
         match request {
             NetworkRequest::Receive { .. } => {
                 upstream.waiting = Some(number);
-                self.drive_upstream(client, Input::Timer);
+                self.update_upstream(client, Input::Timer);
                 return None;
             }
             NetworkRequest::Send { bytes, .. } => {
@@ -98,7 +100,7 @@ impl<N: Node> World<'_, N> {
             }
             _ => {
                 upstream.is_closed = true;
-                self.drive_upstream(client, Input::Timer);
+                self.update_upstream(client, Input::Timer);
                 self.close_upstream(client);
             }
         }
@@ -120,8 +122,18 @@ impl<N: Node> World<'_, N> {
         true
     }
 
-    /// Delivers `input` to the connection that `client` carries.
+    /// Delivers `input` to the connection that `client` carries. Once that is open, its timer
+    /// stands for a keepalive probe, which closes it if the other end is gone.
     pub(super) fn drive_upstream(&mut self, client: u16, input: Input) {
+        let is_lost = matches!(input, Input::Timer) && self.live_connection_of(client).is_none();
+        self.update_upstream(client, if is_lost { Input::Closed } else { input });
+        if matches!(self.upstreams.get(&client), Some(Some(of)) if of.is_open && !of.is_closed) {
+            self.perform_action(client, ClientAction::WakeAt(self.now_ns + KEEPALIVE_NS));
+        }
+    }
+
+    /// Applies `input` to the connection of `client`, and completes its waiting request if possible.
+    fn update_upstream(&mut self, client: u16, input: Input) {
         let Some(Some(upstream)) = self.upstreams.get_mut(&client) else { return };
         let was_open = upstream.is_open;
         match input {
