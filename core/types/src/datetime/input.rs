@@ -847,7 +847,10 @@ pub fn parse_timetz(text: &str, context: &TextContext<'_>) -> SqlResult<TimeTz> 
     let to_sql_error = |p: DateTimeParseError| p.into_sql_error(text, "time with time zone");
     let (read, time) = read_time(text, context).map_err(to_sql_error)?;
     let east = read.time_offset(time).map_err(to_sql_error)?;
-    Ok(TimeTz { micros: time, west: -(east as i32) })
+    // A POSIX zone can have a larger offset than the type can store or read back.
+    Some(TimeTz { micros: time, west: -(east as i32) })
+        .filter(|time| super::timetz_is_valid(*time))
+        .ok_or_else(|| to_sql_error(DateTimeParseError::ZoneOverflow))
 }
 
 fn read_time<'c, 'a>(
