@@ -184,6 +184,22 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("forever", 960_028),
     // The ring lost its quorum while it was committing a schema change.
     ("hot-recovery", 960_033),
+    // A large commit did not lock a table that only a later batch of its statement had written.
+    ("hot-timeouts", 970_455),
+    // A shadow recovery finalized the upgrade before the live process did.
+    ("hot-disk", 970_077),
+    // The query of an invariant met an injected read error.
+    ("routines", 970_008),
+    // The delete of a global index entry was dropped after its bucket had moved away.
+    ("hot-delays", 970_023),
+    // An autocommit statement that notifies committed, but its outcome was unknown.
+    ("hot-moves", 970_379),
+    // The publisher lost power during a subscription's initial copy.
+    ("feed", 970_475),
+    // A concurrent schema change was mistaken for one by the statement's own triggers.
+    ("partitions", 970_021),
+    // A leader with a full disk kept refusing writes to cold tables.
+    ("forever", 970_234),
 ];
 
 #[test]

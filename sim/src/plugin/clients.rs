@@ -15,7 +15,7 @@ use basalt_core::types::{quote_identifier, quote_literal};
 use basalt_sqlgen::program::{Reply, Request};
 
 use crate::workload::program::{
-    Interruption, Markers, Problem, ProgramClient, SECOND_NS, Session, SqlPlan,
+    Interruption, Markers, Problem, ProgramClient, Retries, SECOND_NS, Session, SqlPlan,
 };
 
 const WORKERS: u64 = 4;
@@ -96,9 +96,23 @@ impl Tester {
         Request { text: text.to_owned(), purpose, ..self.session.setup.clone() }
     }
 
+    /// Returns whether `reply` reports a full or failing disk in a run with faults.
+    fn is_disk_fault(&self, reply: &Reply) -> bool {
+        self.spec.has_faults && DISK_ERRORS.iter().any(|of| Some(of.code()) == reply.sqlstate())
+    }
+
     /// Runs `sql` until it has a definite reply, which must not be an error.
     async fn run(&mut self, sql: &str) -> Result<Reply, Problem> {
-        match self.session.insist(self.request(sql)).await?.reply {
+        let mut retries = Retries::default();
+        let reply = loop {
+            match self.session.insist(self.request(sql)).await?.reply {
+                Ok(reply) if self.is_disk_fault(&reply) => {
+                    self.session.back_off(&mut retries, &format!("{sql} with: {reply}")).await?;
+                }
+                reply => break reply,
+            }
+        };
+        match reply {
             Ok(reply) if reply.error.is_none() => Ok(reply),
             reply => Err(Problem::Violation(format!(
                 "{sql} failed with: {}",
@@ -226,8 +240,7 @@ impl Tester {
                         let Some(code) = reply.sqlstate() else { return Ok(true) };
                         let is_expected =
                             self.spec.expected_errors.iter().any(|known| known == code)
-                                || self.spec.has_faults
-                                    && DISK_ERRORS.iter().any(|of| of.code() == code);
+                                || self.is_disk_fault(&reply);
                         (
                             is_expected
                                 || OWN_ERROR_CLASSES.iter().any(|class| code.starts_with(class)),

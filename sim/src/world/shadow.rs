@@ -7,6 +7,7 @@
 //! configuration as the live process. The immutable files that it uses must be complete. The live
 //! machine is unaffected.
 
+use basalt_core::base::format::{FormatVersion, probe};
 use basalt_core::runtime::{Effect, Event, Mono};
 
 use super::World;
@@ -116,6 +117,10 @@ impl<N: Node> World<'_, N> {
                 let is_durable = must_recover && is_idle && !machine.disk.unsynced().is_nonempty();
                 let durable = if is_durable { machine.views.as_slice() } else { &[] };
                 self.monitor.check_shadow(host, durable, &views, &node);
+                // A sole voter's copy can commit a finalization that the live process has not.
+                if node.cluster_format() > FormatVersion::CURRENT {
+                    probe::take_newest_encoded();
+                }
                 self.take_failure();
             }
             ShadowOutcome::Stopped(reason) if must_recover => {
