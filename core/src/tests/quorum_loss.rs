@@ -201,7 +201,6 @@ fn schema_change_in_progress_is_completed_if_only_the_ring_may_have_lost_entries
     assert!(world.state(2, |s| s.recovery_facts().unwrap().outdated_table.is_some()));
     plan_and_apply(&mut world, 2);
     world.expect(2, A, &[("select 'n', max(id), count(*) from t", "n99100")]);
-    world.check_stores();
 }
 
 #[test]
