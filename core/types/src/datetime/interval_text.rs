@@ -214,11 +214,11 @@ fn time(text: &str, fields: IntervalFields) -> DecodeResult<i64> {
     let unsigned = text.trim_start_matches(['-', '+']);
     let [hour, minute, second, micros] =
         parse_time_fields(unsigned, fields == IntervalFields::MINUTE_TO_SECOND)?;
-    let hours = hour.checked_mul(HOUR_MICROS);
+    // The sign is applied first, because the lowest value has no positive counterpart.
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let hours = hour.checked_mul(sign * HOUR_MICROS);
     let rest = minute * MINUTE_MICROS + second * SECOND_MICROS + micros;
-    let total =
-        hours.and_then(|hours| hours.checked_add(rest)).ok_or(DateTimeParseError::FieldOverflow)?;
-    Ok(if text.starts_with('-') { -total } else { total })
+    hours.and_then(|hours| hours.checked_add(sign * rest)).ok_or(DateTimeParseError::FieldOverflow)
 }
 
 /// Parses a quantity of `unit`, such as `1.5`, and returns the unit, integer part and fraction. The
