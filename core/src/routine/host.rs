@@ -347,7 +347,14 @@ impl SqlHost<'_> {
     pub fn abort(&mut self, error: SqlError) -> SqlError {
         let transaction = self.context.transaction.take();
         transaction.iter().for_each(|transaction| self.engine.roll_back(transaction));
-        self.context.channels.statement_actions.borrow_mut().truncate(self.notifications_before);
+        let actions = &self.context.channels.statement_actions;
+        if error.state == SqlState::TransactionResolutionUnknown
+            && actions.borrow().count() > self.notifications_before
+        {
+            // The transaction may have committed, so listeners may miss its notifications.
+            self.engine.lose_notifications();
+        }
+        actions.borrow_mut().truncate(self.notifications_before);
         let mut error = self.doomed.take().unwrap_or(error);
         if !is_fatal(&error) {
             error = self.settle().err().unwrap_or(error);

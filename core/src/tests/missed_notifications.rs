@@ -68,6 +68,23 @@ fn listener_is_disconnected_if_the_sender_restarts_before_reporting_the_loss() {
 }
 
 #[test]
+fn listener_is_disconnected_if_the_commit_of_a_routine_has_an_unknown_outcome() {
+    for (action, is_lost) in [("null", false), ("perform pg_notify('jobs', 'lost')", true)] {
+        let mut world = three_instances();
+        world.connect(0, SENDER);
+        listen(&mut world, LISTENER);
+        world.expect(0, SENDER, &[("create table done (id int)", "CREATE TABLE")]);
+        world.expect(0, SENDER, &[("notify jobs, 'first'", "NOTIFY")]);
+        (0..3).for_each(|at| world.nodes[at].drops_raft = |group, _| group != GroupId::RING);
+        let block = format!("do $$ begin insert into done values (1); {action}; commit; end $$");
+        world.query(0, SENDER, &block);
+        world.run(Duration::from_secs(25));
+        assert!(world.received(0, SENDER, "08007"), "{:?}", world.response(0, SENDER));
+        assert_eq!(world.received(2, LISTENER, MISSED), is_lost);
+    }
+}
+
+#[test]
 fn listener_on_an_isolated_instance_is_disconnected() {
     for mut world in clusters() {
         world.nodes[2].unreachable = vec![0, 1];
