@@ -15,6 +15,7 @@ use basalt_shard::transactions::transaction_lost;
 
 use super::message::{Body, RequestKind, ResponseKind, ShardRequest};
 use super::pending_requests::RpcOutcome;
+use super::relay_state::Interest;
 use crate::membership::phase::Phase;
 use crate::state::InstanceHandle;
 use crate::wait::{self, RETRY_DELAY, pause_for, pause_for_leader, with_timeout};
@@ -248,6 +249,8 @@ fn start_request(
     if state.rpc.broken_links.contains(&address)
         && state.rpc.reachability.relay_for(&address).is_none()
     {
+        // A relay is sought only for a watched peer.
+        state.rpc.reachability.watch(to, Interest::Active, state.now.mono);
         return None;
     }
     let (request, completion) = state.rpc.requests.open(&state.spawner, to, group, kind, deadline);
