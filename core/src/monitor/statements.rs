@@ -190,6 +190,13 @@ impl StatementTracker {
     /// in the current turn, which began at `now`, are measured until then.
     pub fn report(&mut self, ring: &RingState, now: Mono, count: usize) -> Statistics {
         self.end_turn(now);
+        // A read may have waited for an earlier log entry than the statements ahead of it.
+        for (barrier, execution) in std::mem::take(&mut self.held) {
+            match barrier.is_unresolved() {
+                true => self.held.push_back((barrier, execution)),
+                false => self.released.push(execution),
+            }
+        }
         self.measure_released(ring);
         let all = self.entries.values().map(|entry| (entry, *entry.totals.borrow()));
         let mut all: Vec<_> = all.filter(|(_, totals)| totals.calls > 0).collect();
