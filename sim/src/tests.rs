@@ -200,6 +200,13 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("partitions", 970_021),
     // A leader with a full disk kept refusing writes to cold tables.
     ("forever", 970_234),
+    // No relay was sought for a leader whose link had failed before the first request to it.
+    ("forever", 970_248),
+    // A completed read was not counted while an earlier write awaited its commit.
+    ("everything", 970_543),
+    // Two disturbances by the simulator went unrecorded: moving clients, and stalling a disk.
+    ("disk", 970_054),
+    ("hot-stalls", 970_153),
 ];
 
 #[test]

@@ -81,6 +81,7 @@ impl<N: Node> World<'_, N> {
         let views = || self.hosts.iter().flat_map(|host| &host.views);
         let is_healthy = |host: &Host<N>| {
             host.paused == 0
+                && host.stalled_until_ns <= self.now_ns
                 && host.process.as_ref().is_some_and(|process| process.node.is_healthy())
         };
         let is_led = |group| views().any(|view| view.group == group && view.lease_until.is_some());

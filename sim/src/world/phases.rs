@@ -410,6 +410,7 @@ impl<N: Node> World<'_, N> {
     fn move_clients_to_core(&mut self) {
         self.clients.iter_mut().for_each(|client| client.limit_remaining(REQUESTS_AFTER_CUT));
         for node in self.lost_nodes() {
+            self.observe_disturbed(Some(node));
             self.break_connections(node);
         }
     }

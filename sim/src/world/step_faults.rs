@@ -65,6 +65,7 @@ impl<N: Node> World<'_, N> {
         if kind == FaultKind::KillAtStep {
             // Stall the disk, so that nothing that the step causes is durable when power fails.
             self.hosts[usize::from(target)].stalled_until_ns = fires_ns + 1;
+            self.observe_disturbed(Some(target));
         }
         self.apply_active_faults();
         if !matches!(planned.kind, FaultKind::StepDelay | FaultKind::StepIsolate) {
