@@ -79,6 +79,11 @@ pub struct Drain {
 }
 
 impl Drain {
+    /// Returns a drain without users whose gate is closed from `now` for `pause`.
+    pub fn closed(now: Mono, pause: Duration) -> Drain {
+        Drain { gate: Gate::Closed { since: now, until: now + pause }, ..Drain::default() }
+    }
+
     /// Records the current `users` of the buckets, and opens or closes the gate. `is_active`
     /// returns whether a transaction is still in progress on this leader.
     pub fn update(

@@ -186,6 +186,9 @@ async fn send_buckets(instance: &InstanceHandle, term: Term, to: GroupId) -> Sql
         let state = &mut *instance.borrow_mut();
         let metrics = &mut state.monitor.collector.metrics.migrations;
         metrics.handover_time.observe(state.now.mono.since(frozen_at));
+        if let Ok(outbound) = state.outbound_in(term) {
+            outbound.drain = Drain::default();
+        }
     }
     stream.close().await;
     done
@@ -241,6 +244,11 @@ impl State {
         let seconds =
             ring.map(|ring| ring.tier_number(parameters::HANDOVER_TIMEOUT, self.own_tier()));
         Duration::from_secs(seconds.unwrap_or(0))
+    }
+
+    /// Returns the longest that the gate for new transactions may stay closed.
+    fn gate_timeout(&self) -> Duration {
+        self.config.times.leader_wait_timeout / PAUSE_DIVISOR
     }
 
     /// Returns whether the governor may move rows to the replica set `to`, or for `None`, make this
@@ -393,7 +401,7 @@ impl State {
                 true => Duration::ZERO,
                 false => self.handover_timeout(),
             },
-            pause_max: self.config.times.leader_wait_timeout / PAUSE_DIVISOR,
+            pause_max: self.gate_timeout(),
             is_caught_up,
         };
         let may_serve = self.is_shard_leader();
@@ -430,8 +438,14 @@ impl State {
     fn freeze_buckets(&mut self, term: Term) -> SqlResult<()> {
         // An attempt that had to restart can leave a sequence's advance for a later turn to log.
         self.log_sequences().map_err(|_| transaction_lost())?;
+        // Transactions on the only replica set take no global snapshot, which would wait for the
+        // handover. The gate makes them wait instead, because its end would invalidate their scans.
+        let drain = match self.bucket_map.sole_owner() {
+            Some(_) => Drain::closed(self.now.mono, self.gate_timeout()),
+            None => Drain::default(),
+        };
         let outbound = self.outbound_in(term)?;
-        let overdue = std::mem::take(&mut outbound.drain).overdue_count() as u64;
+        let overdue = std::mem::replace(&mut outbound.drain, drain).overdue_count() as u64;
         outbound.throttle = Throttle::default();
         outbound.progress.phase = MigrationPhase::HandingOver;
         let buckets = outbound.buckets.clone();
