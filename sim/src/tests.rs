@@ -207,6 +207,11 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     // Two disturbances by the simulator went unrecorded: moving clients, and stalling a disk.
     ("disk", 970_054),
     ("hot-stalls", 970_153),
+    // The end of a cluster's first handover invalidated transactions that had begun during it.
+    ("txn", 970_138),
+    ("txn", 970_683),
+    // Closing a stream on an unreachable instance took three times the leader wait timeout.
+    ("net", 970_884),
 ];
 
 #[test]

@@ -24,9 +24,9 @@ use super::streams::{Streams, stream_lost};
 use crate::state::{InstanceHandle, State};
 use crate::wait::{self, next_turn, unless_interrupted};
 
-/// The number of times that a request to close streams is sent. The sender discards them later even
-/// if it gets none.
-const CLOSE_ATTEMPTS: usize = 3;
+/// The number of times that a request to close streams is sent within one leader wait timeout. The
+/// sender discards them later even if it gets none.
+const CLOSE_ATTEMPTS: u32 = 3;
 
 /// A set of streams that are closed when it is dropped, which may happen while the instance's state
 /// is borrowed.
@@ -86,8 +86,12 @@ impl Drop for StreamGuard {
 async fn close(instance: Weak<RefCell<State>>, holder: InstanceId, ids: Vec<u64>) {
     let Some(instance) = instance.upgrade() else { return };
     basalt_runtime::sometimes!("stream: closed before its end");
+    let timeout = instance.borrow().config.times.leader_wait_timeout / CLOSE_ATTEMPTS;
     for _ in 0..CLOSE_ATTEMPTS {
-        let outcome = call(&instance, holder, StreamRequest::Close { ids: ids.clone() }).await;
+        let request = RequestKind::Stream(StreamRequest::Close { ids: ids.clone() });
+        let deadline = instance.borrow().now.mono + timeout;
+        let outcome =
+            client::call_instance(&instance, holder, GroupId::RING, request, deadline).await;
         if !matches!(outcome, RpcOutcome::Unknown) {
             return;
         }
