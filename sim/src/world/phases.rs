@@ -503,9 +503,14 @@ impl<N: Node> World<'_, N> {
                 resources.retain(|(name, ..)| ![ORPHANS, CORRUPT_BLOCKS].contains(name));
             }
             if lost.contains(&host.config.node) {
-                // An instance that keeps restarting, as on a full disk, is always catching up.
+                // An instance that keeps restarting is always catching up, and so is one that has
+                // no disk space for the ring's snapshot.
+                let is_full = self.active_faults.iter().any(|(_, fault, _)| {
+                    fault.kind == FaultKind::DiskFull && fault.nodes.contains(&host.config.node)
+                });
+                let is_catching_up = is_full || host.started_ns > since_ns;
                 let waiters = resources.iter_mut().filter(|(name, ..)| *name == RING_WAITERS);
-                waiters.for_each(|(.., bound)| *bound += u64::from(host.started_ns > since_ns));
+                waiters.for_each(|(.., bound)| *bound += u64::from(is_catching_up));
                 // A lost instance may have seen an operation start in one log without seeing it
                 // finish.
                 resources.retain(|(name, ..)| {
