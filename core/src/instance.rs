@@ -126,6 +126,7 @@ impl Instance {
             Event::Peer { from, msg } => Self::on_peer_message(&self.state, state, from, msg),
             Event::LinkUp { peer } => {
                 state.rpc.broken_links.remove(&peer);
+                state.rpc.reconnect_deadlines.remove(&peer);
             }
             Event::LinkDown { peer } => state.on_link_down(&peer),
             Event::DiskDone { op, result } => {
@@ -428,7 +429,9 @@ impl State {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
             self.rpc.requests.link_down(id, deadline);
             // The peer may have crashed, and its sessions would then never end their transactions.
-            self.transactions.close_if(|transaction| transaction.instance == id);
+            // If it restarts before the deadline, liveness probes find them instead.
+            let deadline = self.now.mono + 2 * self.config.times.group.election_timeout();
+            self.rpc.reconnect_deadlines.entry(peer.clone()).or_insert(deadline);
         }
         for group in
             [self.ring.as_mut().map(|r| &mut r.group), self.shard.as_mut().map(|s| &mut s.group)]

@@ -212,6 +212,10 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("txn", 970_683),
     // Closing a stream on an unreachable instance took three times the leader wait timeout.
     ("net", 970_884),
+    // Every reset of a connection to the leader aborted the transactions of its peer.
+    ("net", 970_185),
+    // An instance with a full disk could not install the ring's snapshot.
+    ("forever", 970_507),
 ];
 
 #[test]

@@ -8,7 +8,7 @@ use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_consensus::raft::{MemberChange, ProposeError};
 use basalt_runtime::{Lane, PeerAddr};
-use basalt_session::Interrupt;
+use basalt_session::{Interrupt, InterruptReason};
 use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
@@ -42,6 +42,12 @@ pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, k
     };
     let response = with_background(dispatch(&instance, kind, &interrupt), wake_on_interrupt).await;
     let kind = inflight_requests::retryable_if_disconnected(response, &interrupt);
+    if interrupt.reason() == Some(InterruptReason::Disconnected)
+        && matches!(kind, ResponseKind::NotLeader(_))
+    {
+        // The caller assumes that the request had no effect, but it may have buffered some writes.
+        instance.borrow_mut().abort_transactions_of(&from);
+    }
     instance.borrow_mut().rpc.inflight.end(&from, id);
     // A long result must not delay heartbeats and commits.
     let lane = match &kind {

@@ -33,6 +33,8 @@ pub struct RpcState {
     pub waiting_for_leader: Vec<(GroupId, Resolver<()>)>,
     /// The peers whose direct link is known to be down.
     pub broken_links: BTreeSet<PeerAddr>,
+    /// The time at which each disconnected peer's transactions are aborted unless it reconnects.
+    pub reconnect_deadlines: BTreeMap<PeerAddr, Mono>,
     pub reachability: Reachability,
     pub notifications: NotificationDelivery,
 }
@@ -79,6 +81,7 @@ impl RpcState {
             log_positions: BTreeMap::new(),
             waiting_for_leader: Vec::new(),
             broken_links: BTreeSet::new(),
+            reconnect_deadlines: BTreeMap::new(),
             reachability: Reachability::default(),
             notifications: NotificationDelivery::default(),
         }

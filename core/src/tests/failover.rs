@@ -283,6 +283,20 @@ fn in_flight_response_is_accepted_after_link_failure() {
     assert!(world.received(other, CONN, "UPDATE 1"), "{:?}", world.response(other, CONN));
 }
 
+#[test]
+fn transaction_survives_a_connection_reset_but_not_a_lasting_link_failure() {
+    let (mut world, leader) = three_with_a_row();
+    let other = (leader + 1) % 3;
+    for (outage_ms, expected) in [(20, "COMMIT"), (500, "40001")] {
+        world.expect(other, CONN, &[("begin", "BEGIN"), (UPDATE, "UPDATE 1")]);
+        let peer = PeerAddr::new(world.nodes[other].config.address.as_str());
+        world.push(leader, 0, NodeInput::Event(Box::new(Event::LinkDown { peer: peer.clone() })));
+        world.push(leader, outage_ms * MS, NodeInput::Event(Box::new(Event::LinkUp { peer })));
+        world.run(Duration::from_secs(1));
+        world.expect(other, CONN, &[("commit", expected)]);
+    }
+}
+
 /// Returns three instances with a client on each, and the index of the ring leader.
 fn three_with_clients() -> (World, usize) {
     let mut world = three_instances();

@@ -13,7 +13,7 @@ use basalt_base::{
 };
 use basalt_exec::{ConstraintLocks, ConstraintMode, ConstraintName, DeferredFkCheck, Memory};
 use basalt_parser::identifiers::QualifiedName;
-use basalt_runtime::WorkKind;
+use basalt_runtime::{PeerAddr, WorkKind};
 use basalt_shard::ShardReplica;
 use basalt_shard::reader::{BucketCoverage, TxnOverlay};
 use basalt_shard::transactions::{Transactions, transaction_lost};
@@ -98,10 +98,22 @@ impl State {
         parts.is_ok_and(|(transactions, shard)| transactions.may_write(shard, id))
     }
 
-    /// Aborts the transactions that cannot finish, because they belong to an earlier term or an
-    /// offline instance, and those whose snapshots retain too many old row versions.
+    /// Aborts the open transactions of the sessions on the instance at `peer`.
+    pub fn abort_transactions_of(&mut self, peer: &PeerAddr) {
+        let Some(id) = self.instance_at(peer) else { return };
+        self.transactions.close_if(|transaction| transaction.instance == id);
+    }
+
+    /// Aborts the transactions that cannot finish, because they belong to an earlier term or to an
+    /// offline or disconnected instance, and those whose snapshots retain too many old row versions.
     pub fn expire_transactions(&mut self) {
-        self.transactions.drop_old_pins(self.now.mono);
+        let now = self.now.mono;
+        self.transactions.drop_old_pins(now);
+        let overdue = self.rpc.reconnect_deadlines.iter().filter(|(_, deadline)| **deadline <= now);
+        for peer in overdue.map(|(peer, _)| peer.clone()).collect::<Vec<_>>() {
+            self.rpc.reconnect_deadlines.remove(&peer);
+            self.abort_transactions_of(&peer);
+        }
         if self.transactions.count() == 0 {
             return;
         }
