@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use basalt_core::plugin::abi::network::{ClientTls, Verification};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -22,12 +21,7 @@ use crate::http::ROOT_FILES;
 /// Connects to `address` and, with `tls`, asks the server to encrypt the connection.
 pub async fn connect(address: &str, tls: Option<ClientTls>) -> io::Result<MaybeTlsStream> {
     let mut stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    // An initial copy waits for the publisher without a timeout, so only these probes detect that
-    // its machine has failed. By default, they would start after two hours.
-    let period = Duration::from_secs(10);
-    let keepalive = socket2::TcpKeepalive::new().with_time(period).with_interval(period);
-    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    super::socket::configure(&stream)?;
     let Some(tls) = tls else { return Ok(MaybeTlsStream::Plain(stream)) };
     stream.write_all(&SSL_REQUEST).await?;
     // Only one byte is read, so that no plaintext can be mistaken for part of the session.

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use socket2::{Domain, SockAddr, SockRef, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream, lookup_host};
 
@@ -19,6 +19,10 @@ const BACKLOG: u32 = 4096;
 /// The `TCP_USER_TIMEOUT` of outbound peer connections: how long sent data may stay unacknowledged
 /// before the connection fails.
 const PEER_ACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The idle time before the first TCP keepalive probe, and the interval between probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of unanswered keepalive probes after which a connection fails.
+const KEEPALIVE_PROBES: u32 = 9;
 
 /// The receiving half of a socket.
 #[derive(Debug)]
@@ -139,10 +143,9 @@ impl Listener for SocketListener {
         match self {
             SocketListener::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                // These fail only if the client has already disconnected, which the first read
+                // This fails only if the client has already disconnected, which the first read
                 // reports.
-                let _ = stream.set_nodelay(true);
-                let _ = SockRef::from(&stream).set_keepalive(true);
+                let _ = configure(&stream);
                 let (reader, writer) = halves(MaybeTlsStream::Plain(stream));
                 Ok((reader, writer, remote.to_string()))
             }
@@ -180,10 +183,8 @@ pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, W
     for resolved in lookup_host(address).await? {
         match TcpStream::connect(resolved).await {
             Ok(stream) => {
-                stream.set_nodelay(true)?;
-                let socket = SockRef::from(&stream);
-                socket.set_keepalive(true)?;
-                socket.set_tcp_user_timeout(Some(PEER_ACK_TIMEOUT))?;
+                configure(&stream)?;
+                SockRef::from(&stream).set_tcp_user_timeout(Some(PEER_ACK_TIMEOUT))?;
                 return Ok(halves(match &tls {
                     Some(tls) => tls.connect(stream, address).await?,
                     None => MaybeTlsStream::Plain(stream),
@@ -195,6 +196,42 @@ pub async fn connect(address: &str, tls: Option<Tls>) -> io::Result<(ReadHalf, W
     Err(failure)
 }
 
+/// Disables Nagle's algorithm and enables keepalive probes.
+///
+/// Only the probes detect that the machine at the other end of an idle connection has failed. With
+/// the kernel's defaults, the session of such a client would keep its locks for over two hours.
+pub fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_INTERVAL)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
+    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+}
+
 fn unresolved() -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, "host name did not resolve to any address")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tokio_platform::postgres_client;
+
+    #[tokio::test]
+    async fn idle_connections_detect_a_failed_machine_within_two_minutes() {
+        let listener = SocketListener::tcp("127.0.0.1:0").await.unwrap();
+        let address = listener.address();
+        let (to_peer, _) = connect(&address, None).await.unwrap();
+        let (to_publisher, _) = halves(postgres_client::connect(&address, None).await.unwrap());
+        let (accepted, ..) = listener.accept().await.unwrap();
+        for half in [to_peer, to_publisher, accepted] {
+            let ReadHalf::Tcp(half) = half else { panic!("expected plain TCP") };
+            let socket = SockRef::from(half.as_ref());
+            assert!(socket.keepalive().unwrap());
+            let probing =
+                socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
+            assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(120));
+        }
+    }
 }
