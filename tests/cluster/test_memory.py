@@ -1,6 +1,6 @@
 """The `--memory` limit.
 
-Each test inserts rows of one shape until the server reports SQLSTATE 53200. Peak RSS must stay
+Most tests insert rows of one shape until the server reports SQLSTATE 53200. Peak RSS must stay
 within 1.1 times the limit, and tracked memory within 10% of allocated memory. The rows must remain
 readable, and deleting half of them must make room for new ones.
 """
@@ -156,3 +156,18 @@ def refill(server, table, rows):
     time.sleep(0.5)
     for first in range(rows + 1, rows + rows // 4, table.batch):
         assert not server.runs_out_of_memory(table.insert(first, table.batch))
+
+
+def test_small_log_entries_do_not_retain_large_messages():
+    """A follower receives query results and log entries through the same buffer."""
+    with Cluster(3) as cluster:
+        leader = cluster.leader()
+        follower = Server(next(node for node in cluster.nodes if node is not leader), None)
+        follower.pg.query("CREATE TABLE wide (id int PRIMARY KEY, n int, body text)")
+        follower.pg.query("INSERT INTO wide VALUES (1, 0, repeat('x', 50000)), (2, 0, '')")
+        for _ in range(2000):
+            follower.pg.query("SELECT body FROM wide WHERE id = 1")
+            follower.pg.query("UPDATE wide SET n = n + 1 WHERE id = 2")
+        memory = follower.memory()
+        print(memory)
+        assert memory["allocated"] - memory["tracked"] <= PROCESS_BYTES, memory

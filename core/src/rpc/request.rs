@@ -288,7 +288,8 @@ impl RequestKind {
     pub fn read(r: &mut Reader) -> CodecResult<RequestKind> {
         Ok(match r.u8()? {
             1 => RequestKind::Statement { group: GroupId(r.varint()?), statement: Wire::read(r)? },
-            2 => RequestKind::Ring { entry: r.bytes()? },
+            // The entry is copied, so that the log does not keep the receive buffer allocated.
+            2 => RequestKind::Ring { entry: Bytes::copy_from_slice(&r.bytes()?) },
             3 => RequestKind::CommitDraft(Wire::read(r)?),
             4 => RequestKind::Membership {
                 group: GroupId(r.varint()?),

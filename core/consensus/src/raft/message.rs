@@ -10,10 +10,12 @@
 //! context            bytes                                    (flag 4)
 //! entries            count, then: kind u8, term varint, index varint, data bytes
 //! ```
-//! Decoding is zero-copy: entry data shares the buffer of the received frame.
+//! Decoding copies the entry data. A slice would keep the connection's whole receive buffer
+//! allocated for as long as the entry is in the log, which accounts only for the entry's length.
 
 use basalt_base::codec::{CodecError, CodecResult, Reader, Writer};
 use basalt_base::{InstanceId, LogIndex, Term};
+use bytes::Bytes;
 use protobuf::ProtobufEnum as _;
 use raft::eraftpb::{self, EntryType, MessageType};
 
@@ -234,7 +236,7 @@ impl Message {
                 }
                 next = entry.index.checked_add(1);
             }
-            entry.data = r.bytes()?;
+            entry.data = Bytes::copy_from_slice(&r.bytes()?);
             Ok(entry)
         })
     }
@@ -243,7 +245,6 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     fn sample() -> Message {
@@ -273,6 +274,16 @@ mod tests {
         let mut r = Reader::new(w.into_bytes(), "raft message");
         assert_eq!(Message::decode(&mut r).unwrap(), sample());
         r.finish().unwrap();
+    }
+
+    #[test]
+    fn decoded_entries_do_not_retain_the_receive_buffer() {
+        let mut w = Writer::new();
+        sample().encode(&mut w);
+        let buffer = w.into_bytes();
+        let message = Message::decode(&mut Reader::new(buffer.clone(), "raft message")).unwrap();
+        assert!(buffer.is_unique());
+        assert_eq!(message, sample());
     }
 
     #[test]
