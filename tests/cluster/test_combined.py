@@ -5,7 +5,9 @@ arbiter. Transfers change hot accounts and insert cold receipts, while a plugin 
 charges accounts according to a global table. A continuous backup and a PostgreSQL subscriber
 follow.
 
-`--soak-seconds` sets the duration of the faults. `pytest -s` prints the use of resources.
+`--soak-seconds` sets the duration of the faults. `pytest -s` prints the use of resources,
+which must level off in a run of an hour or more. The first data center is paused but never killed
+in that phase, because a restart would hide a leak.
 """
 
 import contextlib
@@ -40,6 +42,8 @@ from tests.harness.replication import (
 pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb", "pg_ctl", "du")]
 
 MEMORY = 128 << 20
+# Three snapshot intervals and five segments: see core/src/replication/log_compaction.rs.
+WAL_MB_MAX = 3 * 16 + 5 * 64
 TIERS = """{{default: {{replication_factor: {0}, bucket_count: 100}},
     cold: {{replication_factor: {0}, bucket_count: 50}},
     compute: {{replication_factor: {0}, bucket_count: 0, can_vote: false}},
@@ -124,7 +128,7 @@ def inject_fault(cluster):
     """Kills or pauses one instance or one site for a few seconds."""
     one = random.choice(cluster.nodes)
     victims = random.choice([[one], [node for node in cluster.nodes if node.domain == one.domain]])
-    is_killed = random.random() < 0.5
+    is_killed = one.domain != "dc1" and random.random() < 0.75
     for node in victims:
         node.kill() if is_killed else node.pause()
     time.sleep(random.uniform(1, 6))
@@ -140,11 +144,22 @@ def resources(cluster):
     return max(map(anonymous_bytes, pids)), files, max(map(int, disk))
 
 
+def check_flat(samples):
+    """Compares the peaks of `resources` in the last third of a run with those in the second."""
+    third = len(samples) // 3
+    parts = samples[:third], samples[third:-third], samples[-third:]
+    first, second, last = ([max(column) for column in zip(*part)] for part in parts)
+    print(f"peak bytes of memory, files and MB of WAL per third: {first}, {second}, {last}")
+    # The tables keep growing, and the WAL grows by whole segments.
+    limits = [second[0] * 1.25, second[1] + 10, second[2] + 65]
+    assert all(peak <= limit for peak, limit in zip(last, limits)), (last, limits)
+
+
 def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestconfig):
     share, backup = tmp_path / "share", tmp_path / "backup"
     install_billing(share)
     tiers = ["default", "default", "cold", "cold", "compute", "compute", "arbiter"]
-    bank, charges = Bank(), Charges()
+    bank, charges, samples = Bank(), Charges(), []
     with cluster_of(tiers, 2, share) as cluster, Postgres(settings=POSTGRES_SETTINGS) as postgres:
         servers = types.SimpleNamespace(nodes=cluster.nodes[:-1], live=cluster.live)
         wait_for(lambda: cluster.live().value("SELECT count(*) FROM _pico_bucket"), "2")
@@ -170,7 +185,8 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
                     elapsed, (memory, files, disk) = time.monotonic() - start, resources(cluster)
                     print(f"{elapsed:4.0f} s, fault {fault}: {memory >> 20} MB of memory, ", end="")
                     print(f"{files} files, {disk} MB of WAL, {len(bank.confirmed)} transfers")
-                    assert memory <= MEMORY and files < 150
+                    assert memory <= MEMORY and files < 150 and disk <= WAL_MB_MAX
+                    samples.append((memory, files, disk))
                     if elapsed > pytestconfig.getoption("soak_seconds"):
                         break
         with connect(cluster.live()) as db:
@@ -190,3 +206,5 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
             charges.audit(db)
     finally:
         target.__exit__()
+    if pytestconfig.getoption("soak_seconds") >= 3600:
+        check_flat(samples)
