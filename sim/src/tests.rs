@@ -216,6 +216,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("net", 970_185),
     // An instance with a full disk could not install the ring's snapshot.
     ("forever", 970_507),
+    // A query that had waited for a cluster's first handover took no global snapshot.
+    ("txn", 971_185),
 ];
 
 #[test]

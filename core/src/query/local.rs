@@ -131,6 +131,10 @@ pub async fn run(
         if !instance.borrow().can_run_locally(statement.prepared) {
             return None;
         }
+        if instance.borrow().must_take_global_snapshot(&statement) {
+            // The statement was routed while this was the only replica set.
+            return Some((Err(SqlError::bucket_not_owned()), None));
+        }
         let (uses, context) =
             (table_admission::uses_of(&statement.prepared.access), statement.context);
         let transaction = context.transaction.as_ref().map(|own| own.id());

@@ -83,17 +83,13 @@ impl State {
         if reads_ring_only(prepared) {
             return Route::One(self.own_group());
         }
+        if self.must_take_global_snapshot(statement) {
+            return Route::Several;
+        }
         if let Some(only) = self.bucket_map.sole_owner() {
             // A leader runs deferred checks in the turn of the commit, where it cannot read from disk.
             let needs_coordinator = defers_keys() && self.has_deferrable_key_on_cold_table();
             return if needs_coordinator { Route::Several } else { Route::One(only) };
-        }
-        if statement.context.settings.borrow().requires_snapshot()
-            && super::distributed::coordinator::may_take_snapshot(statement)
-        {
-            // A later statement may read any replica set, and by then it would be too late to take
-            // a snapshot that agrees with this statement's result.
-            return Route::Several;
         }
         if defers_keys() {
             // A row's parent may be on any replica set, so the coordinator must collect the
@@ -109,6 +105,21 @@ impl State {
             return Route::Several;
         }
         predict()
+    }
+
+    /// Returns whether `statement` must take a global snapshot for its `READ ONLY` transaction. A
+    /// later statement may read any replica set, and by then it would be too late to take a snapshot
+    /// that agrees with this statement's result.
+    pub fn must_take_global_snapshot(&self, statement: &Statement<'_>) -> bool {
+        // The replica set's own log can report a second replica set before the ring does.
+        let has_unlisted_copy = || {
+            let listed_at = self.bucket_map.ring_index();
+            self.shard.as_ref().is_some_and(|shard| shard.ledger.copied_at() > listed_at)
+        };
+        statement.context.settings.borrow().requires_snapshot()
+            && super::distributed::coordinator::may_take_snapshot(statement)
+            && !reads_ring_only(statement.prepared)
+            && (self.bucket_map.sole_owner().is_none() || has_unlisted_copy())
     }
 
     /// Returns whether the child or the parent of any deferrable foreign key is a cold table.
