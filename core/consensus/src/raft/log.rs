@@ -28,6 +28,9 @@ const REFCOUNT_BYTES: usize = 24;
 /// may exceed it.
 const CHUNK_BYTES: usize = 1 << 20;
 
+/// The number of entries below which a log is not worth reallocating.
+const SLOTS_MIN: usize = 1_024;
+
 /// Returns the memory footprint of an entry in bytes.
 fn memory_bytes(entry: &Entry) -> usize {
     let data = allocation_bytes(entry.data.len()) + allocation_bytes(REFCOUNT_BYTES);
@@ -156,7 +159,7 @@ impl Log {
     /// Installs a snapshot from the leader and discards all entries.
     pub fn restore(&mut self, snapshot: SnapshotMeta) {
         self.truncated = (snapshot.index.0, snapshot.term.0);
-        self.entries.clear();
+        self.entries = VecDeque::new();
         self.on_disk.clear();
         (self.bytes, self.covered_bytes) = (0, 0);
         self.snapshot = snapshot;
@@ -214,6 +217,11 @@ impl Log {
                 }
                 _ => self.on_disk.push_back((entry.index.0, bytes)),
             }
+        }
+        // Empty slots are not accounted for, and can amount to half of the log's peak size.
+        let needed = self.entries.len().max(SLOTS_MIN);
+        if self.entries.capacity() >= 4 * needed {
+            self.entries.shrink_to(2 * needed);
         }
     }
 }
@@ -353,5 +361,24 @@ mod tests {
         log.compact(LogIndex(9));
         assert_eq!((log.first(), log.bytes_after_snapshot()), (10, bytes / 10));
         assert!(Storage::snapshot(&log, 0, 1).is_ok());
+    }
+
+    #[test]
+    fn slots_of_discarded_entries_are_freed() {
+        let membership = Membership::single(InstanceId(1));
+        let start = SnapshotMeta { index: LogIndex(0), term: Term(1), membership };
+        let long_log = || {
+            let mut log = Log::new(start.clone(), HardState::default());
+            let entry = |index| eraftpb::Entry { index, term: 1, ..Default::default() };
+            log.append(&(1..=100_000).map(entry).collect::<Vec<_>>());
+            log
+        };
+        let (mut compacted, mut restored) = (long_log(), long_log());
+        compacted.discard(LogIndex(99_990));
+        restored.restore(SnapshotMeta { index: LogIndex(200_000), ..start.clone() });
+        assert_eq!((compacted.first(), compacted.last()), (99_991, 100_000));
+        for log in [compacted, restored] {
+            assert!(log.entries.capacity() < 10_000, "{} slots", log.entries.capacity());
+        }
     }
 }
