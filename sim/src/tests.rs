@@ -218,6 +218,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("forever", 970_507),
     // A query that had waited for a cluster's first handover took no global snapshot.
     ("txn", 971_185),
+    // A row whose bucket had moved was reported as modified by a trigger.
+    ("routines", 971_497),
 ];
 
 #[test]

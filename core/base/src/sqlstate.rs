@@ -24,10 +24,11 @@ macro_rules! states {
             }
 
             /// Returns whether the error is caused by data rather than by the statement: a
-            /// cardinality violation (class 21), data exception (22) or integrity constraint
-            /// violation (23).
+            /// cardinality violation (class 21), data exception (22), integrity constraint
+            /// violation (23) or triggered data change violation (27). Inconsistent reads can also
+            /// cause these errors, so a transaction validates its reads before it reports one.
             pub fn is_data_error(self) -> bool {
-                matches!(&self.code()[..2], "21" | "22" | "23")
+                matches!(&self.code()[..2], "21" | "22" | "23" | "27")
             }
 
             /// Returns whether the error reports that a schema, table or other object already
