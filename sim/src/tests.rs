@@ -220,6 +220,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("txn", 971_185),
     // A row whose bucket had moved was reported as modified by a trigger.
     ("routines", 971_497),
+    // A request to a faulty replica set was attributed to its bucket's next owner.
+    ("rebalance", 971_607),
 ];
 
 #[test]

@@ -19,6 +19,8 @@ pub struct OwnershipCheck {
     newest: BTreeMap<GroupId, Ownership>,
     /// The buckets that have had an owner. The first replica set of each tier starts with all.
     buckets: BTreeSet<BucketId>,
+    /// The simulated time at which each bucket's latest owner acquired it.
+    acquired_ns: BTreeMap<BucketId, u64>,
     /// The simulated time at which a replica last applied a step of a migration.
     pub changed_ns: u64,
 }
@@ -29,6 +31,7 @@ impl OwnershipCheck {
             versions: vec![None; hosts],
             newest: BTreeMap::new(),
             buckets: BTreeSet::new(),
+            acquired_ns: BTreeMap::new(),
             changed_ns: 0,
         }
     }
@@ -47,8 +50,14 @@ impl OwnershipCheck {
             return Ok(());
         }
         let Some(seen) = node.ownership() else { return Ok(()) };
-        if self.newest.get(&seen.group).is_none_or(|known| known.applied < seen.applied) {
+        let known = self.newest.get(&seen.group);
+        if known.is_none_or(|known| known.applied < seen.applied) {
             self.changed_ns = now_ns;
+            for bucket in &seen.buckets {
+                if known.is_none_or(|known| known.buckets.binary_search(bucket).is_err()) {
+                    self.acquired_ns.insert(*bucket, now_ns);
+                }
+            }
         }
         if seen.buckets.first().is_some_and(|first| !self.buckets.contains(first)) {
             self.buckets.extend(&seen.buckets);
@@ -60,7 +69,11 @@ impl OwnershipCheck {
         self.newest.values().map(|owned| owned.buckets.len()).sum::<usize>() < self.buckets.len()
     }
 
-    pub fn owner(&self, bucket: BucketId) -> Option<GroupId> {
+    /// Returns the replica set that has owned `bucket` continuously since `since_ns`, if any.
+    pub fn owner_since(&self, bucket: BucketId, since_ns: u64) -> Option<GroupId> {
+        if *self.acquired_ns.get(&bucket)? > since_ns {
+            return None;
+        }
         let owner = self.newest.values().find(|owned| owned.buckets.binary_search(&bucket).is_ok());
         owner.map(|owned| owned.group)
     }

@@ -231,9 +231,9 @@ impl Monitor {
         self.ownership.has_unowned_buckets()
     }
 
-    /// Returns the replica set that owns `bucket`, or `None` while it is in transit.
-    pub fn owner(&self, bucket: BucketId) -> Option<GroupId> {
-        self.ownership.owner(bucket)
+    /// Returns the replica set that has owned `bucket` continuously since `since_ns`, if any.
+    pub fn owner_since(&self, bucket: BucketId, since_ns: u64) -> Option<GroupId> {
+        self.ownership.owner_since(bucket, since_ns)
     }
 
     /// Returns the number of replica sets that own a bucket.

@@ -95,7 +95,11 @@ impl<N: Node> World<'_, N> {
     /// Returns whether the last bucket migration ended well before the cluster was last steady, so
     /// that every instance knows the owner of every bucket.
     pub(super) fn is_placement_settled(&self) -> bool {
-        self.disturbances.were_buckets_at_rest_for(SETTLE_NS + SETTLE_HOPS * self.latency_ns_max())
+        self.disturbances.were_buckets_at_rest_for(self.settle_ns())
+    }
+
+    fn settle_ns(&self) -> u64 {
+        SETTLE_NS + SETTLE_HOPS * self.latency_ns_max()
     }
 
     fn latency_ns_max(&self) -> u64 {
@@ -140,7 +144,11 @@ impl<N: Node> World<'_, N> {
             return false;
         }
         let machine = &self.hosts[usize::from(host)];
-        let owner = N::bucket_of(&machine.config, op).and_then(|bucket| self.monitor.owner(bucket));
+        // If the bucket migrated after the request was sent, or shortly before, the request may
+        // have been routed to the previous owner, which the faults need not have spared.
+        let settled_ns = since_ns.saturating_sub(self.settle_ns());
+        let bucket = N::bucket_of(&machine.config, op);
+        let owner = bucket.and_then(|bucket| self.monitor.owner_since(bucket, settled_ns));
         owner.is_some_and(|owner| {
             let needed = [self.members_of(machine.replica_set()), self.members_of(Some(owner))];
             self.disturbances.spares(&needed.concat())
