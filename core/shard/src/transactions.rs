@@ -211,6 +211,9 @@ struct OpenTransaction {
     /// Whether the buffered writes include batches of a statement that has not completed. They are
     /// rolled back unless that statement completes.
     has_partial_statement: bool,
+    /// Whether [`Transactions::roll_back_slice`] has begun a rollback that is not yet complete. No
+    /// write may be buffered until it is.
+    is_rolling_back: bool,
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
@@ -286,6 +289,7 @@ impl OpenTransaction {
             constraint_modes: Vec::new(),
             last: 0,
             has_partial_statement: false,
+            is_rolling_back: false,
             table_versions: BTreeMap::new(),
             attempt_table_changes: shard.store.table_changes(),
             draft: DraftView::default(),
@@ -399,6 +403,7 @@ impl OpenTransaction {
         self.constraint_modes.retain(|(statement, _)| *statement <= last);
         self.last = last;
         self.has_partial_statement = false;
+        self.is_rolling_back = false;
         true
     }
 
@@ -984,6 +989,10 @@ impl Transactions {
         writes: &[RowWrite],
     ) -> SqlResult<()> {
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
+        if open.is_rolling_back {
+            // The batch is a delayed one from the attempt that is being rolled back.
+            return Err(transaction_lost());
+        }
         let locks = self.locks.held_by(progress.id) + open.latest.removed_keys.len() + writes.len();
         let reads = open.reads.bytes() + open.latest.reads.bytes();
         let bytes = reads + open.writes.bytes() as usize + locks * LOCK_BYTES;
@@ -1053,6 +1062,29 @@ impl Transactions {
 
     pub fn has_written(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
+    }
+
+    /// Removes one time slice of a large transaction's buffered writes that the new attempt in
+    /// `progress` no longer includes, and returns whether more may remain. The next statement,
+    /// rollback to a savepoint or commit completes the rollback.
+    pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
+        let is_due = |open: &OpenTransaction| {
+            progress.attempt > open.attempt
+                && (progress.last_statement < open.last || open.has_partial_statement)
+                && open.is_complete(progress)
+        };
+        if !self.open.get(&progress.id).is_some_and(is_due) || !self.is_large(progress.id) {
+            return false;
+        }
+        let Some(open) = self.open.get_mut(&progress.id) else { return false };
+        // The remaining writes count as a partial statement, so that a request that arrives between
+        // two slices removes them before it reads or commits.
+        open.last = open.last.min(progress.last_statement);
+        open.has_partial_statement = true;
+        open.is_rolling_back = true;
+        open.spill.note_change();
+        let position = LogIndex(write_position(open.last + 1, 0).0 - 1);
+        !open.writes.undo_above(position, TURN_ROWS)
     }
 
     /// Rolls back the statements that `progress` no longer includes and releases their locks.

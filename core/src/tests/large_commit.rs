@@ -1,6 +1,7 @@
 //! Tests of transactions that are too large for one log entry and commit through write intents.
 
 use basalt_exec::key_encoding;
+use basalt_runtime::WorkKind;
 use basalt_storage::inline_key::Key;
 use basalt_types::Datum;
 
@@ -220,6 +221,33 @@ fn a_transaction_of_several_statements_may_be_large() {
     }
     assert!((0..3).all(|at| !has_intents(&world, at)));
     world.check_stores();
+}
+
+#[test]
+fn participant_undoes_a_large_statement_in_time_slices() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let at = (leader + 1) % 3;
+    let insert = "insert into t select g, 7 from generate_series(5001, 25000) g";
+    assert!(world.returns(at, LONG, "begin; update t set v = 2; savepoint s", "SAVEPOINT"));
+    assert!(world.returns(at, LONG, insert, "INSERT 0 20000"));
+    world.query(at, LONG, "rollback to s");
+    let (mut total, mut most) = (0, 0);
+    for _ in 0..1_000 {
+        world.run(Duration::from_micros(100));
+        let work = world.nodes[leader].instance.as_mut().unwrap().take_work();
+        total += work.units(WorkKind::Undo);
+        most = most.max(work.units(WorkKind::Undo));
+    }
+    assert!(total >= 20_000 && most <= 5_000, "{most} of {total} writes were undone at once");
+
+    // A statement or commit that arrives between two slices must not see the remaining writes.
+    for (next, expected) in [(SUM, "sum10000"), ("commit", "COMMIT")] {
+        assert!(world.returns(at, LONG, insert, "INSERT 0 20000"));
+        let sql = format!("rollback to s; {next}");
+        assert!(world.returns(at, LONG, &sql, expected), "{:?}", world.response(at, LONG));
+    }
+    assert!(world.returns(at, SHORT, SUM, "sum10000"), "{:?}", world.response(at, SHORT));
 }
 
 /// Checks that a large transaction fails at commit if another transaction has changed a row that it
