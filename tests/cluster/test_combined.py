@@ -14,6 +14,8 @@ import contextlib
 import itertools
 import os
 import random
+import re
+import statistics
 import time
 import types
 
@@ -41,9 +43,11 @@ from tests.harness.replication import (
 
 pytestmark = [pytest.mark.optional, pytest.mark.needs("initdb", "pg_ctl", "du")]
 
-MEMORY = 128 << 20
+# A Raft log grows to an eighth of the memory before it is compacted. With the smallest limit, that
+# happens several times in an hour.
+MEMORY = 64 << 20
 # Three snapshot intervals and five segments: see core/src/replication/log_compaction.rs.
-WAL_MB_MAX = 3 * 16 + 5 * 64
+WAL_MB_MAX = 3 * 8 + 5 * 64
 TIERS = """{{default: {{replication_factor: {0}, bucket_count: 100}},
     cold: {{replication_factor: {0}, bucket_count: 50}},
     compute: {{replication_factor: {0}, bucket_count: 0, can_vote: false}},
@@ -51,6 +55,7 @@ TIERS = """{{default: {{replication_factor: {0}, bucket_count: 100}},
 ACCOUNT = "CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL)"
 RECEIPT = "CREATE TABLE receipt (id int PRIMARY KEY, payer int, payee int)"
 CHARGE = 6
+UNTRACKED_GROWTH_MB_MAX = 2
 
 
 def cluster_of(tiers, factor, share):
@@ -144,11 +149,31 @@ def resources(cluster):
     return max(map(anonymous_bytes, pids)), files, max(map(int, disk))
 
 
-def check_flat(samples):
-    """Compares the peaks of `resources` in the last third of a run with those in the second."""
+def heap_use(node):
+    """Returns the MB of the heap that are accounted to rows, logs and statements, and the rest."""
+    gauges = dict(re.findall(r"^basalt_memory_(\w+)_bytes (\d+)$", node.get("/metrics"), re.M))
+    tracked, allocated = (int(gauges[name]) / (1 << 20) for name in ("tracked", "allocated"))
+    return round(tracked, 1), round(allocated - tracked, 1)
+
+
+def per_third(summarize, samples):
+    """Applies `summarize` to each column of `samples` in each third of a run."""
     third = len(samples) // 3
     parts = samples[:third], samples[third:-third], samples[-third:]
-    first, second, last = ([max(column) for column in zip(*part)] for part in parts)
+    return [[summarize(column) for column in zip(*part)] for part in parts]
+
+
+def check_no_leak(heaps):
+    """Checks the `heap_use` of each instance. Its untracked part must not grow with the tables."""
+    medians = [per_third(statistics.median_low, samples) for samples in zip(*heaps)]
+    print("median MB of tracked and untracked heap per third:", *medians, sep="\n")
+    for _, (_, second), (_, last) in medians:
+        assert last - second <= UNTRACKED_GROWTH_MB_MAX, medians
+
+
+def check_flat(samples):
+    """Compares the peaks of `resources` in the last third of a run with those in the second."""
+    first, second, last = per_third(max, samples)
     print(f"peak bytes of memory, files and MB of WAL per third: {first}, {second}, {last}")
     # The tables keep growing, and the WAL grows by whole segments.
     limits = [second[0] * 1.25, second[1] + 10, second[2] + 65]
@@ -159,7 +184,7 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
     share, backup = tmp_path / "share", tmp_path / "backup"
     install_billing(share)
     tiers = ["default", "default", "cold", "cold", "compute", "compute", "arbiter"]
-    bank, charges, samples = Bank(), Charges(), []
+    bank, charges, samples, heaps = Bank(), Charges(), [], []
     with cluster_of(tiers, 2, share) as cluster, Postgres(settings=POSTGRES_SETTINGS) as postgres:
         servers = types.SimpleNamespace(nodes=cluster.nodes[:-1], live=cluster.live)
         wait_for(lambda: cluster.live().value("SELECT count(*) FROM _pico_bucket"), "2")
@@ -187,6 +212,8 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
                     print(f"{files} files, {disk} MB of WAL, {len(bank.confirmed)} transfers")
                     assert memory <= MEMORY and files < 150 and disk <= WAL_MB_MAX
                     samples.append((memory, files, disk))
+                    heaps.append([heap_use(node) for node in cluster.nodes if node.domain == "dc1"])
+                    print(f"        MB of tracked and untracked heap: {heaps[-1]}")
                     if elapsed > pytestconfig.getoption("soak_seconds"):
                         break
         with connect(cluster.live()) as db:
@@ -207,4 +234,5 @@ def test_features_work_together_during_an_upgrade_and_faults(tmp_path, pytestcon
     finally:
         target.__exit__()
     if pytestconfig.getoption("soak_seconds") >= 3600:
+        check_no_leak(heaps)
         check_flat(samples)
