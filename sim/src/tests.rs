@@ -222,6 +222,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("routines", 971_497),
     // A request to a faulty replica set was attributed to its bucket's next owner.
     ("rebalance", 971_607),
+    // An instance with a stale catalog reported that a schema did not exist.
+    ("sql", 971_797),
 ];
 
 #[test]

@@ -359,10 +359,10 @@ pub enum LockReleaseScope {
 }
 
 /// Returns whether a planning error could be caused by a stale catalog, such as an undefined table
-/// or a literal of the wrong type.
+/// or schema, or a literal of the wrong type.
 pub fn depends_on_schema(error: &SqlError) -> bool {
-    let code = error.state.code();
-    error.state != SqlState::SyntaxError && (code.starts_with("42") || code.starts_with("22"))
+    let class = &error.state.code()[..2];
+    error.state != SqlState::SyntaxError && matches!(class, "22" | "2B" | "3D" | "3F" | "42" | "55")
 }
 
 /// The catalog information about a user that is needed at login.
