@@ -668,20 +668,26 @@ impl ShardReplica {
     }
 
     /// Returns whether a snapshot may start at `applied`: log replay is complete, no index build is
-    /// running, and no large transaction is partly written or partly applied. A prepared
-    /// transaction does not block snapshots, because its primary participant may be unavailable for
-    /// a long time. Neither does one with staged intents, which the log could not hold.
+    /// running, and no intents are being resolved.
+    ///
+    /// None of these conditions may wait for an entry to commit, because the quorum can depend on a
+    /// follower that needs the snapshot.
     pub fn can_snapshot(&self) -> bool {
-        let is_staged = || self.store.staged_since().is_some_and(|since| since <= self.applied);
-        let may_include_intents = || {
-            self.store.has_undecided_intents()
-                && (self.ledger.has_committed_intent_prepare() || is_staged())
-        };
-        let is_half_written = self.store.has_intents() && !may_include_intents();
         // A leader resolves intents once a quorum has the decision, which may be before its own
         // disk has persisted all of them.
-        let is_half_applied = self.applied < self.store.last_resolved_decision();
-        self.has_replayed() && !self.is_building_indexes() && !is_half_written && !is_half_applied
+        let is_resolving =
+            self.store.can_resolve_intents() || self.applied < self.store.last_resolved_decision();
+        self.has_replayed() && !self.is_building_indexes() && !is_resolving
+    }
+
+    /// Returns whether the store has intents that a snapshot should wait for instead of copying
+    /// them. This excludes a prepared transaction, whose primary participant may be unavailable for
+    /// a long time, and staged intents, which the log could not hold.
+    pub fn has_short_lived_intents(&self) -> bool {
+        let is_staged = || self.store.staged_since().is_some_and(|since| since <= self.applied);
+        let are_long_lived = self.store.has_undecided_intents()
+            && (self.ledger.has_committed_intent_prepare() || is_staged());
+        self.store.has_intents() && !are_long_lived
     }
 
     /// Returns whether all entries that were committed at startup have been applied. Until then, a

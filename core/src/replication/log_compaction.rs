@@ -37,7 +37,8 @@
 //! A snapshot writes all data, so the log between two snapshots of a replica set grows with its
 //! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in
 //! memory keeps a fixed limit. Applied entries that no active follower needs are evicted from
-//! memory without a snapshot, and a follower that later turns out to need them causes one.
+//! memory without a snapshot, and a follower that later turns out to need them causes one. The
+//! quorum may depend on that follower, so such a snapshot never waits for an entry to commit.
 //!
 //! # The bound on the WAL size
 //!
@@ -208,10 +209,7 @@ impl State {
             };
             let long = member.node().log_bytes_to_free() as u64 > limit || on_disk > interval;
             let has_new_entries = applied > member.node().snapshot().index;
-            let damaged = self.replication.snapshots.unreadable.get(&group)
-                == Some(&member.node().snapshot().index);
-            let needed =
-                long || damaged || pinned.contains(&group) || member.node().needs_newer_snapshot();
+            let needed = long || pinned.contains(&group) || self.lacks_usable_snapshot(group);
             let can_start = !self.replication.snapshots.creating.contains_key(&group)
                 && !self.replication.snapshots.fetching.contains_key(&group)
                 && self
@@ -226,6 +224,15 @@ impl State {
         }
         due.retain(|group| self.flush_before_snapshot(*group) && self.quiesce_for_snapshot(*group));
         due
+    }
+
+    /// Returns whether the newest snapshot of `group` is unreadable, or too old for a follower that
+    /// needs one.
+    fn lacks_usable_snapshot(&self, group: GroupId) -> bool {
+        let unreadable = self.replication.snapshots.unreadable.get(&group);
+        self.group(group).map(|member| member.node()).is_some_and(|node| {
+            unreadable == Some(&node.snapshot().index) || node.needs_newer_snapshot()
+        })
     }
 
     /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
@@ -270,10 +277,14 @@ impl State {
     /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
     /// that new large commits wait for the snapshot.
     fn quiesce_for_snapshot(&mut self, group: GroupId) -> bool {
+        // A large transaction cannot end while its quorum waits for the snapshot.
+        let is_urgent = self.lacks_usable_snapshot(group)
+            || basalt_runtime::buggify!("snapshots: a large transaction is not awaited");
         let shard = self.shard.as_mut().filter(|shard| shard.group.id() == group);
         shard.is_none_or(|shard| {
-            shard.snapshot_is_due = shard.has_replayed() && !shard.can_snapshot();
-            shard.can_snapshot()
+            let is_ready = shard.can_snapshot() && (is_urgent || !shard.has_short_lived_intents());
+            shard.snapshot_is_due = shard.has_replayed() && !is_ready;
+            is_ready
         })
     }
 

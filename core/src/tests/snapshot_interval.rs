@@ -53,20 +53,27 @@ fn rewriting_the_data_twice_takes_about_two_snapshots() {
     }
 }
 
+/// Kills `follower`, and writes until neither the leader's log nor its snapshot can bring it up to
+/// date.
+fn evict_entries_of(world: &mut World, follower: usize) {
+    let leader = world.leaders(GroupId(1))[0];
+    world.kill(follower);
+    // Wait until the follower is offline, because the leader retains entries for active followers.
+    world.run(Duration::from_secs(8));
+    update(world, ROWS / 5);
+    world.state(leader, |s| {
+        let node = s.shard.as_ref().unwrap().group.node();
+        assert!(node.first_index().0 > node.snapshot().index.0 + 1, "nothing was evicted");
+    });
+}
+
 #[test]
 fn follower_catches_up_after_its_entries_were_evicted() {
     let mut world = three_instances();
     load(&mut world, 1);
     let leader = world.leaders(GroupId(1))[0];
     let follower = (1..3).find(|at| *at != leader).unwrap();
-    world.kill(follower);
-    // Wait until the follower is offline, because the leader retains entries for active followers.
-    world.run(Duration::from_secs(8));
-    update(&mut world, ROWS / 5);
-    world.state(leader, |s| {
-        let node = s.shard.as_ref().unwrap().group.node();
-        assert!(node.first_index().0 > node.snapshot().index.0 + 1, "nothing was evicted");
-    });
+    evict_entries_of(&mut world, follower);
     world.start(follower);
     world.run(Duration::from_secs(5));
     let applied = |world: &World, at| world.state(at, |s| s.shard.as_ref().unwrap().applied);
@@ -77,4 +84,50 @@ fn follower_catches_up_after_its_entries_were_evicted() {
     world.run(Duration::from_secs(5));
     world.connect(0, CONN);
     world.expect(0, CONN, &[("select 'sum=' || sum(v) from t", "sum=100")]);
+}
+
+/// Checks that the leader takes a snapshot for a lagging follower during a large transaction, which
+/// cannot end first because that follower is needed for a quorum.
+#[test]
+fn lagging_follower_restores_the_quorum_during_a_large_commit() {
+    for (engine, committed_entries) in [("memtx", 0), ("memtx", 3), ("vinyl", 0), ("vinyl", 3)] {
+        let case = format!("{engine}, {committed_entries} entries");
+        let mut world = three_instances();
+        load(&mut world, 1);
+        let (leader, lost, lagging) = (0, 1, 2);
+        assert_eq!(world.leaders(GroupId(1)), [leader]);
+        let create = format!("create table large (id int primary key) using {engine}");
+        world.expect(leader, CONN, &[(&create, "CREATE TABLE")]);
+        cold_large_writes::spill_early(&mut world, 1 << 10);
+        evict_entries_of(&mut world, lagging);
+        let insert = "insert into large select generate_series(1, 400)";
+        world.expect(leader, CONN, &[("begin", "BEGIN"), (insert, "INSERT 0 400")]);
+
+        let applied = |world: &World| world.state(leader, |s| s.shard.as_ref().unwrap().applied.0);
+        let last = applied(&world) + committed_entries;
+        world.turn_time = MS;
+        world.query(leader, CONN, "commit");
+        while applied(&world) < last {
+            world.run(Duration::from_micros(50));
+        }
+        world.kill(lost);
+        world.run(Duration::from_millis(100));
+        assert!(world.state(leader, |s| s.shard.as_ref().unwrap().store.has_intents()), "{case}");
+
+        world.start(lagging);
+        world.run(Duration::from_secs(10));
+        // Both replicas now recover from the snapshot.
+        for at in [leader, lagging] {
+            world.kill(at);
+            world.start(at);
+        }
+        world.run(Duration::from_secs(10));
+        world.connect(lagging, CONN);
+        let is_atomic = "select 'atomic' from large having count(*) in (1, 401)";
+        let statements = [("insert into large values (0)", "INSERT 0 1"), (is_atomic, "atomic")];
+        world.expect(lagging, CONN, &statements);
+        world.start(lost);
+        world.run(Duration::from_secs(5));
+        world.check_stores();
+    }
 }

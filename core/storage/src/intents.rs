@@ -106,22 +106,27 @@ impl Store {
         self.intents = Some(intents);
     }
 
-    /// Returns the log index of the first intent, if there are undecided intents.
-    pub(super) fn first_undecided_intent(&self) -> Option<LogIndex> {
-        let intents = self.intents.as_ref().filter(|intents| intents.decision.is_none())?;
+    /// Returns the log index of the first intent, if there are intents without a committed decision.
+    pub(super) fn first_pending_intent(&self) -> Option<LogIndex> {
+        let intents = self.intents.as_ref().filter(|_| !self.can_resolve_intents())?;
         intents.keys.front().map(|first| first.log_index)
     }
 
     /// Returns the unresolved intents (provisional rows) in log order, each as a write with the
-    /// index of its log entry. Skips the first `done` intents, so that a caller can resume.
-    pub(super) fn intents_after(&self, done: usize) -> impl Iterator<Item = (LogIndex, RowWrite)> {
+    /// index of its log entry. Skips the first `done` intents, so that a caller can resume. The
+    /// write is `None` if its table has been dropped.
+    pub(super) fn intents_after(
+        &self,
+        done: usize,
+    ) -> impl Iterator<Item = (LogIndex, Option<RowWrite>)> {
         let keys = self.intents.iter().flat_map(|intents| intents.keys.iter());
-        keys.skip(done).filter_map(|touched| {
+        keys.skip(done).map(|touched| {
             let WrittenKey { log_index, table, bucket, ref key, .. } = *touched;
-            let newest = self.versions(table, bucket, key.as_slice()).next_back()?;
-            let row = newest.row.map(Bytes::copy_from_slice);
-            let key = Bytes::copy_from_slice(key.as_slice());
-            Some((log_index, RowWrite { table, bucket, key, row }))
+            let write = self.versions(table, bucket, key.as_slice()).next_back().map(|newest| {
+                let row = newest.row.map(Bytes::copy_from_slice);
+                RowWrite { table, bucket, key: Bytes::copy_from_slice(key.as_slice()), row }
+            });
+            (log_index, write)
         })
     }
 

@@ -205,7 +205,7 @@ impl State {
             },
         };
         self.cold.round_before_snapshot = None;
-        let state = encode_position(&position, &shard.store);
+        let state = encode_position(&position, &shard.store, index);
         let meta = SnapshotMeta { group, index, term, ts: shard.applied_at, state };
         let scan = shard.begin_snapshot(&meta);
         Some((meta, raft::SnapshotMeta { index, term, membership }, Some(scan)))

@@ -127,12 +127,12 @@ pub fn begin_load(
 }
 
 /// Encodes a shard's state other than its rows in memory as a frame: `position`, the table
-/// definitions and the manifests of cold tables.
-pub fn encode_position(position: &ShardSnapshotState, store: &Store) -> Bytes {
+/// definitions and the manifests of cold tables as of the log index `index`.
+pub fn encode_position(position: &ShardSnapshotState, store: &Store, index: LogIndex) -> Bytes {
     format::frame(|w| {
         position.write(w);
         w.list(&store.tables_and_segments().collect::<Vec<_>>(), |w, table| table.write(w));
-        store.write_cold_manifests(w);
+        store.write_cold_manifests(w, index);
     })
 }
 

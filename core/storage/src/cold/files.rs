@@ -309,11 +309,12 @@ impl ColdTable {
         }
     }
 
-    /// Encodes the current and the staged files.
-    pub(super) fn write_manifest(&self, w: &mut Writer) {
+    /// Encodes the current files, and the staged files unless staging began after `applied`.
+    pub(super) fn write_manifest(&self, w: &mut Writer, applied: LogIndex) {
         self.last_ingest.write(w);
         self.files.write_manifest(w);
-        w.option(self.staging.as_ref(), |w, staging| staging.write_manifest(w));
+        let staging = self.staging.as_ref().filter(|staging| staging.first <= applied);
+        w.option(staging, |w, staging| staging.write_manifest(w));
     }
 
     /// Decodes the files of this empty table, which must have the same indexes as the encoded one.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
-use basalt_base::{TableId, Timestamp, Wire};
+use basalt_base::{LogIndex, TableId, Timestamp, Wire};
 use basalt_lsm::{Compaction, FileSpace, Options, SortedFile, Tree};
 
 use super::files::{ColdTable, Identity, TableFiles, TableHandle};
@@ -149,11 +149,12 @@ impl Store {
         self.each_cold().map(|(_, cold)| cold.retained.len()).sum()
     }
 
-    /// Encodes the current files of all cold tables, for a snapshot that starts in the same turn.
-    pub fn write_cold_manifests(&self, w: &mut Writer) {
+    /// Encodes the current files of all cold tables, for a snapshot at the log index `applied` that
+    /// starts in the same turn.
+    pub fn write_cold_manifests(&self, w: &mut Writer, applied: LogIndex) {
         for (table, cold) in self.each_cold() {
             table.def().id.write(w);
-            cold.write_manifest(w);
+            cold.write_manifest(w, applied);
         }
     }
 

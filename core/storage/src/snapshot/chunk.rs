@@ -35,7 +35,7 @@ const CHUNK_VERSION: u16 = 2;
 pub(super) enum ChunkKind {
     Meta = 1,
     Rows = 2,
-    /// The intents of a prepared transaction.
+    /// The intents of an undecided transaction.
     Intents = 3,
     /// A continuation of the state in the meta chunk.
     State = 4,

@@ -11,8 +11,8 @@
 //!   file:  meta │ chunk 1 │ chunk 2 │ chunk 3 │ footer
 //! ```
 //!
-//! The intents of a prepared but undecided large transaction follow the rows. The snapshot cannot
-//! wait for the decision, because the primary participant may be unavailable for a long time.
+//! The intents of a large transaction that is undecided at the snapshot's index precede the rows. A
+//! snapshot cannot always wait for the decision, which needs a quorum and the primary participant.
 //!
 //! If a table or bucket is dropped during the scan, its rows are retained for the scan. Replaying
 //! the log after the snapshot's index repeats the drop.

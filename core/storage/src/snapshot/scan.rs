@@ -50,7 +50,7 @@ pub enum ScanStep {
     Empty,
     /// The scan is finished, and the previous chunk was the last.
     Done,
-    /// The transaction whose intents the scan was reading has been decided. The snapshot must be
+    /// The decision on the intents that the scan was reading has committed. The snapshot must be
     /// abandoned and retaken.
     Outdated,
 }
@@ -91,7 +91,10 @@ impl SnapshotScan {
         let dropped = store.retain_dropped_buckets();
         let tables = store.table_storages().sorted_by_key(|rows| rows.flushed.is_none()).collect();
         let eviction_block = store.has_cold_tables().then(|| store.block_eviction());
-        let intents = store.first_undecided_intent().map(|first| (first, 0));
+        let intents = store
+            .first_pending_intent()
+            .filter(|first| *first <= meta.index)
+            .map(|first| (first, 0));
         SnapshotScan {
             at,
             gc_pin,
@@ -114,12 +117,12 @@ impl SnapshotScan {
     /// chunk, or the reason that there is none. Intents (provisional rows) precede the rows.
     pub fn next_chunk(&mut self, store: &Store, limits: SliceLimits) -> ScanStep {
         if let Some((first, _)) = self.intents
-            && store.first_undecided_intent() != Some(first)
+            && store.first_pending_intent() != Some(first)
         {
             return ScanStep::Outdated;
         }
-        if let Some(chunk) = self.next_intents(store, limits) {
-            return ScanStep::Chunk(chunk);
+        if let Some(step) = self.next_intents(store, limits) {
+            return step;
         }
         let (chunk, last) = self.next_rows(store, limits);
         let Some(last) = last else { return ScanStep::Done };
@@ -164,26 +167,30 @@ impl SnapshotScan {
         self.after = Some((bucket, key));
     }
 
-    fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> Option<Bytes> {
+    fn next_intents(&mut self, store: &Store, limits: SliceLimits) -> Option<ScanStep> {
         let ((_, done), last) = (self.intents.as_mut()?, self.at.log_index);
-        let mut w = begin();
+        let (mut w, done_before) = (begin(), *done);
         let intents = store.intents_after(*done).take_while(|(at, _)| *at <= last);
         for (log_index, write) in intents.take(limits.keys.max(1)) {
             store.work().add(WorkKind::Snapshot, 1);
             *done += 1;
+            let Some(write) = write else { continue };
             w.varint(log_index.0);
             write.write(&mut w);
             if w.len() >= limits.bytes {
                 break;
             }
         }
-        if w.len() == HEADER {
+        if *done == done_before {
             self.intents = None;
             return None;
         }
+        if w.len() == HEADER {
+            return Some(ScanStep::Empty);
+        }
         let chunk = seal(w, ChunkKind::Intents, self.number);
         self.number += 1;
-        Some(chunk)
+        Some(ScanStep::Chunk(chunk))
     }
 }
 

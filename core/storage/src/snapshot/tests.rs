@@ -85,6 +85,20 @@ fn scan_under_load(writes: &mut RandomWriter, meta: &SnapshotMeta) -> Vec<Bytes>
     chunks
 }
 
+/// Takes the snapshot that `meta` describes, in small slices, and returns its chunks.
+fn scan_idle(store: &mut Store, meta: &SnapshotMeta) -> Vec<Bytes> {
+    let mut chunks = vec![meta.to_chunk()];
+    let mut scan = SnapshotScan::start(store, meta);
+    loop {
+        match scan.next_chunk(store, SliceLimits { bytes: 100, keys: 7 }) {
+            ScanStep::Chunk(chunk) => chunks.push(chunk),
+            ScanStep::Empty => {}
+            ScanStep::Done => return chunks,
+            ScanStep::Outdated => panic!("the store has not changed"),
+        }
+    }
+}
+
 fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
     let mut store = empty_store();
     let mut load = SnapshotLoad::start(&chunks[0])?;
@@ -225,6 +239,41 @@ fn snapshot_ignores_table_changes_during_the_scan() {
     }
 }
 
+/// Checks every position in a large transaction whose later entries, including its decision, a
+/// leader has applied but not committed.
+#[test]
+fn snapshot_omits_uncommitted_intents_and_decision() {
+    let batch = |index: u64| -> Vec<RowWrite> {
+        (0..10).map(|id| put(1, id % 5, (index as i64 - 61) * 10 + i64::from(id), 77)).collect()
+    };
+    let with_intents_through = |last| {
+        let mut store = written(7, 60).store;
+        (61..=last).for_each(|index| assert!(store.put_intents(LogIndex(index), &batch(index))));
+        store
+    };
+    for committed in 60..=63 {
+        let mut leader = with_intents_through(63);
+        leader.decide_intents(LogIndex(64), Some(Timestamp(700)));
+        leader.committed(LogIndex(committed));
+        let loaded = load(&scan_idle(&mut leader, &meta(committed, 640))).unwrap();
+        assert_eq!(loaded.has_undecided_intents(), committed > 60);
+        assert_eq!(loaded.state_hash(), with_intents_through(committed).state_hash());
+    }
+}
+
+#[test]
+fn snapshot_skips_intents_of_a_dropped_table() {
+    let mut store = empty_store();
+    for table in [1, 2] {
+        let rows: Vec<RowWrite> = (0..20).map(|id| put(table, 0, id, 77)).collect();
+        store.put_intents(LogIndex(table.into()), &rows);
+    }
+    store.committed(LogIndex(2));
+    store.drop_table(TableId(1));
+    let loaded = load(&scan_idle(&mut store, &meta(2, 20))).unwrap();
+    assert_eq!(loaded.intents_after(0).count(), 20);
+}
+
 #[test]
 fn snapshot_includes_prepared_intents_unless_decided() {
     let mut store = written(7, 60).store;
@@ -242,16 +291,7 @@ fn snapshot_includes_prepared_intents_unless_decided() {
     store.committed(LogIndex(62));
     let meta = meta(62, 640);
     let limits = SliceLimits { bytes: 100, keys: 7 };
-    let mut chunks = vec![meta.to_chunk()];
-    let mut scan = SnapshotScan::start(&mut store, &meta);
-    loop {
-        match scan.next_chunk(&store, limits) {
-            ScanStep::Chunk(chunk) => chunks.push(chunk),
-            ScanStep::Empty => {}
-            ScanStep::Done => break,
-            ScanStep::Outdated => panic!("the transaction is still undecided"),
-        }
-    }
+    let chunks = scan_idle(&mut store, &meta);
     let end = |store: &mut Store, commit: Option<u64>| {
         store.decide_intents(LogIndex(63), commit.map(Timestamp));
         store.committed(LogIndex(63));
