@@ -445,15 +445,27 @@ impl RowLocks {
     /// Releases the locks that `transaction` acquired after its first `done` statements, and
     /// cancels a wait of such a statement.
     pub fn release_above(&mut self, transaction: TransactionId, done: u64) {
+        self.release_slice_above(transaction, done, usize::MAX);
+    }
+
+    /// Like [`RowLocks::release_above`], for at most `budget` locks. Returns `false` if more may
+    /// remain.
+    pub fn release_slice_above(
+        &mut self,
+        transaction: TransactionId,
+        done: u64,
+        budget: usize,
+    ) -> bool {
         if self.wanted_locks.get(&transaction).is_some_and(|(statement, _)| *statement > done) {
             self.stop_waiting(transaction);
         }
         let is_later = |(statement, _): &mut HeldLock| *statement > done;
-        while let Some((_, request)) =
-            self.held.get_mut(&transaction).and_then(|held| held.pop_if(is_later))
-        {
+        for _ in 0..budget {
+            let latest = self.held.get_mut(&transaction).and_then(|held| held.pop_if(is_later));
+            let Some((_, request)) = latest else { return true };
             self.release_row(&request, transaction);
         }
+        false
     }
 
     /// Releases the locks of `transaction` that `is_selected` accepts, given the number of the

@@ -50,6 +50,7 @@ mod follower;
 mod global_writes;
 mod locking;
 mod read_committed;
+mod rollback;
 mod shared_snapshot;
 mod spill;
 mod spill_state;
@@ -199,6 +200,9 @@ struct OpenTransaction {
     writes: Store,
     /// The bytes of the keys and rows that would be committed.
     write_bytes: usize,
+    /// The number of each statement that has buffered writes, in ascending order, with the value of
+    /// `write_bytes` before it.
+    write_bytes_before: Vec<(u64, usize)>,
     spill: spill_state::SpillState,
     /// The foreign key checks deferred until commit, each with the number of the statement that
     /// caused it.
@@ -214,6 +218,8 @@ struct OpenTransaction {
     /// Whether [`Transactions::roll_back_slice`] has begun a rollback that is not yet complete. No
     /// write may be buffered until it is.
     is_rolling_back: bool,
+    /// The progress of the rollback that [`Transactions::begin_rollback`] has left unfinished.
+    rollback_target: Option<TransactionProgress>,
     /// The [`Store::incompatible_since`] value of each table at its first use. A different value
     /// now means that the table was changed incompatibly.
     table_versions: BTreeMap<TableId, Option<u64>>,
@@ -284,12 +290,14 @@ impl OpenTransaction {
             bucket_changes: shard.ledger.changes(),
             writes: Store::with_work(shard.store.work()),
             write_bytes: 0,
+            write_bytes_before: Vec::new(),
             spill: spill_state::SpillState::default(),
             deferred_checks: Vec::new(),
             constraint_modes: Vec::new(),
             last: 0,
             has_partial_statement: false,
             is_rolling_back: false,
+            rollback_target: None,
             table_versions: BTreeMap::new(),
             attempt_table_changes: shard.store.table_changes(),
             draft: DraftView::default(),
@@ -383,28 +391,6 @@ impl OpenTransaction {
         if !(first..end).contains(&before.attempt) {
             self.reads.absorb(before.reads);
         }
-    }
-
-    /// Rolls back everything after the first `done` statements. Returns `false` if there was
-    /// nothing to roll back.
-    fn roll_back_to(&mut self, done: u64) -> bool {
-        if done >= self.last && !self.has_partial_statement {
-            return false;
-        }
-        let last = self.last.min(done);
-        let position = LogIndex(write_position(last + 1, 0).0 - 1);
-        self.writes.undo_above(position, usize::MAX);
-        if !basalt_runtime::canary!(KeepSpilledWrites) {
-            self.writes.undo_spilled_above(position);
-        }
-        self.spill.note_change();
-        self.write_bytes = self.writes.writes().map(|write| size_of_write(&write)).sum();
-        self.deferred_checks.retain(|(statement, _)| *statement <= last);
-        self.constraint_modes.retain(|(statement, _)| *statement <= last);
-        self.last = last;
-        self.has_partial_statement = false;
-        self.is_rolling_back = false;
-        true
     }
 
     /// Returns the (old, current) definitions of the written tables whose version has changed.
@@ -1001,6 +987,10 @@ impl Transactions {
         if writes.is_empty() {
             return Ok(());
         }
+        let number = progress.completed_statements + 1;
+        if open.write_bytes_before.last().is_none_or(|(statement, _)| *statement < number) {
+            open.write_bytes_before.push((number, open.write_bytes));
+        }
         open.write_bytes = open.write_bytes_with(writes);
         open.has_partial_statement = true;
         let tables = writes.iter().map(|write| write.table).dedup();
@@ -1016,7 +1006,6 @@ impl Transactions {
                 open.table_versions.entry(table.id).or_insert_with(version);
             }
         }
-        let number = progress.completed_statements + 1;
         let position = write_position(number, part);
         open.writes.apply(position, Timestamp(position.0), writes);
         open.lock_writes(&mut self.locks, &shard.store, progress, writes);
@@ -1062,45 +1051,6 @@ impl Transactions {
 
     pub fn has_written(&self, id: TransactionId) -> bool {
         self.open.get(&id).is_some_and(|open| open.writes.tables().next().is_some())
-    }
-
-    /// Removes one time slice of a large transaction's buffered writes that the new attempt in
-    /// `progress` no longer includes, and returns whether more may remain. The next statement,
-    /// rollback to a savepoint or commit completes the rollback.
-    pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
-        let is_due = |open: &OpenTransaction| {
-            progress.attempt > open.attempt
-                && (progress.last_statement < open.last || open.has_partial_statement)
-                && open.is_complete(progress)
-        };
-        if !self.open.get(&progress.id).is_some_and(is_due) || !self.is_large(progress.id) {
-            return false;
-        }
-        let Some(open) = self.open.get_mut(&progress.id) else { return false };
-        // The remaining writes count as a partial statement, so that a request that arrives between
-        // two slices removes them before it reads or commits.
-        open.last = open.last.min(progress.last_statement);
-        open.has_partial_statement = true;
-        open.is_rolling_back = true;
-        open.spill.note_change();
-        let position = LogIndex(write_position(open.last + 1, 0).0 - 1);
-        !open.writes.undo_above(position, TURN_ROWS)
-    }
-
-    /// Rolls back the statements that `progress` no longer includes and releases their locks.
-    pub fn rollback_to_savepoint(&mut self, progress: TransactionProgress) {
-        let Some(open) = self.open.get_mut(&progress.id) else { return };
-        if progress.attempt >= open.attempt && open.is_complete(progress) {
-            open.roll_back_to(progress.last_statement);
-            // Release by `completed_statements`, because a retained statement after
-            // `last_statement` may have locked rows on this leader without writing any.
-            self.locks.release_above(progress.id, progress.completed_statements);
-            self.table_locks.release_rolled_back(progress);
-            if open.is_read_committed {
-                open.is_pinned &= progress.has_global_snapshot;
-                open.forget_statement();
-            }
-        }
     }
 
     /// Checks that this leader has the complete transaction and that its row locks are still

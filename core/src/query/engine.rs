@@ -186,6 +186,10 @@ impl Engine for InstanceEngine {
             return FastPathResult::MustWait;
         }
         let state = &mut *self.instance.borrow_mut();
+        let transaction = call.context.transaction.as_ref();
+        if transaction.is_some_and(|own| state.transactions.has_unfinished_rollback(own.id())) {
+            return FastPathResult::MustWait;
+        }
         let effects = SideEffects::default();
         if let Err(error) = state.check_cluster_writable(call.prepared, call.context) {
             state.audit_execution(call, None, Some(&error));
@@ -212,6 +216,9 @@ impl Engine for InstanceEngine {
         rows: &'a mut dyn RowSink,
     ) -> impl Future<Output = Outcome> + 'a {
         boxed(move || async move {
+            if let Some(transaction) = &call.context.transaction {
+                commit::finish_rollback(&self.instance, transaction.id()).await;
+            }
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
@@ -255,6 +262,7 @@ impl Engine for InstanceEngine {
         transaction: &'a Transaction,
         interrupt: &'a Interrupt,
     ) -> Outcome {
+        commit::finish_rollback(&self.instance, transaction.id()).await;
         if !transaction.has_draft() {
             return boxed(|| commit::commit(&self.instance, transaction, interrupt)).await;
         }

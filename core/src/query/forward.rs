@@ -123,6 +123,9 @@ pub async fn run_forwarded(
     id: Option<WriteId>,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    if let Some(progress) = forwarded.transaction.filter(|_| forwarded.follower.is_none()) {
+        crate::txn::commit::roll_back_in_slices(instance, progress).await;
+    }
     let side_effects = &SideEffects::default();
     side_effects.random.start(forwarded.random_seed);
     side_effects.sequence_values.borrow_mut().clone_from(&forwarded.sequence_values);

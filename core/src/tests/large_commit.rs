@@ -223,31 +223,87 @@ fn a_transaction_of_several_statements_may_be_large() {
     world.check_stores();
 }
 
-#[test]
-fn participant_undoes_a_large_statement_in_time_slices() {
-    let mut world = three_with_rows();
+/// Runs `sql` on node `at` for a second. Returns the units of work of the given `kinds` that the
+/// leader did in total, and the most that it did at once.
+fn leader_work(world: &mut World, at: usize, sql: &str, kinds: &[WorkKind]) -> (u64, u64) {
     let leader = world.leaders(GroupId(1))[0];
-    let at = (leader + 1) % 3;
-    let insert = "insert into t select g, 7 from generate_series(5001, 25000) g";
-    assert!(world.returns(at, LONG, "begin; update t set v = 2; savepoint s", "SAVEPOINT"));
-    assert!(world.returns(at, LONG, insert, "INSERT 0 20000"));
-    world.query(at, LONG, "rollback to s");
+    world.nodes[leader].instance.as_mut().unwrap().take_work();
+    world.query(at, LONG, sql);
     let (mut total, mut most) = (0, 0);
-    for _ in 0..1_000 {
+    for _ in 0..10_000 {
         world.run(Duration::from_micros(100));
         let work = world.nodes[leader].instance.as_mut().unwrap().take_work();
-        total += work.units(WorkKind::Undo);
-        most = most.max(work.units(WorkKind::Undo));
+        let units = kinds.iter().map(|kind| work.units(*kind)).sum();
+        (total, most) = (total + units, most.max(units));
     }
-    assert!(total >= 20_000 && most <= 5_000, "{most} of {total} writes were undone at once");
+    (total, most)
+}
 
-    // A statement or commit that arrives between two slices must not see the remaining writes.
-    for (next, expected) in [(SUM, "sum10000"), ("commit", "COMMIT")] {
-        assert!(world.returns(at, LONG, insert, "INSERT 0 20000"));
-        let sql = format!("rollback to s; {next}");
-        assert!(world.returns(at, LONG, &sql, expected), "{:?}", world.response(at, LONG));
+#[test]
+fn rollback_to_savepoint_undoes_writes_and_releases_locks_in_time_slices() {
+    let insert = "insert into t select g, 7 from generate_series(5001, 25000) g";
+    for distance_from_leader in [0, 1] {
+        let mut world = three_with_rows();
+        let at = (world.leaders(GroupId(1))[0] + distance_from_leader) % 3;
+        assert!(world.returns(at, LONG, "begin; update t set v = 2; savepoint s", "SAVEPOINT"));
+        // A statement or commit that arrives between two slices must not see the remaining writes.
+        for (next, expected) in [("", "ROLLBACK"), (SUM, "sum10000"), ("commit", "COMMIT")] {
+            assert!(world.returns(at, LONG, insert, "INSERT 0 20000"));
+            let sql = format!("rollback to s; {next}");
+            let (total, most) =
+                leader_work(&mut world, at, &sql, &[WorkKind::Undo, WorkKind::Lock]);
+            assert!(world.received(at, LONG, expected), "{:?}", world.response(at, LONG));
+            assert!(
+                total >= 20_000 && most <= 8_000,
+                "node {at}, {sql}: {most} of {total} at once"
+            );
+        }
+        assert!(world.returns(at, SHORT, SUM, "sum10000"), "{:?}", world.response(at, SHORT));
     }
-    assert!(world.returns(at, SHORT, SUM, "sum10000"), "{:?}", world.response(at, SHORT));
+}
+
+#[test]
+fn exception_handler_undoes_writes_in_time_slices() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let block = "do $$ begin
+        insert into t select g, 7 from generate_series(5001, 25000) g; raise 'undo';
+        exception when others then insert into t values (5001, 1); end $$";
+    let (total, most) = leader_work(&mut world, leader, block, &[WorkKind::Undo]);
+    assert!(total >= 20_000 && most <= 8_000, "{most} of {total} writes were undone at once");
+    world.expect(leader, SHORT, &[(SUM, "sum5001")]);
+}
+
+#[test]
+fn overlapping_rollbacks_release_the_locks_of_both() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let writes = "begin; update t set v = 2 where id = 1; savepoint a; lock table u;
+        select from t where id = 2 for update; savepoint b; update t set v = 3";
+    world.expect(
+        leader,
+        LONG,
+        &[(writes, "UPDATE 5000"), ("rollback to b; rollback to a", "ROLLBACK")],
+    );
+    world.expect(
+        leader,
+        SHORT,
+        &[
+            ("insert into u values (1)", "INSERT 0 1"),
+            ("update t set v = 4 where id in (2, 3, 5000)", "UPDATE 3"),
+            ("select from t where id = 1 for update nowait", "55P03"),
+        ],
+    );
+}
+
+#[test]
+fn small_rollback_does_not_read_the_retained_writes() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    let writes = "begin; update t set v = 2; savepoint s; insert into u values (1)";
+    world.expect(leader, LONG, &[(writes, "INSERT 0 1")]);
+    let (scanned, _) = leader_work(&mut world, leader, "rollback to s", &[WorkKind::Scan]);
+    assert!(scanned < ROWS as u64 / 2, "{scanned} rows were scanned");
 }
 
 /// Checks that a large transaction fails at commit if another transaction has changed a row that it

@@ -65,7 +65,7 @@ pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastP
         return FastPathResult::Done(Outcome { result: committed(), barrier: None });
     };
     let state = &mut *instance.borrow_mut();
-    if group != state.own_group() {
+    if group != state.own_group() || state.transactions.has_unfinished_rollback(transaction.id()) {
         return FastPathResult::MustWait;
     }
     let progress = transaction.progress(group);
@@ -250,8 +250,9 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
     let (own, spawner) = {
         let state = &mut *instance.borrow_mut();
         let own = state.is_shard_leader().then(|| state.own_group());
-        if let Some(own) = own {
-            state.transactions.rollback_to_savepoint(transaction.progress(own));
+        if own.is_some_and(|own| state.transactions.begin_rollback(transaction.progress(own))) {
+            let (instance, id) = (instance.clone(), transaction.id());
+            state.spawner.spawn(async move { finish_rollback(&instance, id).await });
         }
         (own, state.spawner.clone())
     };
@@ -269,6 +270,22 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
             )
             .await;
         });
+    }
+}
+
+/// Completes, in time slices, a [`rollback_to_savepoint`] that is in progress on this leader. The
+/// transaction's next statement or commit would otherwise complete it in one turn.
+pub async fn finish_rollback(instance: &InstanceHandle, id: TransactionId) {
+    while instance.borrow_mut().transactions.continue_rollback(id) {
+        wait::next_turn(instance).await;
+    }
+}
+
+/// Removes, in time slices, the buffered writes that `progress` no longer includes. The first
+/// request after a large statement is retried or rolled back would otherwise do so in one turn.
+pub async fn roll_back_in_slices(instance: &InstanceHandle, progress: TransactionProgress) {
+    while instance.borrow_mut().transactions.roll_back_slice(progress) {
+        wait::next_turn(instance).await;
     }
 }
 
@@ -341,6 +358,7 @@ pub async fn handle_end_transaction(
         instance.borrow_mut().transactions.close(progress.id);
         return ResponseKind::Done;
     }
+    roll_back_in_slices(instance, progress).await;
     let abort = |error| {
         // Keep the transaction after a link failure, because the caller will retry the commit.
         if interrupt.reason() != Some(InterruptReason::Disconnected) {

@@ -52,9 +52,11 @@ pub async fn handle_request(
     | ShardRequest::RunFragment { transaction, .. }
     | ShardRequest::BufferWrites { transaction, part: 0, .. }
     | ShardRequest::Lock { transaction, .. }
-    | ShardRequest::TryLock { transaction, .. } = &request
+    | ShardRequest::TryLock { transaction, .. }
+    | ShardRequest::Prepare { transaction, .. }
+    | ShardRequest::Validate { transaction } = &request
     {
-        roll_back_in_slices(instance, *transaction).await;
+        super::commit::roll_back_in_slices(instance, *transaction).await;
     }
     let acquirer = |progress, waiter| {
         let locker = Locker::for_statement(progress);
@@ -226,14 +228,6 @@ pub async fn handle_request(
     match done {
         Ok(index) => respond_when_committed(instance, index, ResponseKind::Done).await,
         Err(error) => ResponseKind::Failed(error),
-    }
-}
-
-/// Removes, in time slices, the buffered writes that `progress` no longer includes. The first
-/// request after a large statement is retried or rolled back would otherwise do so in one turn.
-async fn roll_back_in_slices(instance: &InstanceHandle, progress: TransactionProgress) {
-    while instance.borrow_mut().transactions.roll_back_slice(progress) {
-        wait::next_turn(instance).await;
     }
 }
 

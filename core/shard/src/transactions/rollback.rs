@@ -1,0 +1,114 @@
+//! Partial rollback: undoing the latest statements of a transaction that stays open.
+//!
+//! Every request carries the transaction's progress, and first rolls back the statements that the
+//! progress no longer includes. That alone is sufficient for correctness, but takes a single turn.
+//! A large rollback is therefore done ahead of the request in time slices: first the buffered
+//! writes, then the row locks that protected them.
+
+use basalt_base::{LogIndex, TransactionId, TransactionProgress};
+
+use super::{OpenTransaction, TURN_ROWS, Transactions, write_position};
+
+impl OpenTransaction {
+    /// Rolls back everything after the first `done` statements. Returns `false` if there was
+    /// nothing to roll back.
+    pub(super) fn roll_back_to(&mut self, done: u64) -> bool {
+        if done >= self.last && !self.has_partial_statement {
+            return false;
+        }
+        let last = self.last.min(done);
+        let position = LogIndex(write_position(last + 1, 0).0 - 1);
+        self.writes.undo_above(position, usize::MAX);
+        if !basalt_runtime::canary!(KeepSpilledWrites) {
+            self.writes.undo_spilled_above(position);
+        }
+        self.spill.note_change();
+        let retained = self.write_bytes_before.partition_point(|(statement, _)| *statement <= last);
+        if let Some((_, bytes)) = self.write_bytes_before.drain(retained..).next() {
+            self.write_bytes = bytes;
+        }
+        self.deferred_checks.retain(|(statement, _)| *statement <= last);
+        self.constraint_modes.retain(|(statement, _)| *statement <= last);
+        self.last = last;
+        self.has_partial_statement = false;
+        (self.is_rolling_back, self.rollback_target) = (false, None);
+        true
+    }
+}
+
+impl Transactions {
+    /// Removes one time slice of the buffered writes and row locks that the new attempt in
+    /// `progress` no longer includes, and returns whether more may remain. The next statement,
+    /// rollback to a savepoint or commit completes the rollback.
+    pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
+        let is_due = |open: &OpenTransaction| {
+            progress.attempt > open.attempt
+                && (progress.last_statement < open.last || open.has_partial_statement)
+                && open.is_complete(progress)
+        };
+        if !self.open.get(&progress.id).is_some_and(is_due) {
+            return false;
+        }
+        let budget = match basalt_runtime::buggify!("transaction: roll back two rows per turn") {
+            true => 2,
+            false if self.is_large(progress.id) || self.locks.held_by(progress.id) > TURN_ROWS => {
+                TURN_ROWS
+            }
+            false => return false,
+        };
+        let Some(open) = self.open.get_mut(&progress.id) else { return false };
+        // The remaining writes count as a partial statement, so that a request that arrives between
+        // two slices removes them before it reads or commits.
+        open.last = open.last.min(progress.last_statement);
+        open.has_partial_statement = true;
+        open.is_rolling_back = true;
+        open.spill.note_change();
+        let position = LogIndex(write_position(open.last + 1, 0).0 - 1);
+        // A retried statement keeps its locks, as in `begin_statement`.
+        let (first_void, end_void) = progress.void_attempts;
+        let is_retry = (first_void..end_void).contains(&open.attempt);
+        let retained = progress.completed_statements + u64::from(is_retry);
+        !open.writes.undo_above(position, budget)
+            || !self.locks.release_slice_above(progress.id, retained, budget)
+    }
+
+    /// Rolls back the statements that `progress` no longer includes and releases their locks.
+    pub fn rollback_to_savepoint(&mut self, progress: TransactionProgress) {
+        let Some(open) = self.open.get_mut(&progress.id) else { return };
+        if progress.attempt >= open.attempt && open.is_complete(progress) {
+            open.roll_back_to(progress.last_statement);
+            // Release by `completed_statements`, because a retained statement after
+            // `last_statement` may have locked rows on this leader without writing any.
+            self.locks.release_above(progress.id, progress.completed_statements);
+            self.table_locks.release_rolled_back(progress);
+            if open.is_read_committed {
+                open.is_pinned &= progress.has_global_snapshot;
+                open.forget_statement();
+            }
+        }
+    }
+
+    /// Like [`Transactions::rollback_to_savepoint`], but stops after one time slice. Returns whether
+    /// work remains for [`Transactions::continue_rollback`].
+    pub fn begin_rollback(&mut self, progress: TransactionProgress) -> bool {
+        let is_unfinished = self.roll_back_slice(progress);
+        if is_unfinished {
+            self.open.entry(progress.id).and_modify(|open| open.rollback_target = Some(progress));
+        } else {
+            self.rollback_to_savepoint(progress);
+        }
+        is_unfinished
+    }
+
+    /// Runs one time slice of the transaction's unfinished rollback, if it has one. Returns whether
+    /// work remains.
+    pub fn continue_rollback(&mut self, id: TransactionId) -> bool {
+        let target = self.open.get_mut(&id).and_then(|open| open.rollback_target.take());
+        target.is_some_and(|progress| self.begin_rollback(progress))
+    }
+
+    /// Returns whether [`Transactions::continue_rollback`] has work to do.
+    pub fn has_unfinished_rollback(&self, id: TransactionId) -> bool {
+        self.open.get(&id).is_some_and(|open| open.rollback_target.is_some())
+    }
+}
