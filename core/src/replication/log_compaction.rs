@@ -38,7 +38,8 @@
 //! data ([`Limits::snapshot_interval`](crate::config::Limits::snapshot_interval)). The log in
 //! memory keeps a fixed limit. Applied entries that no active follower needs are evicted from
 //! memory without a snapshot, and a follower that later turns out to need them causes one. The
-//! quorum may depend on that follower, so such a snapshot never waits for an entry to commit.
+//! quorum may depend on that follower, so a snapshot waits for a large transaction only while
+//! entries continue to commit.
 //!
 //! # The bound on the WAL size
 //!
@@ -55,6 +56,7 @@
 //! from.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use basalt_base::{GroupId, LogIndex};
 use basalt_storage::wal::Wal;
@@ -66,6 +68,10 @@ use super::snapshot::send::close;
 use super::snapshot::state::SnapshotState;
 use crate::membership::phase::Phase;
 use crate::state::{InstanceHandle, State};
+
+/// The time without a newly applied entry after which a snapshot stops waiting for the end of a
+/// large transaction.
+const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Starts the snapshots and file cleanups that are due. Runs as part of housekeeping, at most once
 /// per Raft tick.
@@ -209,7 +215,10 @@ impl State {
             };
             let long = member.node().log_bytes_to_free() as u64 > limit || on_disk > interval;
             let has_new_entries = applied > member.node().snapshot().index;
-            let needed = long || pinned.contains(&group) || self.lacks_usable_snapshot(group);
+            let damaged = self.replication.snapshots.unreadable.get(&group)
+                == Some(&member.node().snapshot().index);
+            let needed =
+                long || damaged || pinned.contains(&group) || member.node().needs_newer_snapshot();
             let can_start = !self.replication.snapshots.creating.contains_key(&group)
                 && !self.replication.snapshots.fetching.contains_key(&group)
                 && self
@@ -224,15 +233,6 @@ impl State {
         }
         due.retain(|group| self.flush_before_snapshot(*group) && self.quiesce_for_snapshot(*group));
         due
-    }
-
-    /// Returns whether the newest snapshot of `group` is unreadable, or too old for a follower that
-    /// needs one.
-    fn lacks_usable_snapshot(&self, group: GroupId) -> bool {
-        let unreadable = self.replication.snapshots.unreadable.get(&group);
-        self.group(group).map(|member| member.node()).is_some_and(|node| {
-            unreadable == Some(&node.snapshot().index) || node.needs_newer_snapshot()
-        })
     }
 
     /// Dequeues the groups whose obsolete snapshot files can be removed now, except those in `due`,
@@ -277,15 +277,18 @@ impl State {
     /// Returns whether `group` is in a state that can be snapshotted. If not, flags the shard so
     /// that new large commits wait for the snapshot.
     fn quiesce_for_snapshot(&mut self, group: GroupId) -> bool {
-        // A large transaction cannot end while its quorum waits for the snapshot.
-        let is_urgent = self.lacks_usable_snapshot(group)
-            || basalt_runtime::buggify!("snapshots: a large transaction is not awaited");
         let shard = self.shard.as_mut().filter(|shard| shard.group.id() == group);
-        shard.is_none_or(|shard| {
-            let is_ready = shard.can_snapshot() && (is_urgent || !shard.has_short_lived_intents());
-            shard.snapshot_is_due = shard.has_replayed() && !is_ready;
-            is_ready
-        })
+        let Some(shard) = shard else { return true };
+        let now = self.now.mono;
+        let waiting = &mut self.replication.snapshots.due_since;
+        waiting.take_if(|(applied, _)| *applied != shard.applied);
+        let (_, since) = *waiting.get_or_insert((shard.applied, now));
+        // A large transaction cannot end if its quorum needs a follower that needs this snapshot.
+        let is_stalled = now.since(since) >= STALL_TIMEOUT
+            || basalt_runtime::buggify!("snapshots: a large transaction is not awaited");
+        let is_ready = shard.can_snapshot() && (is_stalled || !shard.has_short_lived_intents());
+        shard.snapshot_is_due = shard.has_replayed() && !is_ready;
+        is_ready
     }
 
     fn applied_positions(&self) -> impl Iterator<Item = (GroupId, LogIndex)> + use<> {

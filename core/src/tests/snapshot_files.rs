@@ -337,11 +337,10 @@ fn incoming_snapshot_survives_cleanup_after_local_snapshot() {
     assert_eq!(applied(&world, follower), newest);
 }
 
-#[test]
-fn corrupt_snapshot_is_replaced_when_a_follower_needs_it() {
-    let (mut world, leader, follower) = three_with_lagging_follower();
+/// Corrupts the snapshot of `leader`, which must cover its whole log, and returns its index.
+fn corrupt_current_snapshot(world: &mut World, leader: usize) -> LogIndex {
     let index = world.state(leader, |s| s.group(GroupId(1)).unwrap().node().snapshot().index);
-    assert_eq!(applied(&world, leader), index, "the snapshot should cover the whole log");
+    assert_eq!(applied(world, leader), index, "the snapshot should cover the whole log");
     let name = format!("{:016x}", index.0);
     let disk = &mut world.nodes[leader].disk;
     let is_replica_set_snapshot =
@@ -350,6 +349,30 @@ fn corrupt_snapshot_is_replaced_when_a_follower_needs_it() {
     let file = disk.file(&path);
     let at = file.len() - 40;
     file[at] ^= 1;
+    index
+}
+
+/// Checks the documented remedy for a leader that has no quorum for the entry that the replacement
+/// of its snapshot needs.
+#[test]
+fn restart_replaces_a_corrupt_snapshot_that_the_quorum_needs() {
+    let (mut world, leader, follower) = three_with_lagging_follower();
+    corrupt_current_snapshot(&mut world, leader);
+    world.kill(3 - leader - follower);
+    world.start(follower);
+    world.run(Duration::from_secs(10));
+    assert!(applied(&world, follower) < applied(&world, leader), "no restart is needed");
+    world.kill(leader);
+    world.start(leader);
+    world.run(Duration::from_secs(10));
+    world.connect(leader, CONN);
+    world.expect(leader, CONN, &[("insert into t values (1001)", "INSERT 0 1")]);
+}
+
+#[test]
+fn corrupt_snapshot_is_replaced_when_a_follower_needs_it() {
+    let (mut world, leader, follower) = three_with_lagging_follower();
+    let index = corrupt_current_snapshot(&mut world, leader);
     world.start(follower);
     // The follower is notified immediately that the snapshot is unavailable, and is offered a new
     // one a second later.

@@ -21,6 +21,9 @@ pub struct SnapshotState {
     pub creating: BTreeMap<GroupId, ()>,
     /// The earliest time for the next attempt after a failed snapshot.
     pub not_before: BTreeMap<GroupId, Mono>,
+    /// The replica set's applied index when a snapshot was last due, and the time at which one was
+    /// first due at that index.
+    pub due_since: Option<(LogIndex, Mono)>,
     /// The number of consecutive failed snapshot attempts.
     pub failures: BTreeMap<GroupId, u32>,
     pub fetching: BTreeMap<GroupId, SnapshotFetch>,
