@@ -255,6 +255,13 @@ pub trait Engine: 'static {
         let _ = transaction;
     }
 
+    /// Waits until this instance has completed [`Engine::rollback_to_savepoint`], which continues in
+    /// the background if it is large.
+    fn wait_for_rollback(&self, transaction: &Transaction) -> impl Future<Output = ()> {
+        let _ = transaction;
+        async {}
+    }
+
     /// Checks that there is memory for another prepared statement.
     ///
     /// # Errors

@@ -403,6 +403,7 @@ impl<E: Engine> Session<E> {
                 let transaction = block.transaction.clone();
                 transaction.roll_back_to(completed_statements);
                 self.engine.rollback_to_savepoint(&transaction);
+                self.engine.wait_for_rollback(&transaction).await;
                 self.context.transaction = Some(transaction);
                 self.settings.borrow_mut().rollback_to_savepoint(settings);
                 self.cursors().roll_back(at + 1);

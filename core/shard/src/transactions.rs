@@ -727,6 +727,7 @@ impl Transactions {
         if self.open.get(&id).is_some_and(|open| open.term != term) {
             self.close(id);
         }
+        self.complete_rollback(id);
         let newest = shard.newest_timestamp();
         let open = match self.open.get_mut(&id) {
             Some(open) => open,
@@ -834,6 +835,7 @@ impl Transactions {
         if shard.leader_term().is_none() || self.open.get(&progress.id).is_some_and(is_late) {
             return Err(transaction_lost());
         }
+        self.complete_rollback(progress.id);
         if progress.first_answered.is_none() {
             // The client never saw the reads of earlier attempts, and they could prevent the
             // refresh.
@@ -1075,6 +1077,7 @@ impl Transactions {
         shard: &ShardReplica,
         progress: TransactionProgress,
     ) -> SqlResult<&mut OpenTransaction> {
+        self.complete_rollback(progress.id);
         let Some(open) = self.open.get_mut(&progress.id) else { return Err(transaction_lost()) };
         let is_late = progress.attempt < open.attempt;
         if !open.is_served_by(shard) || is_late || !open.is_complete(progress) {

@@ -44,6 +44,14 @@ pub async fn handle_request(
     request: DraftRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    if let DraftRequest::Lock { transaction, .. }
+    | DraftRequest::Install { transaction, .. }
+    | DraftRequest::Fence { transaction, .. }
+    | DraftRequest::CheckDeferredKeys { transaction, .. }
+    | DraftRequest::FindWrites { transaction, .. } = &request
+    {
+        crate::txn::commit::wait_for_rollback(instance, transaction.id).await;
+    }
     if let DraftRequest::CheckDeferredKeys { transaction, selection } = &request
         && let Err(error) = settle_deferred_fks(instance, *transaction, selection, interrupt).await
     {

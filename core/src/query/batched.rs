@@ -77,7 +77,7 @@ pub async fn run(
     };
     // The attempt that ran out of memory may have buffered writes on some replica sets.
     roll_back();
-    commit::finish_rollback(instance, transaction.id()).await;
+    commit::wait_for_rollback(instance, transaction.id()).await;
     rows.restart();
     let parts =
         Parts { instance, call: Call { context, ..*call }, transaction: &transaction, run_part };

@@ -217,7 +217,7 @@ impl Engine for InstanceEngine {
     ) -> impl Future<Output = Outcome> + 'a {
         boxed(move || async move {
             if let Some(transaction) = &call.context.transaction {
-                commit::finish_rollback(&self.instance, transaction.id()).await;
+                self.wait_for_rollback(transaction).await;
             }
             let reads = &call.context.reads;
             reads.followers_used.borrow_mut().clear();
@@ -262,7 +262,7 @@ impl Engine for InstanceEngine {
         transaction: &'a Transaction,
         interrupt: &'a Interrupt,
     ) -> Outcome {
-        commit::finish_rollback(&self.instance, transaction.id()).await;
+        self.wait_for_rollback(transaction).await;
         if !transaction.has_draft() {
             return boxed(|| commit::commit(&self.instance, transaction, interrupt)).await;
         }
@@ -296,6 +296,10 @@ impl Engine for InstanceEngine {
 
     fn rollback_to_savepoint(&self, transaction: &Transaction) {
         commit::rollback_to_savepoint(&self.instance, transaction);
+    }
+
+    async fn wait_for_rollback(&self, transaction: &Transaction) {
+        commit::wait_for_rollback(&self.instance, transaction.id()).await;
     }
 
     fn admit_prepared(&self) -> SqlResult<()> {
@@ -337,6 +341,7 @@ impl Engine for InstanceEngine {
         let instance = &self.instance;
         context.reads.ticket.set(None);
         let Some(transaction) = &context.transaction else { return Ok(true) };
+        self.wait_for_rollback(transaction).await;
         let table = {
             let state = instance.borrow();
             // Other transactions cannot see a table that is not in the committed catalog.

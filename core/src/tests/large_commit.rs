@@ -297,6 +297,39 @@ fn overlapping_rollbacks_release_the_locks_of_both() {
 }
 
 #[test]
+fn local_rollback_releases_its_locks_before_it_is_acknowledged() {
+    let mut world = three_with_rows();
+    let leader = world.leaders(GroupId(1))[0];
+    world.expect(leader, LONG, &[("begin; savepoint s; update t set v = 2", "UPDATE 5000")]);
+    world.query(leader, LONG, "rollback to s");
+    assert!((0..1_000).any(|_| {
+        world.run(Duration::from_micros(100));
+        world.received(leader, LONG, "ROLLBACK")
+    }));
+    world.expect(leader, SHORT, &[("select from t where id = 1 for update nowait", "SELECT 1")]);
+}
+
+/// Checks that no lock is left if later statements reach a leader in the middle of its rollback.
+#[test]
+fn distributed_rollback_releases_all_locks_in_time_slices() {
+    let mut world = distributed::replica_sets(3);
+    let more = "insert into account select g, 'o', 100 from generate_series(1001, 18000) g";
+    world.expect(0, LONG, &[(more, "INSERT 0 17000")]);
+    world.turn_time = MS;
+    let reads: String = (1..9).map(|id| format!("select from account where id = {id};")).collect();
+    for at in [0, 1] {
+        for statement in ["select from account for update", "update account set balance = 0"] {
+            world.expect(at, LONG, &[("begin; savepoint s", "SAVEPOINT"), (statement, "18000")]);
+            let sql = format!("rollback to s; {reads}");
+            let (total, most) = leader_work(&mut world, at, &sql, &[WorkKind::Lock]);
+            assert!(total > 4_000 && most <= 3_000, "node {at}, {statement}: {most} of {total}");
+            world.expect(2, LONG, &[("select from account for update nowait", "SELECT 18000")]);
+            world.expect(at, LONG, &[("commit", "COMMIT")]);
+        }
+    }
+}
+
+#[test]
 fn small_rollback_does_not_read_the_retained_writes() {
     let mut world = three_with_rows();
     let leader = world.leaders(GroupId(1))[0];

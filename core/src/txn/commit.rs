@@ -248,14 +248,12 @@ fn notify_rollback(
 /// waiting. A leader that misses the notification learns of it with the next statement.
 pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transaction) {
     let (own, spawner) = {
-        let state = &mut *instance.borrow_mut();
-        let own = state.is_shard_leader().then(|| state.own_group());
-        if own.is_some_and(|own| state.transactions.begin_rollback(transaction.progress(own))) {
-            let (instance, id) = (instance.clone(), transaction.id());
-            state.spawner.spawn(async move { finish_rollback(&instance, id).await });
-        }
-        (own, state.spawner.clone())
+        let state = instance.borrow();
+        (state.is_shard_leader().then(|| state.own_group()), state.spawner.clone())
     };
+    if let Some(own) = own {
+        start_rollback(instance, transaction.progress(own));
+    }
     for group in transaction.involved().into_iter().filter(|group| Some(*group) != own) {
         let (instance, transaction) = (instance.clone(), transaction.progress(group));
         spawner.spawn(async move {
@@ -273,10 +271,24 @@ pub fn rollback_to_savepoint(instance: &InstanceHandle, transaction: &Transactio
     }
 }
 
-/// Completes, in time slices, a [`rollback_to_savepoint`] that is in progress on this leader. The
-/// transaction's next statement or commit would otherwise complete it in one turn.
-pub async fn finish_rollback(instance: &InstanceHandle, id: TransactionId) {
-    while instance.borrow_mut().transactions.continue_rollback(id) {
+/// Rolls back, on this leader, the statements that `progress` no longer includes. Continues in the
+/// background if that takes more than one time slice.
+pub fn start_rollback(instance: &InstanceHandle, progress: TransactionProgress) {
+    if !instance.borrow_mut().transactions.begin_rollback(progress) {
+        return;
+    }
+    let (spawner, instance) = (instance.borrow().spawner.clone(), instance.clone());
+    spawner.spawn(async move {
+        while instance.borrow_mut().transactions.continue_rollback(progress.id) {
+            wait::next_turn(&instance).await;
+        }
+    });
+}
+
+/// Waits for the end of the rollback that [`start_rollback`] has begun, if any. The transaction's
+/// next statement or commit would otherwise complete it in one turn.
+pub async fn wait_for_rollback(instance: &InstanceHandle, id: TransactionId) {
+    while instance.borrow().transactions.has_unfinished_rollback(id) {
         wait::next_turn(instance).await;
     }
 }
@@ -284,6 +296,7 @@ pub async fn finish_rollback(instance: &InstanceHandle, id: TransactionId) {
 /// Removes, in time slices, the buffered writes that `progress` no longer includes. The first
 /// request after a large statement is retried or rolled back would otherwise do so in one turn.
 pub async fn roll_back_in_slices(instance: &InstanceHandle, progress: TransactionProgress) {
+    wait_for_rollback(instance, progress.id).await;
     while instance.borrow_mut().transactions.roll_back_slice(progress) {
         wait::next_turn(instance).await;
     }

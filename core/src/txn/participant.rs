@@ -47,6 +47,14 @@ pub async fn handle_request(
     request: ShardRequest,
     interrupt: &Interrupt,
 ) -> ResponseKind {
+    if let ShardRequest::Lock { transaction, rows, .. } = &request
+        && rows.is_empty()
+    {
+        // A request without rows is the notification of a rollback to a savepoint.
+        super::commit::wait_for_rollback(instance, transaction.id).await;
+        super::commit::start_rollback(instance, *transaction);
+        return ResponseKind::Done;
+    }
     if let ShardRequest::Read { transaction, .. }
     | ShardRequest::ReadUnchecked { transaction, .. }
     | ShardRequest::RunFragment { transaction, .. }
@@ -468,17 +476,12 @@ impl State {
     }
 
     /// Locks `rows` for the transaction that `progress` identifies. Returns `None` on success, and
-    /// otherwise the conflict to wait for. With no rows, only releases the locks of rolled-back
-    /// statements.
+    /// otherwise the conflict to wait for.
     fn try_lock(
         &mut self,
         progress: TransactionProgress,
         rows: &[LockRequest],
     ) -> SqlResult<Option<LockConflict>> {
-        if rows.is_empty() {
-            self.transactions.rollback_to_savepoint(progress);
-            return Ok(None);
-        }
         let tables: BTreeSet<TableId> = rows.iter().map(|row| row.key.0).collect();
         self.begin_statement(progress, tables.iter().copied())?;
         if let Some(conflict) = self.find_conflict(progress, &tables, rows)? {

@@ -9,7 +9,17 @@ use basalt_base::{LogIndex, TransactionId, TransactionProgress};
 
 use super::{OpenTransaction, TURN_ROWS, Transactions, write_position};
 
+/// Returns the number of writes to undo, or of locks to release, in one time slice.
+fn slice_rows() -> usize {
+    if basalt_runtime::buggify!("transaction: roll back one row per turn") { 1 } else { TURN_ROWS }
+}
+
 impl OpenTransaction {
+    /// Returns whether `progress` continues this transaction with an attempt that has not begun.
+    fn is_superseded_by(&self, progress: TransactionProgress) -> bool {
+        progress.attempt > self.attempt && self.is_complete(progress)
+    }
+
     /// Rolls back everything after the first `done` statements. Returns `false` if there was
     /// nothing to roll back.
     pub(super) fn roll_back_to(&mut self, done: u64) -> bool {
@@ -31,32 +41,21 @@ impl OpenTransaction {
         self.constraint_modes.retain(|(statement, _)| *statement <= last);
         self.last = last;
         self.has_partial_statement = false;
-        (self.is_rolling_back, self.rollback_target) = (false, None);
+        self.is_rolling_back = false;
         true
     }
 }
 
 impl Transactions {
-    /// Removes one time slice of the buffered writes and row locks that the new attempt in
-    /// `progress` no longer includes, and returns whether more may remain. The next statement,
-    /// rollback to a savepoint or commit completes the rollback.
+    /// Removes one time slice of the buffered writes that the new attempt in `progress` no longer
+    /// includes, and returns whether more may remain. The next statement, rollback to a savepoint or
+    /// commit completes the rollback.
     pub fn roll_back_slice(&mut self, progress: TransactionProgress) -> bool {
-        let is_due = |open: &OpenTransaction| {
-            progress.attempt > open.attempt
-                && (progress.last_statement < open.last || open.has_partial_statement)
-                && open.is_complete(progress)
+        let is_due = |open: &&mut OpenTransaction| {
+            (progress.last_statement < open.last || open.has_partial_statement)
+                && open.is_superseded_by(progress)
         };
-        if !self.open.get(&progress.id).is_some_and(is_due) {
-            return false;
-        }
-        let budget = match basalt_runtime::buggify!("transaction: roll back two rows per turn") {
-            true => 2,
-            false if self.is_large(progress.id) || self.locks.held_by(progress.id) > TURN_ROWS => {
-                TURN_ROWS
-            }
-            false => return false,
-        };
-        let Some(open) = self.open.get_mut(&progress.id) else { return false };
+        let Some(open) = self.open.get_mut(&progress.id).filter(is_due) else { return false };
         // The remaining writes count as a partial statement, so that a request that arrives between
         // two slices removes them before it reads or commits.
         open.last = open.last.min(progress.last_statement);
@@ -64,12 +63,15 @@ impl Transactions {
         open.is_rolling_back = true;
         open.spill.note_change();
         let position = LogIndex(write_position(open.last + 1, 0).0 - 1);
-        // A retried statement keeps its locks, as in `begin_statement`.
-        let (first_void, end_void) = progress.void_attempts;
-        let is_retry = (first_void..end_void).contains(&open.attempt);
-        let retained = progress.completed_statements + u64::from(is_retry);
-        !open.writes.undo_above(position, budget)
-            || !self.locks.release_slice_above(progress.id, retained, budget)
+        !open.writes.undo_above(position, slice_rows())
+    }
+
+    /// Releases one time slice of the row locks that the new attempt in `progress` no longer
+    /// includes, and returns whether more may remain.
+    fn release_slice(&mut self, progress: TransactionProgress) -> bool {
+        let TransactionProgress { id, completed_statements, .. } = progress;
+        self.open.get(&id).is_some_and(|open| open.is_superseded_by(progress))
+            && !self.locks.release_slice_above(id, completed_statements, slice_rows())
     }
 
     /// Rolls back the statements that `progress` no longer includes and releases their locks.
@@ -91,7 +93,7 @@ impl Transactions {
     /// Like [`Transactions::rollback_to_savepoint`], but stops after one time slice. Returns whether
     /// work remains for [`Transactions::continue_rollback`].
     pub fn begin_rollback(&mut self, progress: TransactionProgress) -> bool {
-        let is_unfinished = self.roll_back_slice(progress);
+        let is_unfinished = self.roll_back_slice(progress) || self.release_slice(progress);
         if is_unfinished {
             self.open.entry(progress.id).and_modify(|open| open.rollback_target = Some(progress));
         } else {
@@ -105,6 +107,12 @@ impl Transactions {
     pub fn continue_rollback(&mut self, id: TransactionId) -> bool {
         let target = self.open.get_mut(&id).and_then(|open| open.rollback_target.take());
         target.is_some_and(|progress| self.begin_rollback(progress))
+    }
+
+    /// Completes the transaction's unfinished rollback, if it has one, in this turn. A statement must
+    /// not begin before that, because it reuses the number under which the remaining locks are held.
+    pub(super) fn complete_rollback(&mut self, id: TransactionId) {
+        while self.continue_rollback(id) {}
     }
 
     /// Returns whether [`Transactions::continue_rollback`] has work to do.
