@@ -226,6 +226,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("sql", 971_797),
     // The snapshot that a quorum needed waited for a large transaction to commit.
     ("forever", 971_994),
+    // With small slices, a sort paused for each of its reads and writes.
+    ("storm", 972_004),
 ];
 
 #[test]

@@ -337,7 +337,9 @@ pub async fn run_attempt(
             Poll::Ready(end) => break end,
             Poll::Pending => {}
         }
-        if attempt.get_mut().execution.as_ref().is_some_and(Execution::waits_for_disk) {
+        let execution = attempt.get_mut().execution.as_ref();
+        let waits_for_disk = execution.is_some_and(Execution::waits_for_disk);
+        if waits_for_disk {
             basalt_runtime::sometimes!("statement: waits for spill I/O");
             wait::suspend_once().await;
         }
@@ -348,8 +350,9 @@ pub async fn run_attempt(
         if turn.await.is_none() {
             break AttemptOutcome::LeadershipLost;
         }
-        // With a reduced slice size, let time pass to simulate a full slice.
-        if attempt.get_mut().slice_rows < SLICE_ROWS {
+        // With a reduced slice size, let time pass to simulate a full slice. A slice that ended in
+        // an I/O wait is exempt, because a sort waits several times for even the smallest run.
+        if attempt.get_mut().slice_rows < SLICE_ROWS && !waits_for_disk {
             wait::pause(instance).await;
         }
     };

@@ -58,6 +58,24 @@ fn sorts_groups_and_joins_use_temporary_files_and_leave_none() {
 }
 
 #[test]
+fn reduced_slice_size_adds_no_pause_to_spill_io() {
+    use basalt_exec::time_slice::SLICE_ROWS;
+
+    let mut world = one_with_low_spill_threshold();
+    let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
+    instance.borrow_mut().config.limits.spill_from = 2_000;
+    // The rows fit in one slice, so the statement yields only for I/O.
+    let sort = "explain analyze select g from generate_series(1, 200) g order by -g";
+    let [full, reduced] = [SLICE_ROWS, SLICE_ROWS - 1].map(|slice_rows| {
+        instance.borrow_mut().config.limits.slice_rows = slice_rows;
+        let started = world.now;
+        world.expect(0, LONG, &[(sort, "external merge")]);
+        Duration::from_nanos(world.response(0, LONG).unwrap().1 - started)
+    });
+    assert!(reduced < full + crate::wait::RETRY_DELAY, "reduced: {reduced:?}, full: {full:?}");
+}
+
+#[test]
 fn abandoned_statement_leaves_no_temporary_file() {
     let mut world = one_with_low_spill_threshold();
     world.turn_time = MS;

@@ -235,11 +235,12 @@ impl FragmentRunner<'_> {
             if let Poll::Ready(result) = advanced {
                 return result;
             }
-            if execution.waits_for_disk() {
+            let waits_for_disk = execution.waits_for_disk();
+            if waits_for_disk {
                 wait::suspend_once().await;
             }
             next_turn(instance).await;
-            if slice_rows < basalt_exec::time_slice::SLICE_ROWS {
+            if slice_rows < basalt_exec::time_slice::SLICE_ROWS && !waits_for_disk {
                 // With a reduced slice size, let time pass to simulate a full slice.
                 wait::pause(instance).await;
             }
