@@ -224,6 +224,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("rebalance", 971_607),
     // An instance with a stale catalog reported that a schema did not exist.
     ("sql", 971_797),
+    // A write queued for over ten seconds behind long transactions on a global table.
+    ("dc3", 972_095),
     // The snapshot that a quorum needed waited for a large transaction to commit.
     ("forever", 971_994),
     // With small slices, a sort paused for each of its reads and writes.

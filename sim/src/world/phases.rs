@@ -28,7 +28,7 @@ use crate::node::{
     SCHEMA_LAG, SNAPSHOTS_READ, SURPLUS_BYTES, UNOWNED_ROWS,
 };
 use crate::plan::{ClientPlan, Fault, Plan};
-use crate::workload::{Client, ClientProtocol, REGISTERS, RESPONSE_NS_MAX, Request, Role};
+use crate::workload::{Client, ClientProtocol, Op, REGISTERS, RESPONSE_NS_MAX, Request, Role};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
@@ -115,14 +115,26 @@ fn recovery_ns(plan: &Plan) -> u64 {
 
 /// The number of round trips for which a distributed statement holds its row locks.
 const ROUND_TRIPS_LOCKED: u64 = 6;
+/// The longest lock wait that multi-statement transactions justify. It is below the clients'
+/// timeout of twice `RESPONSE_NS_MAX`, so that a request that hangs still fails the run.
+const TRANSACTION_QUEUE_NS_MAX: u64 = RESPONSE_NS_MAX * 9 / 5;
 
 /// Returns how long the last client waits, in nanoseconds, if all clients queue for the same rows
-/// in distant replica sets.
+/// in distant replica sets. A transaction holds its locks during all its remaining steps.
 fn lock_queue_ns(plan: &Plan) -> u64 {
     let topology = &plan.topology;
     let has_several_sets = topology.nodes.len() > topology.replica_set_size();
     let farthest_us = topology.latency_us.iter().flatten().max().filter(|_| has_several_sets);
-    plan.clients.len() as u64 * ROUND_TRIPS_LOCKED * 2_000 * farthest_us.copied().unwrap_or(0)
+    let statement_ns = ROUND_TRIPS_LOCKED * 2_000 * farthest_us.copied().unwrap_or(0);
+    let steps = |op: &Op| match op {
+        Op::Transaction(transaction) => transaction.steps.iter().flatten().count() as u64,
+        _ => 1,
+    };
+    let mean_ns = |client: &ClientPlan| {
+        statement_ns * client.ops.iter().map(steps).sum::<u64>() / client.ops.len().max(1) as u64
+    };
+    let queue_ns: u64 = plan.clients.iter().map(mean_ns).sum();
+    queue_ns.min(TRANSACTION_QUEUE_NS_MAX).max(plan.clients.len() as u64 * statement_ns)
 }
 
 impl<N: Node> World<'_, N> {
