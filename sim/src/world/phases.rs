@@ -327,7 +327,8 @@ impl<N: Node> World<'_, N> {
             since_ns.is_some_and(|since_ns| self.now_ns > since_ns + longest_ns)
         };
         if let Some(late) = self.clients.iter().find(is_late).map(Client::describe) {
-            self.fail(Check::ResponseTime, format!("no response for ten seconds: {late}"));
+            let seconds = longest_ns / 1_000_000_000;
+            self.fail(Check::ResponseTime, format!("no response for {seconds} seconds: {late}"));
         }
     }
 
