@@ -230,6 +230,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("forever", 971_994),
     // With small slices, a sort paused for each of its reads and writes.
     ("storm", 972_004),
+    // A migration took over one bucket of an abandoned attempt.
+    ("search", 972_309),
 ];
 
 #[test]

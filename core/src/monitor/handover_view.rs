@@ -9,8 +9,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::instance::Instance;
 
-/// A hash of the rows of some buckets, for each table and its definition version.
-pub type RowDigests = BTreeMap<(TableId, CatalogVersion), u64>;
+/// A hash of the rows of each bucket, for each table and its definition version.
+pub type RowDigests = BTreeMap<(TableId, CatalogVersion), BTreeMap<BucketId, u64>>;
 
 /// The final rows of a migration, as its source has frozen them or as its destination has them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,12 +66,13 @@ impl Instance {
 }
 
 fn digests(store: &Store, buckets: &[BucketId]) -> RowDigests {
-    let digest = |table: TableId| {
+    let digest = |table: TableId, bucket: BucketId| {
         let mut hasher = Xxh3::new();
-        for bucket in buckets {
-            store.audit_rows(table, *bucket, &mut |_, row| hasher.update(row));
-        }
-        hasher.digest()
+        store.audit_rows(table, bucket, &mut |_, row| hasher.update(row));
+        (bucket, hasher.digest())
     };
-    store.tables().map(|table| ((table.id, table.version), digest(table.id))).collect()
+    let by_bucket = |table: TableId| -> BTreeMap<BucketId, u64> {
+        buckets.iter().map(|bucket| digest(table, *bucket)).collect()
+    };
+    store.tables().map(|table| ((table.id, table.version), by_bucket(table.id))).collect()
 }

@@ -63,21 +63,25 @@ impl HandoverCheck {
 
     /// Compares the tables that have the same definition on both sides. A source that has abandoned
     /// the attempt may have changed others.
+    ///
+    /// Each bucket is compared separately, because a later attempt can take over some buckets of an
+    /// abandoned one before the destination discards the rest.
     fn compare(&self, received: &FinalRows) -> Result<(), String> {
         let Some(freeze) = self.freezes.get(&(received.source, received.attempt)) else {
             return Ok(());
         };
-        let mut tables = freeze.rows.digests.iter();
-        match tables
-            .find(|(table, sent)| received.digests.get(table).is_some_and(|got| got != *sent))
-        {
-            None => Ok(()),
-            Some(((table, _), _)) => Err(format!(
-                "group {} has received other rows of table {table} than group {} has frozen, in \
-                 the buckets from {} on",
-                received.destination, received.source, received.bucket.0
-            )),
+        for (key @ (table, _), sent) in &freeze.rows.digests {
+            for (bucket, digest) in received.digests.get(key).into_iter().flatten() {
+                if sent.get(bucket) != Some(digest) {
+                    return Err(format!(
+                        "the rows of table {table} in bucket {} that group {} has received differ \
+                         from the rows that group {} has frozen in attempt {}",
+                        bucket.0, received.destination, received.source, received.attempt
+                    ));
+                }
+            }
         }
+        Ok(())
     }
 
     /// Returns whether a freeze began at or after `since_ns` and has not ended.
@@ -97,9 +101,25 @@ mod tests {
     use super::*;
 
     fn rows(version: u64, digest: u64) -> FinalRows {
-        let digests = [((TableId(9), CatalogVersion(version)), digest)].into();
+        bucket_rows(version, &[(7, digest)])
+    }
+
+    fn bucket_rows(version: u64, buckets: &[(u16, u64)]) -> FinalRows {
+        let buckets: BTreeMap<_, _> =
+            buckets.iter().map(|(bucket, digest)| (BucketId(*bucket), *digest)).collect();
+        let digests = [((TableId(9), CatalogVersion(version)), buckets)].into();
         let (source, destination) = (GroupId(1), GroupId(2));
         FinalRows { source, destination, attempt: 1, bucket: BucketId(7), digests }
+    }
+
+    #[test]
+    fn compares_the_remaining_buckets_of_a_partly_superseded_attempt() {
+        let mut check = HandoverCheck::default();
+        let frozen = Some(bucket_rows(1, &[(7, 1), (8, 2), (12, 3)]));
+        check.record(10, 0, HandoverView { frozen, ..HandoverView::default() }).unwrap();
+        check.compare(&bucket_rows(1, &[(7, 1), (8, 2)])).unwrap();
+        assert!(check.compare(&bucket_rows(1, &[(7, 1), (8, 4)])).is_err());
+        assert!(check.compare(&bucket_rows(1, &[(7, 1), (9, 2)])).is_err());
     }
 
     #[test]
