@@ -9,6 +9,9 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::settings::LogFormat;
 
+/// Silences the libraries that log SQL text and parameters, which can contain secrets.
+const SILENCED_LIBRARIES: &str = "sqlparser=off,tokio_postgres=off";
+
 /// Starts logging to stderr in `format`, for the whole process. Fails if `level` is neither a log
 /// level nor a valid filter.
 pub fn start(level: &str, format: LogFormat) -> Result<()> {
@@ -44,7 +47,8 @@ fn filter(level: &str) -> Result<EnvFilter> {
         "{level:?} is not a log level; expected off, error, warn, info, debug, trace, or a filter such as \
          info,basalt=debug"
     );
-    EnvFilter::try_new(level).with_context(|| format!("log level {level:?}"))
+    EnvFilter::try_new(format!("{level},{SILENCED_LIBRARIES}"))
+        .with_context(|| format!("log level {level:?}"))
 }
 
 #[cfg(test)]

@@ -237,3 +237,15 @@ def wait_until(condition):
     while not condition():
         assert time.monotonic() < end, "timed out"
         time.sleep(0.02)
+
+
+def test_trace_log_has_no_string_constants():
+    """sqlparser 0.63 logs the tokens of every expression at debug level."""
+    cluster = Cluster(1)
+    node = cluster.nodes[0]
+    node.flags = ["--log-level", "trace"]
+    with cluster:
+        node.admin(f"DO $$ BEGIN EXECUTE $q$ALTER USER {USER} PASSWORD 'New-pass1'$q$; END $$;\n")
+        log = node.log.read_text()
+    assert "DEBUG" in log
+    assert [line for line in log.splitlines() if "pass1" in line] == []
