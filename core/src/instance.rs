@@ -425,6 +425,9 @@ impl State {
         }
         let Some(id) = self.instance_at(peer) else { return };
         self.rpc.requests.forget_boot(id);
+        if self.rpc.reachability.link_down(id) {
+            self.update_relays();
+        }
         if self.rpc.reachability.relay_for(peer).is_none() {
             let deadline = self.now.mono + self.config.times.group.heartbeat();
             self.rpc.requests.link_down(id, deadline);

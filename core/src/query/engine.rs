@@ -45,6 +45,7 @@ use crate::follower::routing::{FollowerOutcome, FollowerRouter};
 use crate::logical::session_slots::check_replication_role;
 use crate::logical::walsender;
 use crate::monitor::signals;
+use crate::rpc::inflight_requests::KEEPALIVE_TIMEOUT;
 use crate::rpc::message::ResponseKind;
 use crate::rpc::pending_requests::RpcOutcome;
 use crate::rpc::stream_reader::read_result;
@@ -697,6 +698,9 @@ async fn execute_on_leader(
     let mut deadline = instance.borrow().now.mono + timeout;
     // This starts when a bucket is first missed, which can be at the end of a long execution.
     let mut reroute_deadline = None;
+    // A lost message must leave time for a retry. The retry itself may take until the deadline, in
+    // case the leader or the network is merely slow.
+    let mut response_timeout = KEEPALIVE_TIMEOUT;
     let mut attempts = 0;
     let writes = !call.prepared.access.writes.is_empty();
     // Set once execution finds that the statement needs rows of several replica sets.
@@ -803,6 +807,7 @@ async fn execute_on_leader(
             boxed(|| forwarded_write::call(instance, group, request, deadline, call.interrupt))
                 .await
         } else {
+            let deadline = deadline.min(instance.borrow().now.mono + response_timeout);
             let pending = boxed(|| client::call_leader_once(instance, group, request, deadline));
             unless_interrupted(call.interrupt, pending).await
         };
@@ -870,7 +875,10 @@ async fn execute_on_leader(
                     deadline = instance.borrow().now.mono + timeout;
                 }
             }
-            _ => {
+            outcome => {
+                if matches!(outcome, RpcOutcome::Unknown) {
+                    response_timeout = timeout;
+                }
                 let leader_wait =
                     wait::pause_for_leader(instance, group, wait::RETRY_DELAY, deadline);
                 unless_interrupted(call.interrupt, leader_wait).await;

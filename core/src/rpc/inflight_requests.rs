@@ -18,6 +18,9 @@ use super::message::ResponseKind;
 
 /// The interval between keepalives.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without a response or keepalive after which a request was probably lost. The first
+/// keepalive takes up to two intervals.
+pub const KEEPALIVE_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
 
 #[derive(Debug)]
 struct InflightRequest {

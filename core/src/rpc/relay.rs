@@ -26,22 +26,17 @@
 //! probes follow Das, Gupta and Motivala, "SWIM" (2002).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use basalt_base::{GroupId, InstanceId};
 use basalt_cluster::RingState;
 use basalt_cluster::topology::InstanceState;
 use basalt_runtime::{Effect, Lane, PeerAddr};
 
-use super::inflight_requests::KEEPALIVE_INTERVAL;
+use super::inflight_requests::KEEPALIVE_TIMEOUT;
 use super::message::{Body, Envelope, Hello, Msg};
 use super::relay_state::Interest;
 use crate::state::State;
 
-/// The timeout for a pending request to a relayed peer, because either side may have sent a message
-/// before it switched to the relay. A peer that is working on the request sends keepalives more
-/// often than this.
-const RELAYED_REQUEST_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_mul(3);
 /// The number of unrelated instances that are asked for a route at a time, and for how many
 /// periods.
 const SEARCH_WIDTH: u64 = 4;
@@ -138,13 +133,15 @@ impl State {
         members.map(|(id, _)| *id).take(SEARCH_WIDTH as usize).collect()
     }
 
-    fn update_relays(&mut self) {
+    /// Directs outgoing messages according to the current routes.
+    pub fn update_relays(&mut self) {
         let by_address = |(id, relay)| Some((self.address_of(id)?, self.address_of(relay)?));
         let relays: BTreeMap<_, _> =
             self.rpc.reachability.routes().filter_map(by_address).collect();
+        // Either side may have lost a message before it switched to or from the relay.
         for address in relays.keys().chain(self.rpc.reachability.relays.keys()) {
             if let Some(id) = self.instance_at(address) {
-                self.rpc.requests.link_down(id, self.now.mono + RELAYED_REQUEST_TIMEOUT);
+                self.rpc.requests.link_down(id, self.now.mono + KEEPALIVE_TIMEOUT);
             }
         }
         if relays != self.rpc.reachability.relays {

@@ -78,6 +78,17 @@ impl Reachability {
         peer.last = Some((now, hello));
     }
 
+    /// Records that the connection to `id` has closed, so that the link counts as broken until the
+    /// next probe from `id`. Returns whether `id` was in use as a relay.
+    pub fn link_down(&mut self, id: InstanceId) -> bool {
+        if let Some((_, hello)) = self.peers.get_mut(&id).and_then(|peer| peer.last.as_mut()) {
+            hello.hears_recipient = false;
+        }
+        let count = self.routes.len();
+        self.routes.retain(|_, relay| *relay != id);
+        self.routes.len() < count
+    }
+
     fn peer(&mut self, id: InstanceId, since: Mono) -> &mut Peer {
         let new = Peer { since, active_at: None, indirect_at: None, watching_at: None, last: None };
         self.peers.entry(id).or_insert(new)

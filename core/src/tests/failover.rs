@@ -535,3 +535,34 @@ fn routed_call_without_net_writes_waits_for_its_reads() {
     world.run(Duration::from_secs(1));
     assert!(world.received(client, CONN, "v=2"), "{:?}", world.response(client, CONN));
 }
+
+/// The sender gets no link event when a response is lost, for example at a relay.
+#[test]
+fn forwarded_read_is_retried_when_its_response_is_lost() {
+    let (mut world, leader) = three_with_a_row();
+    let follower = (leader + 1) % 3;
+    world.expect(follower, CONN, &[("select v from t", "SELECT 1")]);
+    world.nodes[leader].drops_outgoing = |body| matches!(body, Body::Response(_));
+    assert!(!world.returns(follower, CONN, "select v from t", "SELECT 1"));
+    world.nodes[leader].drops_outgoing = |_| false;
+    world.run(Duration::from_secs(10));
+    assert!(world.received(follower, CONN, "SELECT 1"), "{:?}", world.response(follower, CONN));
+}
+
+#[test]
+fn relay_is_abandoned_as_soon_as_its_connection_closes() {
+    let (mut world, leader) = three_with_a_row();
+    let [follower, relay] = [(leader + 1) % 3, (leader + 2) % 3];
+    let address = PeerAddr::new(world.nodes[follower].config.address.as_str());
+    let is_relayed = |state: &State| state.rpc.reachability.relay_for(&address).is_some();
+    world.nodes[leader].unreachable.push(follower);
+    world.run(Duration::from_secs(3));
+    assert!(world.state(leader, is_relayed));
+    world.kill(relay);
+    global_tables::report_link(&mut world, relay, |peer| Event::LinkDown { peer });
+    // The relay's last probe stays recent for two more periods, and must not restore the route.
+    for _ in 0..100 {
+        world.run(Duration::from_millis(10));
+        assert!(!world.state(leader, is_relayed));
+    }
+}
