@@ -163,6 +163,11 @@ fn uri_options(uri: &str) -> SqlResult<BTreeMap<String, String>> {
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (servers, database) = rest.split_once('/').unwrap_or((rest, ""));
+    // The rest of the password would become a host name, which appears in the log.
+    if servers.contains('@') {
+        return Err(invalid("unexpected \"@\" in the host name")
+            .with_hint("Write \"@\" in a user name or password as \"%40\"."));
+    }
     let (mut hosts, mut ports) = (Vec::new(), Vec::new());
     for server in servers.split(',') {
         let parts = server.rsplit_once(':').filter(|_| !server.ends_with(']'));
@@ -211,7 +216,13 @@ mod tests {
 
     #[test]
     fn errors_quote_nothing() {
-        for text in ["secret", "password=a secret=b", "password='secret", "sslmode=secret"] {
+        for text in [
+            "secret",
+            "password=a secret=b",
+            "password='secret",
+            "sslmode=secret",
+            "postgres://user:a@secret@host",
+        ] {
             let error = ConnectionString::parse(text).unwrap_err();
             assert!(!format!("{error:?}").contains("secret"), "{error:?}");
         }

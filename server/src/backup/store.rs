@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use basalt_core::backup::environment::ObjectStore;
 use basalt_core::base::{SqlError, SqlResult, SqlState};
 use bytes::Bytes;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ListResult, ObjectStoreExt, PutMode, RetryConfig};
@@ -68,7 +68,13 @@ impl Store {
         // This fails only if a provider is already installed.
         drop(provider.install_default());
         let retry = RetryConfig { retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-        let s3 = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry).build()?;
+        let builder = AmazonS3Builder::from_env();
+        // Every failed request is reported with its URL.
+        let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
+        if endpoint.is_some_and(|url| url.contains('@')) {
+            bail!("AWS_ENDPOINT must not contain a user name or password");
+        }
+        let s3 = builder.with_bucket_name(bucket).with_retry(retry).build()?;
         Ok(Store { objects: Box::new(s3), prefix: Path::parse(prefix)?, runtime })
     }
 

@@ -191,3 +191,11 @@ fn version_and_default_configuration_are_printed() {
     let message = run_expecting_error(&["run", "--config", &file, "--memory", "lots"]);
     assert!(message.starts_with("--memory: "), "{message}");
 }
+
+#[test]
+fn s3_endpoint_with_credentials_is_rejected() {
+    let args = ["backup", "list", "--from", "s3://bucket"];
+    let output = basalt(&args).env("AWS_ENDPOINT", "https://key:secret@127.0.0.1:1").output();
+    let message = error_line(&args, output.unwrap());
+    assert!(message.contains("AWS_ENDPOINT") && !message.contains("secret"), "{message}");
+}
