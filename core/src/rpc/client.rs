@@ -183,10 +183,15 @@ pub async fn call_instance(
     kind: RequestKind,
     deadline: Mono,
 ) -> RpcOutcome {
-    let outcome = match start_request(instance, to, group, kind, deadline) {
-        Some((_guard, completion)) => completion.await.unwrap_or(RpcOutcome::Unknown),
-        None => RpcOutcome::NotExecuted,
+    let is_statement = matches!(kind, RequestKind::Statement { .. });
+    let Some((guard, completion)) = start_request(instance, to, group, kind, deadline) else {
+        return note_redirect(instance, to, group, RpcOutcome::NotExecuted);
     };
+    let outcome = completion.await.unwrap_or(RpcOutcome::Unknown);
+    if is_statement && matches!(outcome, RpcOutcome::Unknown) {
+        // The statement could otherwise keep running, and its session can no longer cancel it.
+        instance.borrow_mut().send_to(to, Lane::Fast, Body::CancelRequest { request: guard.id });
+    }
     note_redirect(instance, to, group, outcome)
 }
 

@@ -566,3 +566,14 @@ fn relay_is_abandoned_as_soon_as_its_connection_closes() {
         assert!(!world.state(leader, is_relayed));
     }
 }
+
+#[test]
+fn forwarded_read_is_canceled_before_it_is_retried() {
+    let (mut world, leader) = three_with_a_row();
+    let follower = (leader + 1) % 3;
+    world.expect(follower, CONN, &[("select v from t", "SELECT 1")]);
+    world.nodes[leader].drops_outgoing = |body| matches!(body, Body::Response(_));
+    world.query(follower, CONN, "select pg_sleep(60) from t");
+    world.run(Duration::from_secs(5));
+    assert_eq!(world.state(leader, |state| state.rpc.inflight.len()), 1);
+}
