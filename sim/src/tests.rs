@@ -232,6 +232,8 @@ const REGRESSION_SEEDS_WITH_ENGINES: &[(&str, u64)] = &[
     ("storm", 972_004),
     // A migration took over one bucket of an abandoned attempt.
     ("search", 972_309),
+    // The relay route for a response expired before each retry of the request.
+    ("forever", 973_055),
 ];
 
 #[test]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use basalt_base::InstanceId;
 use basalt_runtime::{Mono, PeerAddr};
 
+use super::inflight_requests::KEEPALIVE_TIMEOUT;
 use super::message::Hello;
 
 /// The age of a peer's last probe, in half periods, at which its link counts as broken.
@@ -14,6 +15,9 @@ const BROKEN_HALF_PERIODS: u32 = 5;
 const SILENT_PERIODS: u32 = 5;
 /// The number of periods for which a peer stays watched after the last message to it.
 const ACTIVE_PERIODS: u32 = 40;
+/// The minimum time for which such a peer stays watched. A response is lost if it is sent before a
+/// relay is found, so the route must last until the peer retries its request.
+const ACTIVE_TIME_MIN: Duration = KEEPALIVE_TIMEOUT.saturating_mul(2);
 
 /// The reason that a peer is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,12 +102,11 @@ impl Reachability {
     /// fail `exists`, and chooses the relays.
     pub fn advance(&mut self, now: Mono, period: Duration, exists: impl Fn(InstanceId) -> bool) {
         (self.now, self.period) = (now, period);
-        let expire =
-            |at: &mut Option<Mono>, periods| at.take_if(|at| now.since(*at) > period * periods);
+        let expire = |at: &mut Option<Mono>, age_max| at.take_if(|at| now.since(*at) > age_max);
         self.peers.retain(|id, peer| {
-            expire(&mut peer.active_at, ACTIVE_PERIODS);
-            expire(&mut peer.indirect_at, SILENT_PERIODS);
-            expire(&mut peer.watching_at, SILENT_PERIODS);
+            expire(&mut peer.active_at, ACTIVE_TIME_MIN.max(period * ACTIVE_PERIODS));
+            expire(&mut peer.indirect_at, period * SILENT_PERIODS);
+            expire(&mut peer.watching_at, period * SILENT_PERIODS);
             peer.active_at.or(peer.indirect_at).or(peer.watching_at).is_some() && exists(*id)
         });
         let suspects = self.suspects();
@@ -209,6 +212,15 @@ mod tests {
     fn hello(from: InstanceId, hears_recipient: bool) -> Hello {
         let reached = vec![(TARGET, "target:1".to_owned())];
         Hello { from, hears_recipient, reached, is_watching: true, ..Hello::default() }
+    }
+
+    #[test]
+    fn route_lasts_until_a_retry_even_with_a_short_period() {
+        let (mut reach, retry_at) = (Reachability::default(), Mono(0) + KEEPALIVE_TIMEOUT);
+        reach.watch(TARGET, Interest::Active, Mono(0));
+        reach.record_hello(retry_at, hello(RELAY, true));
+        reach.advance(retry_at, Duration::from_millis(50), |_| true);
+        assert_eq!(reach.route_to(TARGET), Some(RELAY));
     }
 
     #[test]
