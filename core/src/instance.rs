@@ -287,13 +287,7 @@ impl Instance {
                 if !state.rpc.request_dedup.is_new(&from, request.id) {
                     return;
                 }
-                let instance = shared.clone();
-                state.spawner.spawn(crate::rpc::dispatch::handle_request(
-                    instance,
-                    from,
-                    request.id,
-                    request.kind,
-                ));
+                crate::rpc::dispatch::spawn_request(shared, state, from, request);
             }
             Body::Response(response) => state.on_response(from, response),
             Body::SnapshotPull(pull) => {

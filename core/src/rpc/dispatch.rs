@@ -1,18 +1,19 @@
 //! The RPC server: dispatches requests from other instances, and from this one, to their handlers.
 
 use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
 use basalt_base::codec::CodecError;
 use basalt_base::{GroupId, InstanceId, LogIndex, SqlError, SqlState};
 use basalt_cluster::RingEntry;
 use basalt_consensus::raft::{MemberChange, ProposeError};
-use basalt_runtime::{Lane, PeerAddr};
+use basalt_runtime::{Completion, Lane, PeerAddr};
 use basalt_session::{Interrupt, InterruptReason};
 use basalt_shard::txn::receipts::Receipt;
 use bytes::Bytes;
 
-use super::message::{Body, RequestKind, Response, ResponseKind, ShardRequest};
+use super::message::{Body, Request, RequestKind, Response, ResponseKind, ShardRequest};
 use super::{inflight_requests, stream_sender};
 use crate::advisory::service;
 use crate::ddl::{self, decision};
@@ -27,13 +28,26 @@ use crate::state::{InstanceHandle, State};
 use crate::txn::{commit, forwarded_write, participant};
 use crate::wait::{with_background, with_timeout};
 
-/// Executes a request from the peer `from` and sends the response.
-pub async fn handle_request(instance: InstanceHandle, from: PeerAddr, id: u64, kind: RequestKind) {
-    let (interrupt, interrupted) = {
-        let state = &mut *instance.borrow_mut();
-        let (interrupted, waker) = state.spawner.completion();
-        (state.rpc.inflight.begin(&from, id, state.now.mono, waker), interrupted)
-    };
+/// Starts a task that executes a request from the peer `from` and sends the response.
+pub fn spawn_request(
+    instance: &InstanceHandle,
+    state: &mut State,
+    from: PeerAddr,
+    request: Request,
+) {
+    // Register the request before its task runs, because a cancellation can arrive in this turn.
+    let (interrupted, waker) = state.spawner.completion();
+    let interrupt = state.rpc.inflight.begin(&from, request.id, state.now.mono, waker);
+    state.spawner.spawn(handle_request(instance.clone(), from, request, interrupt, interrupted));
+}
+
+async fn handle_request(
+    instance: InstanceHandle,
+    from: PeerAddr,
+    Request { id, kind, .. }: Request,
+    interrupt: Rc<Interrupt>,
+    interrupted: Completion<()>,
+) {
     // A waiting request notices its interrupt only when its task is polled. Until then it would
     // stay in a lock queue, and could acquire the lock for a statement that has already failed.
     let wake_on_interrupt = async {

@@ -577,3 +577,23 @@ fn forwarded_read_is_canceled_before_it_is_retried() {
     world.run(Duration::from_secs(5));
     assert_eq!(world.state(leader, |state| state.rpc.inflight.len()), 1);
 }
+
+/// A leader that resumes after a pause reads a request and its cancellation together.
+#[test]
+fn request_is_canceled_in_the_turn_of_its_arrival() {
+    let (mut world, leader) = three_with_a_row();
+    let follower = (leader + 1) % 3;
+    world.expect(follower, CONN, &[("select v from t", "SELECT 1")]);
+    world.nodes[follower].delay_requests_to = Some(leader);
+    world.query(follower, CONN, "select pg_sleep(60) from t");
+    world.run(Duration::from_millis(10));
+    let (_, event) = world.delayed.pop().unwrap();
+    let Event::Peer { from, msg: Msg { cluster, body: Body::Request(request) } } = &event else {
+        panic!("only requests are delayed");
+    };
+    let msg = Msg { cluster: *cluster, body: Body::CancelRequest { request: request.id } };
+    let cancel = Event::Peer { from: from.clone(), msg };
+    world.push(leader, 0, NodeInput::Events(vec![event, cancel]));
+    world.run(Duration::from_secs(1));
+    assert!(world.received(follower, CONN, "57014"), "{:?}", world.response(follower, CONN));
+}

@@ -103,6 +103,8 @@ const MS: u64 = 1_000_000;
 /// An input that is scheduled for delivery to a node.
 enum NodeInput {
     Event(Box<Event<Msg>>),
+    /// Several events that arrive in one turn.
+    Events(Vec<Event<Msg>>),
     Wake,
 }
 
@@ -334,6 +336,9 @@ impl World {
         let mut effects = Vec::new();
         match input {
             NodeInput::Event(event) => instance.step(now, *event, &mut effects),
+            NodeInput::Events(events) => {
+                events.into_iter().for_each(|event| instance.step(now, event, &mut effects));
+            }
             NodeInput::Wake if node.wake_id == id => {
                 instance.step(now, Event::Tick, &mut effects);
             }
@@ -881,13 +886,8 @@ fn ring_reached_request_times_out() {
     let instance = world.nodes[0].instance.as_ref().unwrap().state.clone();
     let before = world.usage(0);
     let subject = message::RequestKind::WaitRingApplied { index: LogIndex(1_000_000) };
-    let spawner = instance.borrow().spawner.clone();
-    spawner.spawn(crate::rpc::dispatch::handle_request(
-        instance.clone(),
-        PeerAddr::new("i2:3301"),
-        7,
-        subject,
-    ));
+    let (from, request) = (PeerAddr::new("i2:3301"), Request { id: 7, boot: None, kind: subject });
+    crate::rpc::dispatch::spawn_request(&instance, &mut instance.borrow_mut(), from, request);
     world.run(Duration::from_secs(1));
     assert_eq!(world.usage(0).ring_waiters, before.ring_waiters + 1);
     world.run(Duration::from_secs(6));
