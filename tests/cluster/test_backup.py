@@ -113,6 +113,7 @@ def test_dropped_table_is_recovered_from_a_continuous_backup(tmp_path):
         assert bank.errors == []
         assert "basalt_replication_slots 1" in cluster.live().get("/metrics")
     assert "is intact" in basalt("backup", "verify", "--from", tmp_path)
+    assert [path for path in tmp_path.rglob("*") if path.stat().st_mode & 0o007] == []
     check_restore(tmp_path, moment, confirmed, count=2)
     next(tmp_path.glob("*/data-0000000002")).write_bytes(b"damaged")
     with pytest.raises(RuntimeError, match="data-0000000002"):

@@ -63,6 +63,9 @@ fn create(arguments: &BackupArguments) -> Result<()> {
         _ => Mode::Full,
     };
     let mut session = ClusterSession::open(&arguments.cluster.connect, "basalt backup")?;
+    // Backups have all data and the password hashes, and `object_store` cannot set a file's mode.
+    let others = rustix::fs::Mode::RWXO;
+    rustix::process::umask(rustix::process::umask(others) | others);
     let mut store = Store::create(arguments.to.as_deref().context("--to is required")?)?;
     let backup =
         complete(back_up(&mut session, &mut store, Options { mode, starts_over: arguments.full }))?;
