@@ -19,7 +19,7 @@ pub use collations::check_sort_collation;
 pub use extensions::sort_expression;
 pub(crate) use json::untyped_argument_error;
 
-use basalt_base::{SqlError, SqlResult, SqlState, limits};
+use basalt_base::{SqlError, SqlResult, SqlState, TableId, limits};
 use basalt_types::extension::ExtensionSet;
 use basalt_types::{Datum, FormatSettings, SqlType, TextContext, text_format, typmod as modifier};
 
@@ -263,6 +263,11 @@ impl ExprBuilder {
         }
         if let ("pg_typeof", [arg]) = (name, args.as_slice()) {
             let info = arg.ty().info();
+            if info.oid >= TableId::FIRST_USER.0 || arg.ty().extension().is_some() {
+                // Whether the name needs a schema depends on the search path.
+                let oid = Expr::constant(Datum::Oid(info.oid), SqlType::Oid);
+                return self.object(oid, SqlType::Regtype);
+            }
             let value = Datum::Object { oid: info.oid, name: info.sql_name.into() };
             return Ok(Expr::constant(value, SqlType::Regtype));
         }

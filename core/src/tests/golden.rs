@@ -682,6 +682,11 @@ fn scalar_types_script() {
 }
 
 #[test]
+fn object_names_script() {
+    check_on_one_and_three_sets("object_names.txt", include_str!("scripts/object_names.txt"));
+}
+
+#[test]
 fn collations_script() {
     check_on_one_and_three_sets("collations.txt", include_str!("scripts/collations.txt"));
 }

@@ -8,6 +8,7 @@
 //! privilege inquiry functions.
 
 mod function_deparse;
+mod function_names;
 mod index_properties;
 mod object_identity;
 mod oid_aliases;
@@ -21,7 +22,7 @@ use basalt_base::{DatabaseId, IndexId, SqlError, SqlResult, SqlState, TableId, U
 use basalt_catalog::catalog::Access;
 use basalt_catalog::ddl::namespaces;
 use basalt_catalog::replication::is_publishable;
-use basalt_catalog::roles::READ_ALL_STATS;
+use basalt_catalog::roles::{ADMIN, READ_ALL_STATS};
 use basalt_cluster::ring::RingState;
 use basalt_expr::CatalogFunctions;
 use basalt_expr::function::Function;
@@ -70,7 +71,20 @@ impl CatalogFunctions for RingFunctions<'_> {
     }
 }
 
-impl RingFunctions<'_> {
+impl<'a> RingFunctions<'a> {
+    /// Returns an evaluator that names objects as `admin` would see them with `search_path`.
+    pub fn for_names(ring: &'a RingState, search_path: &'a [String]) -> RingFunctions<'a> {
+        RingFunctions {
+            ring,
+            user: ADMIN,
+            search_path,
+            started: 0,
+            table_bytes: &|_| 0,
+            index_bytes: &|_, _| 0,
+            address: "",
+        }
+    }
+
     /// Evaluates the catalog function `name`. Returns `None` if no catalog function matches the
     /// name and arguments.
     fn evaluate(&self, name: &str, args: &[Datum]) -> Option<SqlResult<Datum>> {

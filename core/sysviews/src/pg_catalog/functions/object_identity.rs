@@ -178,26 +178,21 @@ impl RingFunctions<'_> {
             let identity = Identity::in_schema("type", "pg_catalog", ty.name, ty.sql_name);
             return Some(Identity { qualified: ty.sql_name.to_owned(), ..identity });
         }
-        let def = self.ring.catalog.types.by_oid(oid).map(|def| (def.schema.as_str(), def.name()));
-        let (schema, name) = def.or_else(|| self.relation_name(oid))?;
-        Some(Identity::in_schema("type", schema, name, &self.type_display_name(oid)?))
+        let (schema, name, is_array) = self.user_type_parts(oid)?;
+        let name = if is_array { format!("_{name}") } else { name.to_owned() };
+        let identity = Identity::in_schema("type", schema, &name, &self.type_display_name(oid)?);
+        let qualified = RingFunctions::for_names(self.ring, &[]).type_display_name(oid)?;
+        Some(Identity { qualified, ..identity })
     }
 
     fn function_identity(&self, oid: u32) -> Option<Identity> {
         let def = self.ring.catalog.functions.by_oid(oid)?;
-        let types: Vec<String> = def
-            .inputs()
-            .filter_map(|input| Some(self.type_identity(input.ty.info().oid)?.qualified))
-            .collect();
-        let schema = quote_identifier(&def.schema);
-        let qualifier =
-            if self.function_is_visible(def) { String::new() } else { format!("{schema}.") };
         Some(Identity {
-            description: format!("function {qualifier}{}", def.signature()),
+            description: format!("function {}", self.function_signature(oid)?),
             kind: def.noun(),
-            schema: Some(schema),
+            schema: Some(quote_identifier(&def.schema)),
             name: None,
-            qualified: format!("{}({})", qualify(&def.schema, &def.name), types.join(",")),
+            qualified: RingFunctions::for_names(self.ring, &[]).function_signature(oid)?,
         })
     }
 

@@ -5,19 +5,15 @@
 //! itself and `-` as 0. An OID that matches no object is displayed as a number. See "Object
 //! Identifier Types" in the PostgreSQL manual.
 
-use std::sync::Arc;
-
 use basalt_base::{SqlError, SqlResult, SqlState, UserId};
 use basalt_catalog::ddl::namespaces;
 use basalt_catalog::ddl::namespaces::PG_CATALOG;
-use basalt_expr::function;
 use basalt_types::composite::ROW_ARRAY_OID_OFFSET;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::{Datum, SqlType, quote_identifier};
 
 use super::RingFunctions;
-use super::function_deparse::{argument_name, function_name};
-use crate::pg_catalog::{operators, schema_oid, schemas, types_and_functions};
+use crate::pg_catalog::{operators, schema_oid, schemas};
 
 /// The pseudo-types that tools name in catalog queries, although Basalt has no values of them.
 const PSEUDO_TYPES: [(u32, &str); 6] = [
@@ -69,6 +65,14 @@ impl RingFunctions<'_> {
         }
     }
 
+    /// Returns `value`, of the OID alias type `ty`, with the current name of its object.
+    pub fn with_current_name(&self, ty: SqlType, value: &Datum) -> Datum {
+        match (value, ty.info().name.strip_prefix("reg")) {
+            (Datum::Object { oid, .. }, Some(kind)) => self.oid_alias_value(kind, Some(*oid)),
+            _ => value.clone(),
+        }
+    }
+
     /// Resolves a name as the input function of the type `reg<kind>` does.
     pub(super) fn find(&self, kind: &str, text: &str) -> SqlResult<u32> {
         match kind {
@@ -77,12 +81,8 @@ impl RingFunctions<'_> {
                 let found = self.find_user_type(text).or_else(|| self.find_extension_type(text));
                 found.or_else(|| self.find_row_type(text)).ok_or(error)
             }),
-            "proc" => {
-                find_function(text).or_else(|error| self.find_user_function(text).ok_or(error))
-            }
-            "procedure" => {
-                find_signature(text).or_else(|error| self.find_user_function(text).ok_or(error))
-            }
+            "proc" => self.find_function(text),
+            "procedure" => self.find_signature(text),
             "namespace" => self.find_schema(text),
             "operator" => find_operator(text),
             _ => self.find_role(text),
@@ -95,22 +95,9 @@ impl RingFunctions<'_> {
         let Some(oid) = oid else { return Datum::Null };
         let name = match kind {
             "class" => self.relation_display_name(oid),
-            "type" => match SqlType::from_oid(oid) {
-                Some(ty) => self.member_display_name(oid).or(Some(ty.info().sql_name.to_owned())),
-                None => PSEUDO_TYPES
-                    .iter()
-                    .find(|(known, _)| *known == oid)
-                    .map(|(_, name)| (*name).to_owned())
-                    .or_else(|| self.type_display_name(oid)),
-            },
-            "proc" => {
-                let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.name.clone());
-                function_name(oid).or_else(own).map(quote_identifier_owned)
-            }
-            "procedure" => {
-                let own = || self.ring.catalog.functions.by_oid(oid).map(|def| def.signature());
-                signature(oid).or_else(own)
-            }
+            "type" => self.type_name(oid),
+            "proc" => self.function_display_name(oid),
+            "procedure" => self.function_signature(oid),
             "operator" => operators::signature(oid),
             "namespace" => {
                 let schema = schemas(&self.ring.catalog).find(|schema| schema.oid == oid);
@@ -153,40 +140,6 @@ impl RingFunctions<'_> {
         }
     }
 
-    /// Resolves the name or signature of a user-defined function to its OID. Returns `None` if
-    /// there is no match or a bare name is ambiguous.
-    fn find_user_function(&self, text: &str) -> Option<u32> {
-        let (name, types) = match text.trim().strip_suffix(')').and_then(|t| t.split_once('(')) {
-            Some((name, types)) => {
-                let types = types.split(',').filter(|ty| !ty.trim().is_empty());
-                (
-                    name,
-                    Some(types.map(|ty| self.find("type", ty).ok()).collect::<Option<Vec<u32>>>()?),
-                )
-            }
-            None => (text, None),
-        };
-        let functions = &self.ring.catalog.functions;
-        let known: Vec<&Arc<FunctionDef>> = match split_qualified_name(name).ok()?.as_slice() {
-            [name] => {
-                let all =
-                    self.effective_search_path().flat_map(|schema| functions.named(schema, name));
-                all.filter(|def| self.function_is_visible(def)).collect()
-            }
-            [schema, name] | [_, schema, name] => functions.named(schema, name).collect(),
-            _ => return None,
-        };
-        let has_types = |def: &&Arc<FunctionDef>| {
-            types.as_ref().is_none_or(|types| {
-                def.types().iter().map(|ty| ty.info().oid).eq(types.iter().copied())
-            })
-        };
-        let mut matching = known.into_iter().filter(has_types);
-        let found = matching.next()?;
-        // A name without argument types must match exactly one function.
-        (types.is_some() || matching.next().is_none()).then_some(found.oid)
-    }
-
     /// Returns whether a function is the first one in the search path with its name and parameter
     /// types.
     pub(super) fn function_is_visible(&self, def: &FunctionDef) -> bool {
@@ -222,6 +175,15 @@ impl RingFunctions<'_> {
         Some(if element.is_some() { oid + ROW_ARRAY_OID_OFFSET } else { oid })
     }
 
+    /// Returns the text of a `regtype`, or `None` if there is no such type.
+    pub(super) fn type_name(&self, oid: u32) -> Option<String> {
+        if let Some(ty) = SqlType::from_oid(oid) {
+            return self.member_display_name(oid).or(Some(ty.info().sql_name.to_owned()));
+        }
+        let pseudo_type = PSEUDO_TYPES.iter().find(|(known, _)| *known == oid);
+        pseudo_type.map(|(_, name)| (*name).to_owned()).or_else(|| self.type_display_name(oid))
+    }
+
     /// Returns the display name of a user-defined type, which is schema-qualified only if the type
     /// is not visible in the search path. Also names the built-in array types that exist only in
     /// `pg_type`.
@@ -231,23 +193,34 @@ impl RingFunctions<'_> {
             let provided = self.member_display_name(element.info().oid);
             return Some(format!("{}[]", provided.as_deref().unwrap_or(element.info().sql_name)));
         }
-        let Some(def) = self.ring.catalog.types.by_oid(oid) else {
-            // The row type of a relation has the relation's OID.
-            let element = oid.checked_sub(ROW_ARRAY_OID_OFFSET);
-            let table = self.ring.catalog.by_id(basalt_base::TableId(element.unwrap_or(oid)))?;
-            let name = self.relation_display_name(table.id.0)?;
-            return Some(if element.is_some() { format!("{name}[]") } else { name });
-        };
+        let (schema, name, is_array) = self.user_type_parts(oid)?;
         let name = match self.type_is_visible(oid) {
-            Datum::Bool(true) => quote_identifier(def.name()),
-            _ => format!("{}.{}", quote_identifier(&def.schema), quote_identifier(def.name())),
+            Datum::Bool(true) => quote_identifier(name),
+            _ => format!("{}.{}", quote_identifier(schema), quote_identifier(name)),
         };
-        Some(if oid == def.oid() { name } else { format!("{name}[]") })
+        Some(if is_array { format!("{name}[]") } else { name })
+    }
+
+    /// Returns the schema and name of a user-defined type or of its element type, and whether it is
+    /// an array type.
+    pub(super) fn user_type_parts(&self, oid: u32) -> Option<(&str, &str, bool)> {
+        if let Some(def) = self.ring.catalog.types.by_oid(oid) {
+            return Some((&def.schema, def.name(), oid != def.oid()));
+        }
+        // The row type of a relation has the relation's OID.
+        let element = oid.checked_sub(ROW_ARRAY_OID_OFFSET);
+        let table = self.ring.catalog.by_id(basalt_base::TableId(element.unwrap_or(oid)))?;
+        Some((&table.schema, &table.name, element.is_some()))
     }
 
     /// Returns whether a type can be referenced by its unqualified name, or NULL if it does not
     /// exist. Built-in types are in `pg_catalog` and are always visible.
     pub(super) fn type_is_visible(&self, oid: u32) -> Datum {
+        let is_built_in =
+            |name| SqlType::ALL.iter().any(|ty| ty.info().name == name && ty.extension().is_none());
+        if self.user_type_parts(oid).is_some_and(|(_, name, _)| is_built_in(name)) {
+            return Datum::Bool(false);
+        }
         let types = &self.ring.catalog.types;
         let Some(def) = types.by_oid(oid) else {
             if SqlType::from_oid(oid).is_some() {
@@ -298,68 +271,6 @@ fn or_null(found: SqlResult<u32>) -> SqlResult<Option<u32>> {
         Err(error) if error.state == SqlState::InsufficientPrivilege => Err(error),
         Err(_) => Ok(None),
     }
-}
-
-fn quote_identifier_owned(name: String) -> String {
-    quote_identifier(&name)
-}
-
-fn signature(oid: u32) -> Option<String> {
-    let arguments = match function::by_oid(oid) {
-        Some(function) => {
-            function.args.iter().map(|ty| argument_name(*ty)).collect::<Vec<_>>().join(",")
-        }
-        None => types_and_functions::io_functions_of_types().find(|f| f.oid == oid)?.arguments,
-    };
-    Some(format!("{}({arguments})", quote_identifier(&function_name(oid)?)))
-}
-
-fn find_function(text: &str) -> SqlResult<u32> {
-    let parts = split_qualified_name(text)?;
-    let undefined = |message| Err(SqlError::new(SqlState::UndefinedFunction, message));
-    let missing = || undefined(format!("function \"{text}\" does not exist"));
-    let Some(name) = in_pg_catalog(&parts) else { return missing() };
-    let callable = function::named(name).map(|f| f.oid);
-    let others =
-        types_and_functions::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
-    let mut known = callable.chain(others);
-    match (known.next(), known.next()) {
-        (Some(oid), None) => Ok(oid),
-        (None, _) => missing(),
-        (Some(_), Some(_)) => undefined(format!("more than one function named \"{text}\"")),
-    }
-}
-
-/// Resolves the signature of a built-in function, such as `now()` or
-/// `array_in(cstring,oid,integer)`, to its OID.
-fn find_signature(text: &str) -> SqlResult<u32> {
-    let Some((name, arguments)) = text.split_once('(') else {
-        let message = "expected a left parenthesis";
-        return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
-    };
-    let Some(arguments) = arguments.trim_end().strip_suffix(')') else {
-        let message = "expected a right parenthesis";
-        return Err(SqlError::new(SqlState::InvalidTextRepresentation, message));
-    };
-    let missing = || {
-        let message = format!("function \"{text}\" does not exist");
-        SqlError::new(SqlState::UndefinedFunction, message)
-    };
-    let parts = split_qualified_name(name)?;
-    let name = in_pg_catalog(&parts).ok_or_else(missing)?;
-    // Normalize type aliases. Pseudo-types that occur only in function signatures are kept as
-    // written.
-    let canonical_name = |given: &str| match find_type(given).ok().and_then(SqlType::from_oid) {
-        Some(ty) => ty.info().sql_name.to_owned(),
-        None => given.trim().to_lowercase(),
-    };
-    let given = arguments.split(',').filter(|a| !a.trim().is_empty()).map(canonical_name);
-    let given = given.collect::<Vec<_>>().join(",");
-    let callable = function::named(name).map(|f| f.oid);
-    let others =
-        types_and_functions::io_functions_of_types().filter(|f| f.name == name).map(|f| f.oid);
-    let wanted = format!("{}({given})", quote_identifier(name));
-    callable.chain(others).find(|oid| signature(*oid).as_ref() == Some(&wanted)).ok_or_else(missing)
 }
 
 /// Resolves the signature of an operator, such as `+(integer,integer)`, to its OID.
@@ -438,7 +349,7 @@ fn in_pg_catalog(parts: &[String]) -> Option<&str> {
 
 /// Splits a dotted SQL name into its identifiers, folding unquoted ones to lowercase. Fails with
 /// 42602 on invalid syntax.
-fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
+pub(super) fn split_qualified_name(text: &str) -> SqlResult<Vec<String>> {
     let mut parts = Vec::new();
     let mut rest = text.trim();
     loop {

@@ -1,7 +1,6 @@
 //! Display of the SQL text that the catalog stores, in which OIDs stand for the names of objects.
 
 use basalt_catalog::ddl::PUBLIC_SCHEMA;
-use basalt_catalog::roles::ADMIN;
 use basalt_cluster::ring::RingState;
 use basalt_expr::function;
 use basalt_types::{Datum, quote_identifier, stored_name};
@@ -12,17 +11,7 @@ const REGCLASS_CAST: &str = "'::regclass";
 
 /// Returns the stored `text` as a session with only `public` on its search path would see it.
 pub(in crate::pg_catalog) fn default_display(ring: &RingState, text: &str) -> String {
-    let search_path = &[PUBLIC_SCHEMA.to_owned()];
-    RingFunctions {
-        ring,
-        user: ADMIN,
-        search_path,
-        started: 0,
-        table_bytes: &|_| 0,
-        index_bytes: &|_, _| 0,
-        address: "",
-    }
-    .display(text)
+    RingFunctions::for_names(ring, &[PUBLIC_SCHEMA.to_owned()]).display(text)
 }
 
 impl RingFunctions<'_> {
