@@ -262,6 +262,15 @@ def test_relation_names_are_sent_with_their_schema(urls):
         wait_equal(publisher, target, "(SELECT one::text, many::text FROM t)")
 
 
+def test_type_index_and_function_names_are_sent_with_their_schema(urls):
+    schema = """CREATE TYPE mood AS ENUM ('calm');
+        CREATE FUNCTION score(mood) RETURNS int LANGUAGE sql AS 'SELECT 1';
+        CREATE TABLE t (id int PRIMARY KEY, a regtype[], b regclass, c regproc, d regprocedure)"""
+    with subscription(urls, "basalt", schema) as (publisher, target):
+        publisher.execute("INSERT INTO t VALUES (1, '{mood,t}', 't_pkey', 'score', 'score(mood)')")
+        wait_equal(publisher, target, "(SELECT a::text, b::text, c::text, d::text FROM t)")
+
+
 def test_object_names_are_looked_up(urls):
     schema = "CREATE TABLE t (relation regclass PRIMARY KEY, types regtype[])"
     before = "INSERT INTO t VALUES ('t', NULL), ('pg_class', '{text}')"

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use basalt_base::{CatalogVersion, SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::catalog::Catalog;
 use basalt_catalog::replication::{PublicationDef, PublishedActions};
+use basalt_cluster::ring::RingState;
 use basalt_expr::Expr;
 use basalt_expr::context::with_detached_context;
 use basalt_pgwire::Encoding;
@@ -16,11 +17,10 @@ use basalt_pgwire::pgoutput::{Column, Message, OldRow, Relation, Value};
 use basalt_pgwire::replication_command::CommandOption;
 use basalt_plan::layout_of;
 use basalt_session::settings::{Settings, split_list};
+use basalt_sysviews::pg_catalog::functions::RingFunctions;
 use basalt_types::replica_identity::ReplicaIdentity;
 use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef};
-use basalt_types::{
-    Datum, FormatSettings, RowLayout, RowRef, SqlType, binary_format, quote_identifier, text_format,
-};
+use basalt_types::{Datum, FormatSettings, RowLayout, RowRef, SqlType, binary_format, text_format};
 use bytes::Bytes;
 
 use super::output_plugin::{
@@ -141,7 +141,7 @@ impl PgOutput {
 
     fn send(
         &mut self,
-        catalog: &Catalog,
+        catalog: &Arc<Catalog>,
         table: &TableDef,
         rows: RowImages<'_>,
         out: &mut Messages,
@@ -298,7 +298,7 @@ impl TableOutput {
 
     fn message(
         &self,
-        catalog: &Catalog,
+        catalog: &Arc<Catalog>,
         table: &TableDef,
         rows: RowImages<'_>,
         format: &ValueFormat,
@@ -335,7 +335,7 @@ impl TableOutput {
     /// are null.
     fn values(
         &self,
-        catalog: &Catalog,
+        catalog: &Arc<Catalog>,
         row: &[u8],
         has_only_key: bool,
         format: &ValueFormat,
@@ -348,7 +348,7 @@ impl TableOutput {
             let value = if has_only_key && !is_key { Datum::Null } else { row.datum(at)? };
             let ty = self.layout.column_type(at).filter(|_| !value.is_null());
             if let Some(ty) = ty {
-                format.write(ty, &qualify_relations(catalog, ty, value)?, &mut bytes)?;
+                format.write(ty, &qualify_names(catalog, ty, value)?, &mut bytes)?;
             }
             ranges.push(ty.map(|_| start..bytes.len()));
         }
@@ -360,25 +360,22 @@ impl TableOutput {
     }
 }
 
-/// Returns `value` with the current, qualified names of the relations that it refers to. A stored
-/// `regclass` has the name that its writer saw, and subscribers have an empty search path.
-fn qualify_relations(catalog: &Catalog, ty: SqlType, value: Datum) -> SqlResult<Datum> {
-    Ok(match &value {
-        Datum::Array(values) if ty.element() == Some(SqlType::Regclass) => Datum::Array(
-            values.map(|value| qualify_relations(catalog, SqlType::Regclass, value.clone()))?,
-        ),
-        &Datum::Object { oid, .. } if ty == SqlType::Regclass => {
-            match catalog.by_id(TableId(oid)) {
-                Some(relation) => {
-                    let parts =
-                        [&relation.schema, &relation.name].map(|part| quote_identifier(part));
-                    Datum::Object { oid, name: parts.join(".").into() }
-                }
-                None => value,
-            }
-        }
-        _ => value,
-    })
+/// Returns `value` with the current, qualified names of the objects that it refers to. A stored
+/// `regclass` or similar value has the name that its writer saw, and subscribers have an empty
+/// search path.
+fn qualify_names(catalog: &Arc<Catalog>, ty: SqlType, value: Datum) -> SqlResult<Datum> {
+    let ty = ty.element().unwrap_or(ty);
+    if !ty.is_oid_alias() {
+        return Ok(value);
+    }
+    let mut ring = RingState::new();
+    ring.catalog = catalog.clone();
+    let names = RingFunctions::for_names(&ring, &[]);
+    let qualify = |value: &Datum| Ok(names.with_current_name(ty, value));
+    match &value {
+        Datum::Array(values) => values.map(qualify).map(Datum::Array),
+        value => qualify(value),
+    }
 }
 
 impl ValueFormat {
