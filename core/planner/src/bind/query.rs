@@ -327,6 +327,12 @@ impl Binder<'_> {
         let mut common = Vec::with_capacity(left.columns.len());
         for (index, (l, r)) in types.enumerate() {
             let mut ty = basalt_expr::overload::common_type(name, &[l.ty, r.ty])?;
+            // An input whose own collation is indeterminate takes that of the other input.
+            match [l.ty, r.ty].map(|input| check_sort_collation(input).is_ok()) {
+                [true, false] => ty = ty.with_collation(l.ty.collation()),
+                [false, true] => ty = ty.with_collation(r.ty.collation()),
+                _ => {}
+            }
             if let Err(conflict) = check_sort_collation(ty) {
                 match [&left.plan, &right.plan].map(|plan| has_collate_clause(plan, index)) {
                     [true, false] => ty = ty.with_collation(l.ty.collation()),
