@@ -617,3 +617,19 @@ fn vacuum_and_analyze_check_their_names() {
          a: vacuum (full => 42601",
     );
 }
+
+#[test]
+fn relation_created_from_a_query_keeps_a_domain_unless_it_rejects_padding() {
+    run_on_one_and_three(
+        "a: create domain present as int not null => CREATE DOMAIN
+         a: create domain checked as int check (value is not null) => CREATE DOMAIN
+         a: create domain positive as int check (value > 0) => CREATE DOMAIN
+         a: create table n as select 1::present a, 1::checked b, 1::positive c => SELECT 1
+         a: insert into n values (null, 1, 1) => 23502
+         a: create view w as select r.* from n left join n r on false => CREATE VIEW
+         a: create table m as select * from w => SELECT 1
+         a: insert into m values (1, 1, -1) => 23514
+         a: create table o as select a, b from n group by rollup (a, b) => SELECT 3
+         a: create materialized view p as select * from w => SELECT 1",
+    );
+}

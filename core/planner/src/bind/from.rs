@@ -601,6 +601,7 @@ impl Binder<'_> {
         if flipped || kind == JoinKind::Full {
             reject_lateral_references(&arguments, &left_scope)?;
         }
+        self.pads_with_nulls |= kind != JoinKind::Inner;
         let left_width = left_scope.columns.len();
         // The number of subquery result columns inserted before the right side's columns.
         let mut inserted = 0;

@@ -237,6 +237,9 @@ pub struct Binder<'a> {
     nested_body_bytes: usize,
     /// An upper bound on the number of relations in the statement once its CTEs are inlined.
     expanded_relations: usize,
+    /// Whether the statement has an outer join or grouping sets, which can put NULL in a column
+    /// whose domain rejects it.
+    pads_with_nulls: bool,
     /// The edits to apply to a text before it is stored in the catalog. `None` unless such a text
     /// is being bound.
     edits: Option<Vec<stored_text::TextEdit>>,
@@ -388,6 +391,7 @@ impl<'a> Binder<'a> {
             inlined_nodes: 0,
             nested_body_bytes: 0,
             expanded_relations: 0,
+            pads_with_nulls: false,
             edits: None,
             only_defines: false,
             stores_body: false,
