@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use basalt_base::{SqlError, SqlResult, UserId};
 use basalt_catalog::roles::ADMIN;
-use basalt_planner::bind::TEMPORARY_PREFIX;
 
 use super::engine::{Engine, Role, SessionContext, Tag};
 use super::settings::{NO_ROLE, SESSION_AUTHORIZATION};
@@ -70,13 +69,9 @@ impl<E: Engine> Session<E> {
         settings.set_superuser(role.superuser);
     }
 
-    /// Returns the schemas to search when `user` is the current user. The only temporary schema
-    /// among them is the session's own, which comes first.
+    /// Returns the schemas to search when `user` is the current user.
     pub(super) fn search_path_for(&self, user: &str) -> Arc<[String]> {
-        let listed = self.settings.borrow().search_path().into_iter();
-        let listed = listed.map(|name| if name == "$user" { user.to_owned() } else { name });
-        let listed = listed.filter(|name| !name.starts_with(TEMPORARY_PREFIX));
-        self.temporary().schema().map(str::to_owned).into_iter().chain(listed).collect()
+        self.settings.borrow().expanded_search_path(user, self.temporary().schema()).into()
     }
 
     /// Executes generated SQL in the client's transaction as `owner`, or as the current user for

@@ -30,6 +30,7 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_cluster::parameters::LOG_MIN_DURATION;
 use basalt_parser::{ForwardMode, SetScope};
 use basalt_pgwire::Encoding;
+use basalt_planner::bind::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA};
 use basalt_sysviews::virtual_table::SettingRow;
 use basalt_types::FormatSettings;
 
@@ -600,6 +601,22 @@ impl Settings {
     /// Returns the client encoding.
     pub fn client_encoding(&self) -> Encoding {
         self.encoding
+    }
+
+    /// Returns the schemas to search when `user` is the current user, without duplicates.
+    ///
+    /// The only temporary schema among them is `temporary`, the session's own. It precedes the entry
+    /// `pg_temp`, or comes first if there is none. A `SECURITY DEFINER` routine lists `pg_temp` last,
+    /// so that its caller cannot shadow its tables.
+    pub fn expanded_search_path(&self, user: &str, temporary: Option<&str>) -> Vec<String> {
+        let listed = self.search_path().into_iter();
+        let mut path: Vec<String> =
+            listed.map(|name| if name == "$user" { user.to_owned() } else { name }).collect();
+        let mut seen = std::collections::BTreeSet::new();
+        path.retain(|name| !name.starts_with(TEMPORARY_PREFIX) && seen.insert(name.clone()));
+        let at = path.iter().position(|name| name == TEMPORARY_SCHEMA).unwrap_or(0);
+        path.splice(at..at, temporary.map(str::to_owned));
+        path
     }
 
     /// Returns the unquoted schema names of `search_path`, in order. `$user` is not expanded.

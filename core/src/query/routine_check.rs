@@ -31,9 +31,8 @@ impl State {
             // No role can be assumed with these settings.
             let mut settings = Settings::new(&LoginInfo { user: "", superuser: false });
             settings.enter_routine(def)?;
-            let schemas =
-                settings.search_path().into_iter().chain(context.search_path.iter().cloned());
-            context.search_path = schemas.collect();
+            let own = settings.expanded_search_path(&context.values.current_user, None);
+            context.search_path = [&own[..], &context.search_path].concat().into();
         }
         if def.body != FunctionBody::Plpgsql || !checks_body {
             return Ok(());

@@ -212,15 +212,8 @@ impl SqlHost<'_> {
         let own = context.routines.temporary.borrow().schema().map(str::to_owned);
         let temporary =
             own.or_else(|| context.search_path.iter().find(|name| is_temporary(name)).cloned());
-        let mut path: Vec<String> =
-            settings.search_path().into_iter().filter(|name| !is_temporary(name)).collect();
-        path.iter_mut()
-            .filter(|name| *name == "$user")
-            .for_each(|name| *name = context.values.current_user.to_string());
-        // A routine with its owner's privileges lists `pg_temp` last, so that its caller cannot
-        // shadow its tables.
-        let at = path.iter().position(|name| name == "pg_temp").unwrap_or(0);
-        path.splice(at..at, temporary);
+        let path =
+            settings.expanded_search_path(&context.values.current_user, temporary.as_deref());
         if *context.search_path != *path {
             context.search_path = path.into();
         }

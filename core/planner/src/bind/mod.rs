@@ -103,7 +103,7 @@ pub use statement::{
     BoundConflict, BoundConflictUpdate, BoundDelete, BoundInsert, BoundStatement, BoundUpdate,
     Returning,
 };
-pub use temporary_tables::{TEMPORARY_PREFIX, is_temporary};
+pub use temporary_tables::{TEMPORARY_PREFIX, TEMPORARY_SCHEMA, is_temporary};
 
 use std::rc::Rc;
 
@@ -522,11 +522,7 @@ impl<'a> Binder<'a> {
             let message = format!("schema \"{schema}\" does not exist");
             return Err(self.error_at(SqlState::InvalidSchemaName, message, name.span));
         }
-        let is_eligible = |schema: &&String| {
-            !is_temporary(schema)
-                && catalog.has_schema(schema)
-                && catalog.may_use_schema(self.context.user, schema)
-        };
+        let is_eligible = |schema: &&String| self.is_usable_permanent_schema(schema);
         let schema = self.context.search_path.iter().find(is_eligible);
         schema.cloned().ok_or_else(|| {
             SqlError::new(SqlState::InvalidSchemaName, "no schema has been selected to create in")

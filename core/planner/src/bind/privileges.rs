@@ -470,7 +470,7 @@ fn is_lockable(relation: &TableDef) -> bool {
 /// Returns whether the user may look up names in `schema`. A session may always use its own
 /// temporary schema.
 pub(super) fn may_use_schema(context: &BindContext<'_>, schema: &str) -> bool {
-    let is_own = is_temporary(schema) && context.search_path.first().is_some_and(|s| s == schema);
+    let is_own = is_temporary(schema) && context.search_path.iter().any(|s| s == schema);
     is_own || context.catalog.may_use_schema(context.user, schema)
 }
 

@@ -97,8 +97,9 @@ impl Binder<'_> {
             RoutineOption::Set(name, SetValue::Values(values)) => (name, Some(values.clone())),
             RoutineOption::Set(name, SetValue::Default) => (name, None),
             RoutineOption::SetFromCurrent(name) if name == "search_path" => {
-                let path =
-                    self.context.search_path.iter().filter(|schema| !super::is_temporary(schema));
+                // `pg_temp` stays, because without it the caller's temporary tables come first.
+                let path = self.context.search_path.iter();
+                let path = path.filter(|schema| !schema.starts_with(super::TEMPORARY_PREFIX));
                 (name, Some(path.cloned().collect()))
             }
             RoutineOption::SetFromCurrent(name) => {

@@ -1,7 +1,7 @@
 //! Schema resolution for temporary tables.
 //!
-//! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is the
-//! first entry of the search path.
+//! `pg_temp` is an alias for the session's temporary schema. Once that schema exists, it is on the
+//! search path, which never has that of another session.
 
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_parser::identifiers::QualifiedName;
@@ -23,7 +23,8 @@ impl<'a> Binder<'a> {
     /// Returns the name of the session's temporary schema, or `pg_temp` if it has not been created
     /// yet.
     pub(super) fn temporary_schema(&self) -> &'a str {
-        let own = self.context.search_path.first().filter(|schema| is_temporary(schema));
+        let own =
+            self.context.search_path.iter().find(|schema| schema.starts_with(TEMPORARY_PREFIX));
         own.map_or(TEMPORARY_SCHEMA, String::as_str)
     }
 
@@ -38,13 +39,17 @@ impl<'a> Binder<'a> {
 
     /// Returns the schema in which to create the table `name`, and its `ON COMMIT` action (`None`
     /// for a permanent table). `temporary` is set if the statement says `TEMPORARY`. Naming the
-    /// schema `pg_temp` also makes the table temporary.
+    /// schema `pg_temp`, or listing it first in the search path, also makes the table temporary.
     pub(super) fn new_table_schema(
         &self,
         name: &QualifiedName,
         temporary: Option<ast::OnCommit>,
     ) -> SqlResult<(String, Option<OnCommit>)> {
-        let is_named = name.schema.as_deref() == Some(TEMPORARY_SCHEMA);
+        let is_eligible = |schema: &&String| {
+            *schema == TEMPORARY_SCHEMA || self.is_usable_permanent_schema(schema)
+        };
+        let schema = name.schema.as_ref().or(self.context.search_path.iter().find(is_eligible));
+        let is_named = schema.is_some_and(|schema| schema == TEMPORARY_SCHEMA);
         let temporary = temporary.or(is_named.then_some(ast::OnCommit::PreserveRows));
         let Some(on_commit) = temporary else { return Ok((self.creation_schema(name)?, None)) };
         if name.schema.is_some() && !is_named {
@@ -57,6 +62,14 @@ impl<'a> Binder<'a> {
             ast::OnCommit::Drop => OnCommit::Drop,
         };
         Ok((self.temporary_schema().to_owned(), Some(on_commit)))
+    }
+
+    /// Returns whether `schema` exists, is not temporary, and grants `USAGE` to the user.
+    pub(super) fn is_usable_permanent_schema(&self, schema: &str) -> bool {
+        let catalog = self.context.catalog;
+        !is_temporary(schema)
+            && catalog.has_schema(schema)
+            && catalog.may_use_schema(self.context.user, schema)
     }
 
     /// Rejects a foreign key (`42P16`) between a temporary and a permanent table. `child` and
