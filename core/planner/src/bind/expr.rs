@@ -167,7 +167,7 @@ impl Binder<'_> {
                     {
                         return Ok(outer);
                     }
-                    if let Some(row) = self.whole_row(&name, parts[0].span, at)? {
+                    if let Some(row) = self.whole_row(None, &name, parts[0].span, at)? {
                         return Ok(row);
                     }
                     if let Some(value) = self.unqualified_system_column(at, &parts[0]) {
@@ -182,6 +182,23 @@ impl Binder<'_> {
         }
     }
 
+    /// Fails with 42P09 if `name` has no `schema`, and matches several tables in the innermost of
+    /// `scope` and its enclosing scopes that has a match.
+    pub(super) fn check_table_reference(
+        &self,
+        schema: Option<&str>,
+        name: &str,
+        scope: &Scope,
+    ) -> SqlResult<()> {
+        let outer = self.outer.iter().rev().map(|outer| &*outer.scope);
+        let innermost = [scope].into_iter().chain(outer).find(|of| of.table(None, name).is_some());
+        if schema.is_none() && innermost.is_some_and(|of| of.is_shared_name(name)) {
+            let message = format!("table reference \"{name}\" is ambiguous");
+            return Err(SqlError::new(SqlState::AmbiguousAlias, message));
+        }
+        Ok(())
+    }
+
     fn qualified_column(
         &mut self,
         schema: Option<String>,
@@ -192,6 +209,7 @@ impl Binder<'_> {
             return Err(SqlError::internal("qualified name has too few parts"));
         };
         let table_name = fold(table);
+        self.check_table_reference(schema.as_deref(), &table_name, at.scope)?;
         let Some(entry) = at.scope.table(schema.as_deref(), &table_name) else {
             let lookup = |scope: &Scope| match scope.table(schema.as_deref(), &table_name) {
                 Some(entry) => scope.column_of(entry, &fold(name)),

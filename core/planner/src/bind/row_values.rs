@@ -67,11 +67,13 @@ impl Binder<'_> {
     /// if there is no such table. `span` locates the reference.
     pub(super) fn whole_row(
         &mut self,
+        schema: Option<&str>,
         name: &str,
         span: Span,
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Option<Expr>> {
-        if let Some(table) = at.scope.table(None, name) {
+        self.check_table_reference(schema, name, at.scope)?;
+        if let Some(table) = at.scope.table(schema, name) {
             let row = WholeRow::new(at.scope, table);
             self.require_reads(at.scope, row.fields.iter().map(|(_, index)| *index));
             let value = |index| self.with_current_name(column_ref(at, index, span), at.scope);
@@ -80,7 +82,7 @@ impl Binder<'_> {
         }
         let mut outer = self.outer.iter().enumerate().rev();
         let found = outer.find_map(|(level, outer)| {
-            let row = WholeRow::new(&outer.scope, outer.scope.table(None, name)?);
+            let row = WholeRow::new(&outer.scope, outer.scope.table(schema, name)?);
             Some((level, outer.scope.clone(), row))
         });
         let Some((level, scope, row)) = found else { return Ok(None) };
@@ -97,8 +99,9 @@ impl Binder<'_> {
     ) -> SqlResult<Expr> {
         let parts: Vec<ast::Ident> =
             name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
+        let schema = parts.iter().nth_back(1).map(fold);
         if let [.., table] = parts.as_slice()
-            && let Some(row) = self.whole_row(&fold(table), table.span, at)?
+            && let Some(row) = self.whole_row(schema.as_deref(), &fold(table), table.span, at)?
         {
             return Ok(row);
         }

@@ -4,7 +4,7 @@
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_catalog::access::Required;
 use basalt_parser::fold;
-use basalt_types::SqlType;
+use basalt_types::{SqlType, quote_identifier};
 use sqlparser::ast::Ident;
 use sqlparser::tokenizer::Span;
 
@@ -141,6 +141,20 @@ impl Scope {
         self.tables
             .iter()
             .find(|t| t.name == name && (schema.is_none() || t.schema.as_deref() == schema))
+    }
+
+    /// Returns whether tables of several schemas are in scope under `name`.
+    pub fn is_shared_name(&self, name: &str) -> bool {
+        self.tables.iter().filter(|table| table.name == name).nth(1).is_some()
+    }
+
+    /// Returns the SQL text that refers to `table`, with its schema if its name is shared.
+    pub fn qualifier(&self, table: &ScopeTable) -> String {
+        let name = quote_identifier(&table.name);
+        match table.schema.as_ref().filter(|_| self.is_shared_name(&table.name)) {
+            Some(schema) => format!("{}.{name}", quote_identifier(schema)),
+            None => name,
+        }
     }
 
     /// Looks up a column name within `table`.

@@ -510,6 +510,7 @@ impl Binder<'_> {
         outputs: &mut SelectList,
     ) -> SqlResult<()> {
         let name = object_name(name)?;
+        self.check_table_reference(name.schema.as_deref(), &name.name, at.scope)?;
         let Some(table) = at.scope.table(name.schema.as_deref(), &name.name) else {
             if self.expand_composite_star(&name, at, outputs)? {
                 return Ok(());

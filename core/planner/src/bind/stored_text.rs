@@ -299,10 +299,10 @@ fn star_items(scope: &Scope, columns: &[usize]) -> Vec<String> {
         match scope.table_at(*at) {
             None => items.push(column),
             Some(table) if !starred.contains(&table.first) => {
-                items.push(format!("{}.{column}", quote_identifier(&table.name)));
+                items.push(format!("{}.{column}", scope.qualifier(table)));
             }
             Some(table) => {
-                let star = format!("{}.*", quote_identifier(&table.name));
+                let star = format!("{}.*", scope.qualifier(table));
                 if !items.contains(&star) {
                     items.push(star);
                 }

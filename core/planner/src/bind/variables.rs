@@ -90,7 +90,8 @@ impl Binder<'_> {
         at: &mut ExprBinder<'_>,
     ) -> SqlResult<Vec<ast::Expr>> {
         let parts: Vec<Ident> = name.0.iter().filter_map(|part| part.as_ident().cloned()).collect();
-        let table = parts.last().and_then(|last| at.scope.table(None, &fold(last)));
+        let schema = parts.iter().nth_back(1).map(fold);
+        let table = parts.last().and_then(|last| at.scope.table(schema.as_deref(), &fold(last)));
         let names: Vec<String> = match table {
             Some(table) => at
                 .scope

@@ -402,17 +402,19 @@ impl Binder<'_> {
         if self.edits.is_none() || (renamed.is_none() && parts.len() == 2 && !table.is_policy_row) {
             return;
         }
-        let resolves_back = scope.table(None, &table.name).is_some_and(|t| t.first == table.first)
-            && scope.column_of(table, &column.name) == ColumnLookup::Column(index);
+        let resolves_back = scope.column_of(table, &column.name) == ColumnLookup::Column(index);
         if resolves_back && first.span != Span::empty() {
             let name = quote_identifier(renamed.unwrap_or(&column.name));
             let is_renamed =
                 |of: &&RelationRename| table.is_policy_row && table.relation == Some(of.table);
-            let qualifier =
-                self.renaming.as_ref().filter(is_renamed).map_or(&table.name, |of| &of.name);
+            let qualifier = self
+                .renaming
+                .as_ref()
+                .filter(is_renamed)
+                .map_or_else(|| scope.qualifier(table), |of| quote_identifier(&of.name));
             let text = match table.is_policy_row && self.outer.is_empty() {
                 true => name,
-                false => format!("{}.{name}", quote_identifier(qualifier)),
+                false => format!("{qualifier}.{name}"),
             };
             self.record_edit(Span { start: first.span.start, end: last.span.end }, text);
         }
