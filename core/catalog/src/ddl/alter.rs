@@ -94,6 +94,7 @@ impl Resolver<'_> {
                 self.check_create_in(&table.schema)?;
                 check_relation_name(to)?;
                 table.name = NameAllocator::new(&self.catalog.tables, &table.schema).claim(to)?;
+                self.check_row_type_name(table)?;
                 self.rename_in_views(builder)?;
             }
             TableAlteration::RenameColumn { from, to } => {
@@ -623,7 +624,22 @@ impl Resolver<'_> {
             let message = format!("relation \"{name}\" already exists in schema \"{schema}\"");
             return Err(SqlError::new(SqlState::DuplicateTable, message));
         }
+        if table.sequence().is_some_and(|sequence| sequence.owner.is_some()) {
+            let message = "cannot move an owned sequence into another schema";
+            return Err(SqlError::new(SqlState::FeatureNotSupported, message));
+        }
         schema.clone_into(&mut table.schema);
+        self.check_row_type_name(table)
+    }
+
+    /// Fails with 42710 if the row type of `table` has the name of another type.
+    fn check_row_type_name(&self, table: &TableDef) -> SqlResult<()> {
+        if table.sequence().is_none()
+            && self.catalog.types.get(&table.schema, &table.name).is_some()
+        {
+            let message = format!("type \"{}\" already exists", table.name);
+            return Err(SqlError::new(SqlState::DuplicateObject, message));
+        }
         Ok(())
     }
 

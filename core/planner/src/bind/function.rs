@@ -96,7 +96,10 @@ impl Binder<'_> {
         if let Some(over) = &call.over {
             return self.window_call(call, name, over, at);
         }
-        if is_window_function(&name.name) {
+        let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
+        // A function in another schema may have the name of any special form.
+        let is_user_defined = is_user_schema && !self.sql_functions(name).is_empty();
+        if !is_user_defined && is_window_function(&name.name) {
             if !call.within_group.is_empty() {
                 return Err(SqlError::unsupported(format_args!("{} WITHIN GROUP", name.name)));
             }
@@ -104,7 +107,7 @@ impl Binder<'_> {
             return Err(SqlError::new(SqlState::WrongObjectType, message));
         }
         let arguments = Arguments::from_call(&call.args)?;
-        if is_aggregate(&name.name) {
+        if !is_user_defined && is_aggregate(&name.name) {
             return self.aggregate(call, name, &arguments, at);
         }
         if name.name == "grouping" && at.aggregates.is_some() {
@@ -123,6 +126,13 @@ impl Binder<'_> {
                 )
             };
             return Err(SqlError::new(SqlState::WrongObjectType, message));
+        }
+        if is_user_defined && self.extension_function(&name.name).is_none() {
+            let args = arguments.exprs.iter().map(|arg| self.expr(arg, at));
+            let args = Arguments::strip_void_params(args.collect::<SqlResult<_>>()?);
+            let call =
+                self.sql_call(name, &self.sql_functions(name), args, arguments.notation())?;
+            return self.sql_call_value(call, at);
         }
         if name.name == "row" && name.schema.is_none() {
             let fields = self.row_call_fields(call, at)?;
@@ -163,7 +173,6 @@ impl Binder<'_> {
             return self.json_rows_in_expr(&name.name, args, at);
         }
         let known = self.sql_functions(name);
-        let is_user_schema = name.schema.as_deref().is_some_and(|schema| schema != CATALOG_SCHEMA);
         let provided = self.extension_function(&name.name);
         let has_built_in = match provided.and_then(Extension::of_oid) {
             Some(extension) => self.is_in_extension(name, extension),

@@ -222,7 +222,24 @@ impl Binder<'_> {
         check_pseudo_types(&def)?;
         self.check_body(&mut def)?;
         let tag = if def.is_procedure { "CREATE PROCEDURE" } else { "CREATE FUNCTION" };
-        Ok(Ddl::new(tag, DdlRequest::CreateFunction { def, or_replace: stmt.or_replace }))
+        let notices = self.shadowing_notice(&def).into_iter().collect();
+        let request = DdlRequest::CreateFunction { def, or_replace: stmt.or_replace };
+        Ok(Ddl { request: Some(request), ..Ddl::no_op(tag, notices) })
+    }
+
+    /// Returns a notice if PostgreSQL would prefer `def` to a built-in function that accepts its
+    /// arguments. Basalt never does, because stored definitions name built-in functions without a
+    /// schema, and a user could otherwise replace them.
+    fn shadowing_notice(&mut self, def: &FunctionDef) -> Option<String> {
+        let types = def.types();
+        let is_duplicate = basalt_expr::function::named(&def.name).any(|of| of.args == types);
+        let args = types.into_iter().map(basalt_expr::Expr::null).collect();
+        let is_shadowed = !def.is_procedure
+            && !is_duplicate
+            && super::function::is_built_in(&def.name)
+            && self.exprs.call(&def.name, args).is_ok();
+        let name = def.signature();
+        is_shadowed.then(|| format!("calls of {name} without a schema use the built-in function"))
     }
 
     /// Validates a body in SQL, and resolves the names in an SQL-standard one.
@@ -409,8 +426,12 @@ impl Binder<'_> {
                     let message = format!("{noun} {display_name} does not exist");
                     return Err(SqlError::new(SqlState::UndefinedFunction, message));
                 }
-                [one] => oids.push(one.oid),
-                [first, ..] if types.is_some() => oids.push(first.oid),
+                // A function hides those with the same parameter types in later schemas.
+                [first, later @ ..]
+                    if types.is_some() || later.iter().all(|def| def.types() == first.types()) =>
+                {
+                    oids.push(first.oid)
+                }
                 _ => {
                     let message = format!("{noun} name \"{display_name}\" is not unique");
                     return Err(SqlError::new(SqlState::AmbiguousFunction, message).with_hint(

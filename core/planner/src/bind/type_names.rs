@@ -188,6 +188,13 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     {
         return Ok(base);
     }
+    let undefined = || {
+        let message = format!("type \"{}\" does not exist", qualified.display());
+        Err(SqlError::new(SqlState::UndefinedObject, message))
+    };
+    if qualified.schema.as_deref().is_some_and(|schema| schema != super::CATALOG_SCHEMA) {
+        return undefined();
+    }
     let known = match qualified.name.as_str() {
         "name" => Some(SqlType::Name),
         "oid" => Some(SqlType::Oid),
@@ -260,8 +267,7 @@ fn custom(name: &ObjectName, arguments: &[String]) -> SqlResult<(SqlType, i32)> 
     if known.is_some() || is_unsupported_type(&qualified.name) {
         return Err(SqlError::unsupported(format_args!("type {}", qualified.name)));
     }
-    let message = format!("type \"{}\" does not exist", qualified.display());
-    Err(SqlError::new(SqlState::UndefinedObject, message))
+    undefined()
 }
 
 /// Returns the base type and modifier of the domain `name` in `information_schema`, if there is one.

@@ -12,6 +12,7 @@ use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{
     AttributeAction, AttributeDef, DomainChange, TypeChange, TypeStmt, fold, object_name,
 };
+use basalt_plan::catalog::Relation;
 use basalt_plan::{Ddl, RowCheckStep};
 use basalt_types::composite::CompositeField;
 use basalt_types::object_kind::ObjectKind;
@@ -133,15 +134,22 @@ impl Binder<'_> {
             return Some(def);
         }
         self.require_schema_usage(name);
-        match &name.schema {
-            Some(schema) => catalog.user_type(schema, &name.name),
-            None => self.schemas().find_map(|schema| catalog.user_type(schema, &name.name)),
-        }
+        let schema = name.schema.as_deref().or_else(|| self.type_schema(&name.name))?;
+        catalog.user_type(schema, &name.name)
+    }
+
+    /// Returns the first schema of the search path with a user-defined type or row type `name`.
+    pub(super) fn type_schema(&self, name: &str) -> Option<&str> {
+        let catalog = self.context.catalog;
+        let has_row_type = |of| matches!(of, Relation::Table(table) if table.sequence().is_none());
+        self.schemas().find(|schema| {
+            catalog.user_type(schema, name).is_some()
+                || catalog.relation(schema, name).is_some_and(has_row_type)
+        })
     }
 
     /// Returns the row type of the relation `name`, or `None` if there is no such relation.
     fn row_type_named(&mut self, name: &QualifiedName) -> SqlResult<Option<SqlType>> {
-        use basalt_plan::catalog::Relation;
         let referenced =
             Self::referenced_oid(name).and_then(|oid| self.context.catalog.table(TableId(oid)));
         let relation = referenced.map(Relation::Table).or_else(|| self.find_relation(name));

@@ -159,11 +159,20 @@ impl RingFunctions<'_> {
         };
         let types = &self.ring.catalog.types;
         let def = match split_qualified_name(element).ok()?.as_slice() {
-            [name] => self.effective_search_path().find_map(|schema| types.get(schema, name)),
+            [name] => types.get(self.type_schema(name)?, name),
             [schema, name] | [_, schema, name] => types.get(schema, name),
             _ => None,
         }?;
         Some(if is_array { def.array_oid() } else { def.oid() })
+    }
+
+    /// Returns the first schema of the search path with a user-defined type or row type `name`.
+    fn type_schema(&self, name: &str) -> Option<&str> {
+        let catalog = &self.ring.catalog;
+        self.effective_search_path().find(|schema| {
+            catalog.types.get(schema, name).is_some()
+                || catalog.lookup(Some(schema), name).is_some_and(|of| of.sequence().is_none())
+        })
     }
 
     /// Resolves the name of a table or view, optionally followed by `[]`, to the OID of its row
@@ -216,23 +225,13 @@ impl RingFunctions<'_> {
     /// Returns whether a type can be referenced by its unqualified name, or NULL if it does not
     /// exist. Built-in types are in `pg_catalog` and are always visible.
     pub(super) fn type_is_visible(&self, oid: u32) -> Datum {
-        let is_built_in =
-            |name| SqlType::ALL.iter().any(|ty| ty.info().name == name && ty.extension().is_none());
-        if self.user_type_parts(oid).is_some_and(|(_, name, _)| is_built_in(name)) {
-            return Datum::Bool(false);
-        }
-        let types = &self.ring.catalog.types;
-        let Some(def) = types.by_oid(oid) else {
-            if SqlType::from_oid(oid).is_some() {
-                return Datum::Bool(true);
-            }
-            let table = self.ring.catalog.by_id(basalt_base::TableId(oid % ROW_ARRAY_OID_OFFSET));
-            return table.map_or(Datum::Null, |table| {
-                Datum::Bool(self.resolve_unqualified(&table.name) == Some(table.id.0))
-            });
+        let Some((schema, name, _)) = self.user_type_parts(oid) else {
+            return SqlType::from_oid(oid).map_or(Datum::Null, |_| Datum::Bool(true));
         };
-        let found = self.effective_search_path().find_map(|schema| types.get(schema, def.name()));
-        Datum::Bool(found.is_some_and(|found| found.oid() == def.oid()))
+        let hides = |ty: &SqlType| ty.info().name == name && ty.extension().is_none();
+        let is_hidden =
+            SqlType::ALL.iter().any(hides) || self.in_schema(PG_CATALOG, name).is_some();
+        Datum::Bool(!is_hidden && self.type_schema(name) == Some(schema))
     }
 
     /// Resolves the name of a type of an installed extension, or of its array type.

@@ -47,7 +47,8 @@ impl RingFunctions<'_> {
             };
             (&def.schema, def.name(), is_visible)
         } else if let Some(def) = catalog.functions.by_oid(oid) {
-            let is_shadowed = function::named(&def.name).next().is_some();
+            let is_shadowed = function::named(&def.name).next().is_some()
+                || basalt_expr::aggregate::is_aggregate(&def.name);
             (&def.schema, def.name.as_str(), !is_shadowed && self.function_is_visible(def))
         } else {
             return self.member_display_name(oid).or_else(|| self.relation_display_name(oid));
