@@ -159,6 +159,7 @@ states! {
     UndefinedTable = "42P01",
     UndefinedParameter = "42P02",
     AmbiguousParameter = "42P08",
+    AmbiguousAlias = "42P09",
     UndefinedObject = "42704",
     DuplicateColumn = "42701",
     DuplicateCursor = "42P03",
