@@ -18,6 +18,7 @@ use std::ops::Range;
 use basalt_base::TableId;
 
 use super::collation::CollationDef;
+use super::quoted_tokens::quoted_tokens;
 use super::{SqlType, quote_identifier, typmod};
 
 const PREFIX: &str = "\"$";
@@ -81,20 +82,34 @@ pub fn display(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
 /// Returns `text` with `new(oid)` in place of the OID of each reference, and of each literal such as
 /// `'16390'::regclass`.
 pub fn with_oids(text: &str, new: impl Fn(u32) -> u32) -> String {
-    let (mut result, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
-        let (before, from_digits) = rest.split_at(start);
-        rest = from_digits.trim_start_matches(|c: char| c.is_ascii_digit());
-        let digits = &from_digits[..from_digits.len() - rest.len()];
-        let is_oid = before.ends_with(PREFIX) && rest.starts_with('"')
-            || before.ends_with('\'') && rest.starts_with("'::regclass");
-        result.push_str(before);
-        match digits.parse().ok().filter(|_| is_oid) {
-            Some(oid) => result.push_str(&new(oid).to_string()),
-            None => result.push_str(digits),
+    replace_quoted(text, |token, following| match token.strip_prefix(PREFIX) {
+        Some(rest) => Some(qualifier(new(rest.strip_suffix('"')?.parse().ok()?))),
+        None => Some(format!("'{}'", new(relation_literal(token, following)?))),
+    })
+}
+
+/// Returns `text` with `name(oid)` in each literal such as `'16390'::regclass`, unless that is `None`.
+pub fn with_relation_names(text: &str, name: impl Fn(u32) -> Option<String>) -> String {
+    replace_quoted(text, |token, following| {
+        Some(format!("'{}'", name(relation_literal(token, following)?)?.replace('\'', "''")))
+    })
+}
+
+fn relation_literal(token: &str, following: &str) -> Option<u32> {
+    let digits = token.strip_prefix('\'')?.strip_suffix('\'')?;
+    digits.parse().ok().filter(|_| following.starts_with("::regclass"))
+}
+
+/// Replaces each of the [`quoted_tokens`] with `new(token, following text)`, unless that is `None`.
+fn replace_quoted(text: &str, new: impl Fn(&str, &str) -> Option<String>) -> String {
+    let (mut result, mut from) = (String::with_capacity(text.len()), 0);
+    for token in quoted_tokens(text) {
+        if let Some(new) = new(&text[token.clone()], &text[token.end..]) {
+            result.extend([&text[from..token.start], &new]);
+            from = token.end;
         }
     }
-    result + rest
+    result + &text[from..]
 }
 
 /// A reference in a text, with its byte offsets.
@@ -105,8 +120,8 @@ struct Reference {
 }
 
 fn references(text: &str) -> impl Iterator<Item = Reference> {
-    text.match_indices(PREFIX).filter_map(move |(start, _)| {
-        let (digits, rest) = text[start + PREFIX.len()..].split_once('"')?;
+    quoted_tokens(text).filter_map(move |Range { start, .. }| {
+        let (digits, rest) = text[start..].strip_prefix(PREFIX)?.split_once('"')?;
         let oid = digits.parse().ok()?;
         let name = rest.trim_start().strip_prefix('.')?.trim_start();
         let name_start = text.len() - name.len();
@@ -138,6 +153,25 @@ mod tests {
         let text = r#"f(7, '7', nextval('7'::regclass), NULL::"$7".t7)"#;
         let replaced = r#"f(7, '7', nextval('70'::regclass), NULL::"$70".t7)"#;
         assert_eq!(with_oids(text, |oid| 10 * oid), replaced);
+    }
+
+    #[test]
+    fn contents_of_strings_and_comments_are_not_references() {
+        for text in [
+            r#"'a''"$7".f'"#,
+            r#"e'\'"$7".f'"#,
+            "E'a' -- b\n'\\'\"$7\".f'",
+            r#""a""$7".f"#,
+            r#"$a$ $$ "$7".f '7'::regclass $a$"#,
+            r#"/* /* */ "$7".f */"#,
+            "-- it's '7'::regclass\n",
+            r"$1 || a$b$ || date'\' || é",
+        ] {
+            let stored = format!("{text}, \"$7\".f('7'::regclass)");
+            let shown = with_relation_names(&stored, |_| Some("t".into()));
+            assert_eq!(display(&shown, |_| Some("g".into())), format!("{text}, g('t'::regclass)"));
+            assert_eq!(with_oids(&stored, |_| 8), format!("{text}, \"$8\".f('8'::regclass)"));
+        }
     }
 
     #[test]

@@ -7,8 +7,6 @@ use basalt_types::{Datum, quote_identifier, stored_name};
 
 use super::RingFunctions;
 
-const REGCLASS_CAST: &str = "'::regclass";
-
 /// Returns the stored `text` as a session with only `public` on its search path would see it.
 pub(in crate::pg_catalog) fn default_display(ring: &RingState, text: &str) -> String {
     RingFunctions::for_names(ring, &[PUBLIC_SCHEMA.to_owned()]).display(text)
@@ -18,7 +16,8 @@ impl RingFunctions<'_> {
     /// Returns the stored `text` with the current names of the objects that it refers to. A name is
     /// schema-qualified unless it is visible in the search path.
     pub(super) fn display(&self, text: &str) -> String {
-        stored_name::display(&self.with_relation_names(text), |oid| self.object_display_name(oid))
+        let text = stored_name::with_relation_names(text, |oid| self.relation_display_name(oid));
+        stored_name::display(&text, |oid| self.object_display_name(oid))
     }
 
     pub(super) fn collation_is_visible(&self, oid: u32) -> bool {
@@ -55,17 +54,5 @@ impl RingFunctions<'_> {
         };
         let name = quote_identifier(name);
         Some(if is_visible { name } else { format!("{}.{name}", quote_identifier(schema)) })
-    }
-
-    /// Replaces the OIDs in `regclass` literals with relation names, as in
-    /// `nextval('t_id_seq'::regclass)`. An OID that names no relation is left unchanged.
-    fn with_relation_names(&self, text: &str) -> String {
-        let named = |part: &str| {
-            let (before, oid) = part.strip_suffix(REGCLASS_CAST)?.rsplit_once('\'')?;
-            let name = self.relation_display_name(oid.parse().ok()?)?;
-            Some(format!("{before}'{}{REGCLASS_CAST}", name.replace('\'', "''")))
-        };
-        let parts = text.split_inclusive(REGCLASS_CAST);
-        parts.map(|part| named(part).unwrap_or_else(|| part.to_owned())).collect()
     }
 }
