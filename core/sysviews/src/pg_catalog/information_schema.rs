@@ -377,7 +377,8 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     ty: c.ty,
                     type_schema: type_schema(view, c.ty),
                     typmod: c.typmod,
-                    nullable: c.nullable,
+                    domain: c.domain.as_ref().map(|domain| domain.oid),
+                    nullable: c.nullable && c.domain.as_ref().is_none_or(|domain| domain.nullable),
                     default: display_default(view, c),
                     identity: identity(view, table, k).map(|sequence| (c.identity, sequence)),
                     generation: index_deparse::deparse_generation_expr(
@@ -402,6 +403,7 @@ fn columns(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
                     number: k + 1,
                     ty: *ty,
                     type_schema: None,
+                    domain: None,
                     typmod: -1,
                     nullable: true,
                     default: None,
@@ -423,6 +425,8 @@ struct ColumnRow<'a> {
     ty: SqlType,
     /// The schema of the column's type if it is user-defined.
     type_schema: Option<&'a str>,
+    /// The OID of the column's domain. `ty` is then its base type.
+    domain: Option<u32>,
     typmod: i32,
     nullable: bool,
     default: Option<String>,
@@ -483,12 +487,17 @@ fn column(view: &VirtualTableContext<'_>, c: &ColumnRow<'_>) -> Vec<Datum> {
         precision,
         radix,
         scale,
-        datetime_precision(c.ty),
+        datetime_precision(c.ty, c.typmod),
+        interval_type(c.ty, c.typmod),
     ];
     if let Some(def) = c.ty.collation().map(|collation| collation.def()) {
         let schema = super::collations::schema(&view.ring.catalog, def.oid);
         row.resize(19, Datum::Null);
         row.extend([text(view.database()), text(schema), text(&*def.name)]);
+    }
+    if let Some(def) = c.domain.and_then(|oid| view.ring.catalog.types.by_oid(oid)) {
+        row.resize(22, Datum::Null);
+        row.extend([text(view.database()), text(&*def.schema), text(def.name())]);
     }
     row.resize(25, Datum::Null);
     let type_schema = c.type_schema.unwrap_or(basalt_catalog::ddl::namespaces::PG_CATALOG);
@@ -518,6 +527,7 @@ pub(super) fn character_lengths(ty: SqlType, typmod: i32) -> (Datum, Datum) {
             let characters = typmod - 4;
             (Datum::Int4(characters), Datum::Int4(characters.saturating_mul(CHARACTER_BYTES_MAX)))
         }
+        SqlType::Bit | SqlType::Varbit if typmod >= 0 => (Datum::Int4(typmod), Datum::Null),
         SqlType::Varchar | SqlType::Text => (Datum::Null, Datum::Int4(1 << 30)),
         _ => (Datum::Null, Datum::Null),
     }
@@ -543,14 +553,20 @@ pub(super) fn numeric_sizes(ty: SqlType, typmod: i32) -> [Datum; 3] {
     }
 }
 
-pub(super) fn datetime_precision(ty: SqlType) -> Datum {
+/// Returns the fields of an interval type, such as `DAY TO SECOND(3)`, or NULL if it has all.
+fn interval_type(ty: SqlType, typmod: i32) -> Datum {
+    let name = (ty == SqlType::Interval).then(|| basalt_types::typmod::format_type(ty, typmod));
+    text_or_null(name.and_then(|name| name.strip_prefix("interval ").map(str::to_uppercase)))
+}
+
+pub(super) fn datetime_precision(ty: SqlType, typmod: i32) -> Datum {
     match ty {
         SqlType::Date => Datum::Int4(0),
         SqlType::Timestamp
         | SqlType::TimestampTz
         | SqlType::Time
         | SqlType::TimeTz
-        | SqlType::Interval => Datum::Int4(6),
+        | SqlType::Interval => Datum::Int4((typmod & 0xffff).min(6)),
         _ => Datum::Null,
     }
 }
@@ -719,24 +735,24 @@ fn key_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
 
 fn constraint_column_usage(view: &VirtualTableContext<'_>) -> Vec<Vec<Datum>> {
     let rights = rights(view);
-    let row = |table: &TableDef, column: usize, name: &str| {
+    let row = |table: &TableDef, column: usize, constrained: &TableDef, name: &str| {
         let mut row = full_name(view, table, &table.name).to_vec();
         row.push(text(table.columns[column].name.as_str()));
-        row.extend(full_name(view, table, name));
+        row.extend(full_name(view, constrained, name));
         rights.includes(table.owner).then_some(row)
     };
     let mut rows = Vec::new();
     for (table, index) in key_constraints(view) {
         let columns = index.columns.iter().map(|key| usize::from(key.column));
-        rows.extend(columns.filter_map(|column| row(table, column, index.name)));
+        rows.extend(columns.filter_map(|column| row(table, column, table, index.name)));
     }
     for c in check_constraint_rows(view) {
-        rows.extend(c.columns.iter().filter_map(|column| row(c.table, *column, &c.name)));
+        rows.extend(c.columns.iter().filter_map(|column| row(c.table, *column, c.table, &c.name)));
     }
-    for (_, key) in foreign_keys(view) {
+    for (child, key) in foreign_keys(view) {
         let Some((parent, _)) = referenced(view, key) else { continue };
         let columns = key.referenced.iter().map(|column| usize::from(*column));
-        rows.extend(columns.filter_map(|column| row(parent, column, &key.name)));
+        rows.extend(columns.filter_map(|column| row(parent, column, child, &key.name)));
     }
     rows
 }

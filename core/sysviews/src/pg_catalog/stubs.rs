@@ -318,7 +318,7 @@ fn domains(view: &VirtualTableContext<'_>) -> Vec<SparseRow> {
             ("numeric_precision", precision),
             ("numeric_precision_radix", radix),
             ("numeric_scale", scale),
-            ("datetime_precision", datetime_precision(domain.ty)),
+            ("datetime_precision", datetime_precision(domain.ty, domain.typmod)),
             ("domain_default", text_or_null(default.as_deref())),
             ("dtd_identifier", text("1")),
         ]);

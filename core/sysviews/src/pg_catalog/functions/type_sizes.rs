@@ -16,10 +16,7 @@ pub(super) fn evaluate(function: &str, args: &[Datum]) -> Option<Datum> {
         "_pg_numeric_precision" => precision,
         "_pg_numeric_precision_radix" => radix,
         "_pg_numeric_scale" => scale,
-        "_pg_datetime_precision" => match datetime_precision(ty) {
-            Datum::Int4(1..) if (0..6).contains(&(typmod & 0xffff)) => Datum::Int4(typmod & 0xffff),
-            default => default,
-        },
+        "_pg_datetime_precision" => datetime_precision(ty, typmod),
         _ => return None,
     })
 }
