@@ -437,8 +437,26 @@ impl SqlHost<'_> {
         !self.barriers.iter().all(|barrier| is_safe(barrier.state()))
     }
 
+    /// Fails with 42501 if `prepared` would leave state in the session of a client for which another
+    /// role's code is running, as in `REFRESH MATERIALIZED VIEW`. A temporary view could otherwise
+    /// shadow a table, and later run that role's code with the client's privileges.
+    fn check_not_restricted(&self, prepared: &Prepared) -> SqlResult<()> {
+        let action = match prepared.plan {
+            Plan::Session(SessionStmt::Listen { .. }) => "execute LISTEN",
+            Plan::Session(SessionStmt::Unlisten { .. }) => "execute UNLISTEN",
+            _ if on_commit_action(prepared).is_some() => "create temporary table",
+            _ => return Ok(()),
+        };
+        if self.context.settings.borrow().is_restricted() && self.context.values.backend_pid != 0 {
+            let message = format!("cannot {action} within security-restricted operation");
+            return Err(SqlError::new(SqlState::InsufficientPrivilege, message));
+        }
+        Ok(())
+    }
+
     /// Checks that a routine may run `prepared`.
     fn check_statement(&self, prepared: &Prepared) -> SqlResult<()> {
+        self.check_not_restricted(prepared)?;
         if let Plan::Ddl(ddl, _) = &prepared.plan
             && ddl.is_standalone()
         {
@@ -684,6 +702,7 @@ impl Host for SqlHost<'_> {
         let needs_schema =
             on_commit_action(&prepared).is_some() && temporary.borrow().schema().is_none();
         if needs_schema && self.frames.trace.is_some() && pid != 0 && !self.context.is_remote {
+            self.check_not_restricted(&prepared)?;
             temporary.borrow_mut().assign_schema(pid);
             self.context.settings.borrow_mut().mark_changed();
             self.apply_settings();

@@ -516,6 +516,10 @@ impl<'a> Binder<'a> {
                 let message = "cannot create relations in temporary schemas of other sessions";
                 return Err(self.error_at(SqlState::InvalidTableDefinition, message, name.span));
             }
+            // A function there would take precedence in every `SECURITY DEFINER` routine.
+            if is_temporary(schema) {
+                return Err(SqlError::unsupported("a temporary object of this kind"));
+            }
             if catalog.has_schema(schema) {
                 return Ok(schema.clone());
             }

@@ -49,7 +49,8 @@ impl<'a> Binder<'a> {
             *schema == TEMPORARY_SCHEMA || self.is_usable_permanent_schema(schema)
         };
         let schema = name.schema.as_ref().or(self.context.search_path.iter().find(is_eligible));
-        let is_named = schema.is_some_and(|schema| schema == TEMPORARY_SCHEMA);
+        let is_named = schema
+            .is_some_and(|schema| self.resolve_schema_alias(schema) == self.temporary_schema());
         let temporary = temporary.or(is_named.then_some(ast::OnCommit::PreserveRows));
         let Some(on_commit) = temporary else { return Ok((self.creation_schema(name)?, None)) };
         if name.schema.is_some() && !is_named {
