@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use basalt_base::{SqlError, SqlResult, SqlState};
-use basalt_expr::{CastContext, Expr};
+use basalt_expr::Expr;
 use basalt_parser::{VariableConflict, Variables, fold, object_name};
 use basalt_types::SqlType;
 use sqlparser::ast::{self, Ident};
@@ -79,7 +79,6 @@ impl Binder<'_> {
             return Ok(None);
         };
         let (ty, rows) = (self.variable(ty)?.ty(), self.variable(rows)?);
-        let rows = self.exprs.coerce(rows, SqlType::TextArray, -1, CastContext::Implicit)?;
         self.expand_rows(super::user_call::elements_of(rows, ty), name).map(Some)
     }
 

@@ -167,7 +167,7 @@ impl Interpreter<'_> {
         let (mut names, mut types): (Vec<String>, Vec<SqlType>) = named.iter().cloned().unzip();
         for (name, row_type) in tables {
             names.extend(Variables::table_parameters(name));
-            types.extend([SqlType::Composite(*row_type), SqlType::TextArray]);
+            types.extend([SqlType::Composite(*row_type), SqlType::CompositeArray(*row_type)]);
         }
         let variables =
             Variables { scope: "$".into(), names, conflict: self.program.options.conflict };
