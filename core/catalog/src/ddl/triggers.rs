@@ -35,6 +35,14 @@ impl Resolver<'_> {
                 return Err(SqlError::table_changed().with_table(&name.schema, &name.name));
             }
             TriggerChange::Create { def, or_replace, .. } => {
+                // Each partition gets a copy of a row trigger.
+                let find = |id| self.catalog.tables.get(id).cloned();
+                for partition in
+                    super::partitions::descendants(&table, &find).iter().filter(|_| def.is_per_row)
+                {
+                    let access = Access::Relation(partition, Privileges::TRIGGER);
+                    self.catalog.check(self.requester, access)?;
+                }
                 self.create_trigger(&mut table, def, *or_replace)?
             }
             TriggerChange::Drop { name, if_exists: true } if position(&table, name).is_err() => {

@@ -13,7 +13,7 @@ use basalt_plan::partition::Leaf;
 use basalt_plan::row_security::{CheckedRow, PolicyCheck, PolicyTest};
 use basalt_plan::{Arbiter, RowCheckStep, RowLock};
 use basalt_types::schema::{ColumnIndex, TableRef};
-use basalt_types::trigger::TriggerEvent;
+use basalt_types::trigger::{TriggerEvent, TriggerTiming};
 use basalt_types::{Datum, RowLayout};
 
 use super::interface::PendingWrites;
@@ -94,8 +94,14 @@ impl Writer<'_, '_> {
         event: TriggerEvent,
         mut columns: Vec<ColumnIndex>,
     ) -> SqlResult<()> {
+        // A `BEFORE` trigger can change the input of any generated column.
+        let changes_any = event == TriggerEvent::Update
+            && self.table.table.constraints.triggers.iter().any(|def| {
+                def.is_per_row && def.timing == TriggerTiming::Before && def.events.contains(&event)
+            });
         let is_affected = |check: &&RowCheckStep| {
-            check.condition.columns().any(|at| columns.contains(&(at as ColumnIndex)))
+            changes_any
+                || check.condition.columns().any(|at| columns.contains(&(at as ColumnIndex)))
         };
         let generated: Vec<ColumnIndex> =
             self.checks.iter().filter(is_affected).filter_map(|check| check.generates).collect();
