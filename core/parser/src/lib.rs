@@ -253,7 +253,8 @@ fn parse_attach(tokens: &[TokenWithSpan], source: &Source<'_>) -> SqlResult<Opti
 /// Parses `text` as a single expression, such as a stored column default.
 pub fn parse_expression(text: &str) -> SqlResult<sqlparser::ast::Expr> {
     let source = Source::new(text);
-    let tokens = token_rewrite::rewrite_tokens(lexer::tokens(&source)?);
+    let tokens = table_query::expand(lexer::tokens(&source)?, &source)?;
+    let tokens = token_rewrite::rewrite_tokens(tokens);
     let mut cursor = Cursor::new(bounded_parser(&tokens)?, &tokens, &source);
     let expression = cursor.with_sqlparser(Parser::parse_expr)?;
     if cursor.at_end() { Ok(expression) } else { Err(cursor.unexpected()) }
