@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use basalt_base::codec::{CodecResult, Reader, Writer};
 use basalt_base::{SqlError, SqlResult, SqlState, UserId, Wire};
+use basalt_expr::Expr;
 use basalt_types::function_def::{FunctionDef, FunctionReturn};
+use basalt_types::schema::{CheckDef, ColumnDef, TableRef};
 
 use super::{Resolver, SchemaOp, check_name};
-use crate::catalog::Access;
+use crate::catalog::{Access, Catalog};
 
 /// All user-defined functions, by OID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -98,6 +100,7 @@ impl Resolver<'_> {
             Some(existing) if or_replace => {
                 catalog.check(self.requester, Access::OwnFunction(existing))?;
                 check_replaceable(existing, def)?;
+                check_not_inlined(catalog, existing, def)?;
                 (existing.oid, existing.owner)
             }
             Some(_) => {
@@ -163,6 +166,46 @@ impl Resolver<'_> {
         }
         Ok(Some(SchemaOp::PutFunction(moved.into())))
     }
+}
+
+/// Fails with 0A000 if `new` can return other results than `existing`, and a stored expression has a
+/// copy of the old body that would stay in force.
+fn check_not_inlined(
+    catalog: &Catalog,
+    existing: &FunctionDef,
+    new: &FunctionDef,
+) -> SqlResult<()> {
+    if existing.query.trim() == new.query.trim() && existing.is_strict == new.is_strict {
+        return Ok(());
+    }
+    let oid = existing.oid;
+    let is_called = |condition: Expr| {
+        let mut is_found = false;
+        condition.walk(&mut |part| {
+            is_found |= matches!(part, Expr::Call { function, .. } if function.oid == oid);
+        });
+        is_found
+    };
+    let in_check = |check: &CheckDef| {
+        check.calls.contains(&oid)
+            && !Expr::from_bytes(check.condition.clone()).is_ok_and(is_called)
+    };
+    let in_column = |column: &ColumnDef| column.generated.is_some() && column.calls.contains(&oid);
+    let in_table = |table: &&TableRef| {
+        table.columns.iter().any(in_column) || table.constraints.checks.iter().any(in_check)
+    };
+    let mut domains = catalog.types.iter().filter_map(|def| def.domain());
+    let user = if let Some(table) = catalog.tables.iter().find(in_table) {
+        format!("table {}", table.name)
+    } else if let Some(domain) = domains.find(|domain| domain.checks.iter().any(in_check)) {
+        format!("domain {}", domain.name)
+    } else {
+        return Ok(());
+    };
+    let message = format!("cannot change function {} because {user} uses it", existing.signature());
+    Err(SqlError::new(SqlState::FeatureNotSupported, message).with_hint(
+        "Drop the constraint, index or generated column first, and add it again afterward.",
+    ))
 }
 
 /// Checks that `CREATE OR REPLACE` keeps the function's return type and parameter names and removes

@@ -112,6 +112,11 @@ impl Binder<'_> {
         {
             state.apply(action)?;
         }
+        for alteration in &state.alterations {
+            if let TableAlteration::AddColumn(added) = alteration {
+                self.check_no_capture(&state.table, &added.column)?;
+            }
+        }
         Ok(state)
     }
 

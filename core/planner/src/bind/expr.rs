@@ -60,14 +60,16 @@ impl Binder<'_> {
                 let is_literal = input.ty() == SqlType::Unknown;
                 let value = self.cast(input, data_type);
                 let value = value.map_err(|error| self.with_position(error, expr.span()))?;
-                if is_literal && value.ty() == SqlType::Regclass {
-                    self.record_relation_literal(expr);
+                if is_literal {
+                    self.record_object_literal(expr, value.ty());
                 }
                 Ok(value)
             }
             E::TypedString(typed) => {
                 let text = self.value(&typed.value.value, typed.value.span)?;
-                self.cast(text, &typed.data_type)
+                let value = self.cast(text, &typed.data_type)?;
+                self.record_object_literal(expr, value.ty());
+                Ok(value)
             }
             E::Function(call) => self.function(call, at),
             E::Case { operand, conditions, else_result, .. } => {

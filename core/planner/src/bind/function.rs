@@ -151,7 +151,7 @@ impl Binder<'_> {
         if let (true, Some(arg)) =
             (sequence::FUNCTIONS.contains(&&*name.name), arguments.exprs.first())
         {
-            self.record_relation_literal(arg);
+            self.record_object_literal(arg, SqlType::Regclass);
         }
         for arg in &arguments.exprs {
             let marks = at.marks.len();

@@ -11,6 +11,7 @@
 //! | `shop.public.t` | `public.t`, because a database can be renamed or copied |
 //! | a user-defined function or type | a reference by OID, see [`stored_name`] |
 //! | `nextval('s')`, `'s'::regclass` | `'16390'::regclass` |
+//! | `'state'::regtype` | `'public.state'::regtype` |
 //! | `*`, `TABLE t` | the list of columns |
 //! | `NATURAL JOIN u` | `JOIN u USING (a, b)` |
 //! | a date or time, such as `'01/02/2020'` | `'2020-02-01'` |
@@ -25,10 +26,11 @@ use basalt_parser::identifiers::QualifiedName;
 use basalt_parser::{Source, locate_natural_join, parse_expression, parse_name};
 use basalt_plan::catalog::Relation;
 use basalt_types::extension::Extension;
-use basalt_types::{SqlType, quote_identifier, stored_name};
-use sqlparser::ast::{self, Spanned, Value};
+use basalt_types::{SqlType, array_text, quote_identifier, stored_name};
+use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
+use super::function::is_built_in;
 use super::scope::{ColumnLookup, Scope};
 use super::{Binder, ExprBinder};
 
@@ -74,8 +76,8 @@ impl Binder<'_> {
         let mut binder = self.for_stored_text(&source);
         let parsed = parse_expression(text)?;
         let value = binder.expr(&parsed, &mut ExprBinder::new(&scope, "DEFAULT"))?;
-        if ty == SqlType::Regclass && value.ty() == SqlType::Unknown {
-            binder.record_relation_literal(&parsed);
+        if value.ty() == SqlType::Unknown {
+            binder.record_object_literal(&parsed, ty);
         }
         binder.exprs.coerce(value, ty, -1, CastContext::Assignment)?;
         Ok(binder.apply_edits(0..text.len()))
@@ -142,26 +144,67 @@ impl Binder<'_> {
         stored_name::qualifier_oid(name.schema.as_deref()?)
     }
 
-    /// Records an edit that replaces `expr` with an OID, if it is a string literal, possibly under
-    /// casts, that names a user relation.
-    pub(super) fn record_relation_literal(&mut self, mut expr: &ast::Expr) {
-        if self.edits.is_none() {
+    /// Records an edit that makes `expr` independent of the search path, if it is a literal of the
+    /// OID alias type `ty`. A name that is cast to `text` is looked up at each use, as in PostgreSQL.
+    pub(super) fn record_object_literal(&mut self, expr: &ast::Expr, ty: SqlType) {
+        if self.edits.is_none() || !ty.element().unwrap_or(ty).is_oid_alias() {
             return;
         }
-        while let ast::Expr::Nested(inner) | ast::Expr::Cast { expr: inner, .. } = expr {
-            expr = inner;
-        }
-        let ast::Expr::Value(literal) = expr else { return };
-        let (Value::SingleQuotedString(name) | Value::EscapedStringLiteral(name)) = &literal.value
-        else {
-            return;
+        let (literal, is_prefixed) = match super::query::strip_parens(expr) {
+            ast::Expr::Value(literal) => (literal, false),
+            ast::Expr::TypedString(typed) => (&typed.value, true),
+            _ => return,
         };
+        let Some(name) = literal.value.clone().into_string() else { return };
+        if ty == SqlType::Regclass && !is_prefixed {
+            self.record_relation_literal(&name, literal.span);
+        } else if let Some(name) = self.qualified_object_name(&name, ty) {
+            self.record_edit(literal.span, format!("'{}'", name.replace('\'', "''")));
+        }
+    }
+
+    /// Adds the schemas of user-defined objects to `text`, the input of the OID alias type `ty` or
+    /// of a one-dimensional array of such a type. Returns `None` if there is no schema to add.
+    pub(super) fn qualified_object_name(&self, text: &str, ty: SqlType) -> Option<String> {
+        if let Some(ty) = ty.element() {
+            let (_, names) = array_text::split(text).ok().filter(|(dims, _)| dims.len() == 1)?;
+            let element = |name: Option<String>| {
+                let name = name.map(|name| self.qualified_object_name(&name, ty).unwrap_or(name));
+                let mut written = Vec::new();
+                array_text::write_element(name.map(String::into_bytes).as_ref(), &mut written);
+                String::from_utf8_lossy(&written).into_owned()
+            };
+            return Some(format!(
+                "{{{}}}",
+                names.into_iter().map(element).collect::<Vec<_>>().join(",")
+            ));
+        }
+        let name =
+            parse_name(text).or_else(|_| parse_name(text.split(['(', '[']).next().unwrap_or(text)));
+        let name = name.ok().filter(|name| name.schema.is_none())?;
+        let is_built_in_type = SqlType::ALL.iter().any(|ty| ty.info().name == name.name);
+        let schema = match ty {
+            SqlType::Regclass => match self.find_relation(&name)? {
+                Relation::Table(table) => table.schema.clone(),
+                Relation::Virtual(_) => return None,
+            },
+            SqlType::Regtype if !is_built_in_type => self.type_schema(&name.name)?.to_owned(),
+            SqlType::Regproc | SqlType::Regprocedure if !is_built_in(&name.name) => {
+                self.sql_functions(&name).first()?.schema.clone()
+            }
+            _ => return None,
+        };
+        Some(format!("{}.{}", quote_identifier(&schema), text.trim()))
+    }
+
+    /// Records an edit that replaces the literal at `span` with an OID, if `name` is a user relation.
+    fn record_relation_literal(&mut self, name: &str, span: Span) {
         let relation = match name.parse() {
             Ok(oid) => self.context.catalog.table(TableId(oid)).map(Relation::Table),
             Err(_) => parse_name(name).ok().and_then(|name| self.find_relation(&name)),
         };
         let Some(Relation::Table(table)) = relation else { return };
-        let mut range = self.source.bytes(literal.span);
+        let mut range = self.source.bytes(span);
         let following = self.source.part(range.end..range.end + REGCLASS_CAST.len());
         if following.eq_ignore_ascii_case(REGCLASS_CAST) {
             range.end += REGCLASS_CAST.len();

@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, TableId, UserId};
+use basalt_base::{CatalogVersion, IndexId, SqlError, SqlResult, SqlState, TableId, UserId};
 use basalt_catalog::ddl::{
     AlterTableRequest, DependentPolicy, DependentView, TableAlteration, dependent_generated_columns,
 };
@@ -24,7 +24,7 @@ use basalt_plan::Logical;
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_types::function_def::FunctionDef;
 use basalt_types::policy::{PolicyCondition, PolicyDef};
-use basalt_types::schema::{ColumnIndex, TableDef, TableRef, ViewDef};
+use basalt_types::schema::{ColumnDef, ColumnIndex, TableDef, TableRef, ViewDef};
 use basalt_types::user_type::TypeDef;
 use basalt_types::{quote_identifier, stored_name};
 use sqlparser::ast::{self, Ident, Spanned, Statement};
@@ -182,6 +182,56 @@ impl Binder<'_> {
             is_only: false,
             partitions: Vec::new(),
         }
+    }
+
+    /// Fails with 0A000 if a name in a stored definition would come to mean `column` once that is
+    /// added to `table`. Such a name now means a parameter, an alias or a column of an outer query.
+    pub(super) fn check_no_capture(&self, table: &TableDef, column: &ColumnDef) -> SqlResult<()> {
+        if table.column(&column.name).is_some() {
+            return Ok(());
+        }
+        // With two such columns, every reference to the name is reported as ambiguous.
+        let (mut doubled, catalog) = (table.clone(), self.context.catalog);
+        let plain = ColumnDef::plain(&column.name, column.ty, column.typmod);
+        doubled.columns.extend([plain.clone(), plain]);
+        let overlay = CatalogOverlay { catalog, relations: vec![Arc::new(doubled)] };
+        let written = column.name.replace('"', "\"\"").to_lowercase();
+        let mentions = |text: &str| text.to_lowercase().contains(&written);
+        let check = |error: Option<SqlError>, kind: &str, name: &str| {
+            if error.is_none_or(|error| error.state != SqlState::AmbiguousColumn) {
+                return Ok(());
+            }
+            let message =
+                format!("column \"{}\" would change the meaning of {kind} {name}", column.name);
+            Err(SqlError::new(SqlState::FeatureNotSupported, message)
+                .with_hint(format!("Qualify or change that name in the {kind} first.")))
+        };
+        for view in catalog.dependent_views(table.id) {
+            if let Some(def) = view.query().filter(|def| mentions(&def.query)) {
+                check(self.bound_text(&overlay, &def.query, None).err(), "view", &view.name)?;
+            }
+        }
+        let context = BindContext { catalog: &overlay, ..self.context };
+        for def in catalog.dependent_functions(table.id) {
+            if def.has_standard_body() && mentions(&def.query) {
+                check(stored_statements(context, &def, None).err(), def.noun(), &def.signature())?;
+            }
+        }
+        for owner in catalog.tables_with_dependent_policies(table.id) {
+            let owner = overlay.replacement(owner.id).unwrap_or(&owner);
+            for policy in &owner.security.policies {
+                for condition in policy.conditions().filter(|of| mentions(&of.text)) {
+                    let source = Source::new(&condition.text);
+                    let mut binder = self.rebinder(&overlay, &source, None);
+                    check(
+                        binder.policy_plan(owner, &condition.text).err(),
+                        "policy",
+                        &policy.name,
+                    )?;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn dependents_after(
