@@ -44,6 +44,7 @@ mod membership;
 mod memory_limit;
 mod missed_notifications;
 mod motions;
+mod name_resolution;
 mod notifications;
 mod online_migration;
 mod partitions;
@@ -73,6 +74,7 @@ mod temporary_tables;
 mod tiers;
 mod transactional_ddl;
 mod transactions;
+mod trigger_effects;
 mod upgrades;
 
 use std::cmp::Reverse;

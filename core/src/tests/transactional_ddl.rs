@@ -28,7 +28,7 @@ fn assert_no_leftovers(world: &mut World) {
 }
 
 /// Runs a script on one replica set and on three.
-fn run_on_one_and_three(script: &str) {
+pub(super) fn run_on_one_and_three(script: &str) {
     run_local_and_forwarded(script);
     let mut world = three_replica_sets();
     run_script(&mut world, [0, 1, 2], script);

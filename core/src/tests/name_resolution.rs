@@ -1,0 +1,143 @@
+//! Tests of objects that share a name, and of stored definitions that must keep their meaning.
+
+use super::transactional_ddl::run_on_one_and_three;
+
+#[test]
+fn temporary_schema_is_searched_where_the_path_lists_it() {
+    run_on_one_and_three(
+        "a: set search_path = public, pg_temp, public; create role u => CREATE ROLE
+         a: select current_schemas(false) => {public}
+         a: create function total() returns text security definer set search_path from current \
+            language sql as $$select 'total=' || sum(v) from t$$ => CREATE FUNCTION
+         a: create temp table t as select 1 v => SELECT 1
+         a: select 'total=' || sum(v) from t => total=60
+         a: select 'total=' || sum(v) from pg_temp.t => total=1
+         a: reset search_path; select total() => total=60
+         a: set role u; set search_path = public, pg_temp => SET
+         a: do 'begin create temp table own (); perform from own; end' => DO
+         b: set search_path = pg_temp, public => SET
+         b: create table z () => CREATE TABLE
+         b: select 'kind=' || relpersistence::text from pg_class where relname = 'z' => kind=t",
+    );
+}
+
+#[test]
+fn function_cannot_be_created_under_the_name_of_the_temporary_schema() {
+    run_on_one_and_three(
+        "a: create temp table own () => CREATE TABLE
+         a: do $$ begin execute format('create function %s.f() returns int return 1', \
+            pg_my_temp_schema()::regnamespace); end $$ => 0A000",
+    );
+}
+
+#[test]
+fn refresh_cannot_leave_state_in_the_session() {
+    run_on_one_and_three(
+        "a: create table job as select 'create temp view t as select 1' command => SELECT 1
+         a: create function run(text) returns int language plpgsql \
+            as 'begin execute $1; return 1; end' => CREATE FUNCTION
+         a: create materialized view m as select run(command) from job with no data => CREATE
+         a: refresh materialized view m => 42501
+         a: create temp table own () => CREATE TABLE
+         a: refresh materialized view m => 42501
+         a: update job set command = \
+            format('create table %s.t ()', pg_my_temp_schema()::regnamespace) => UPDATE 1
+         a: refresh materialized view m => 42501
+         a: update job set command = 'listen x' => UPDATE 1
+         a: refresh materialized view m => 42501",
+    );
+}
+
+#[test]
+fn tables_of_one_name_are_told_apart() {
+    run_on_one_and_three(
+        r#"a: create schema s; create table s.t as select 1 id, 77 v => SELECT 1
+         a: create view w as select s.t.*, public.t.v u from t join s.t using (id) => CREATE VIEW
+         a: select w from w => (1,77,10)
+         a: alter table s.t rename v to x; select w from w => (1,77,10)
+         a: select to_json(s.t.*) from t, s.t => "x":77
+         a: select row(s.t.*) from t, s.t => (1,77)
+         a: select t.* from t, s.t => 42P09
+         a: select t from t, s.t => 42P09
+         a: select (select t.id) from t, s.t => 42P09
+         a: delete from t using s.t where t.id = t.id => 42P09"#,
+    );
+}
+
+#[test]
+fn schema_selects_among_types_and_functions_of_one_name() {
+    run_on_one_and_three(
+        "a: create schema s; create domain s.money numeric check (value > 0) => CREATE DOMAIN
+         a: select 1.2345::s.money => 1.2345
+         a: select (-1)::s.money => 23514
+         a: select 1::s.int4 => 42704
+         a: create function s.count(int) returns text return 'inner' => CREATE FUNCTION
+         a: create view w as select s.count(1); table w => inner
+         a: create type s.t as enum ('x'); set search_path = public, s => SET
+         a: select pg_get_viewdef('w') => s.count(1)
+         a: select '(4,5)'::t::text || 's.t'::regtype || 't'::regtype => (4,5)s.tt
+         a: alter table t set schema s => 42710
+         a: create table s.n (id serial); alter table s.n rename to t => 42710
+         a: create table s.n (id serial); alter sequence n_id_seq set schema public => 0A000
+         a: create function s.f() returns text return 'later' => CREATE FUNCTION
+         a: create function f() returns text return 'first'; drop function f; select f() => later",
+    );
+}
+
+#[test]
+fn added_column_cannot_capture_a_stored_name() {
+    run_on_one_and_three(
+        "a: create function del(k int) returns void begin atomic delete from t where id = k; end \
+            => CREATE FUNCTION
+         a: alter table t add k int => 0A000
+         a: create view w as select v + 0 z, json_agg(r) j from t r group by z => CREATE VIEW
+         a: alter table t add z int => 0A000
+         a: alter table t add r int => 0A000
+         a: alter table t add j int => ALTER TABLE
+         a: create schema s; create table s.t (other int) => CREATE TABLE
+         a: create policy p on t using (exists (select from s.t where other = id)) => CREATE POLICY
+         a: alter table s.t add id int => 0A000
+         a: alter table s.t add v int => ALTER TABLE",
+    );
+}
+
+#[test]
+fn inlined_function_cannot_be_changed() {
+    let replace = "a: create or replace function f(int) returns bool immutable return $1 >";
+    run_on_one_and_three(&format!(
+        "{replace} 0 => CREATE FUNCTION
+         a: alter table t add constraint c check (f(v)) => ALTER TABLE
+         {replace} 0 => CREATE FUNCTION
+         {replace} 1 => 0A000
+         a: alter table t drop constraint c; create index i on t (f(v)) => CREATE INDEX
+         {replace} 1 => 0A000
+         a: drop index i; create domain d int check (f(value)) => CREATE DOMAIN
+         {replace} 1 => 0A000
+         a: drop domain d => DROP DOMAIN
+         {replace} 1 => CREATE FUNCTION"
+    ));
+}
+
+#[test]
+fn stored_object_names_are_bound_early_unless_cast_to_text() {
+    run_on_one_and_three(
+        "a: create schema s; create sequence q; create sequence s.q start 50 => CREATE SEQUENCE
+         a: create type e as enum (); create type s.e as enum () => CREATE TYPE
+         a: create table d (a int default nextval($$q$$), b int default nextval('q'::text), \
+            c regtype default 'e') => CREATE TABLE
+         a: create view w as select 'e[]'::regtype a, '{q}'::regclass[] b, regclass 'q' c => CREATE
+         a: set search_path = s => SET
+         a: insert into public.d default values returning d => (1,50,public.e)
+         a: select w from public.w => (public.e[],{public.q},public.q)",
+    );
+}
+
+#[test]
+fn policy_can_contain_a_table_query() {
+    run_on_one_and_three(
+        "a: create table acl as select 2 id; create role u; grant select on t, acl to u => GRANT
+         a: create policy p on t using (id in (table acl)) => CREATE POLICY
+         a: alter table t enable row level security; alter table acl add note text => ALTER TABLE
+         a: set role u; select 'total=' || sum(v) from t => total=20",
+    );
+}

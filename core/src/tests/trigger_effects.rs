@@ -1,0 +1,46 @@
+//! Tests of triggers together with forwarding, partitions and generated columns.
+
+use super::transactional_ddl::run_on_one_and_three;
+
+#[test]
+fn transition_table_reaches_a_forwarded_statement() {
+    run_on_one_and_three(
+        "a: create table n (k int, note text) => CREATE TABLE
+         a: create function f() returns trigger language plpgsql as \
+            'begin update t set v = v + (select sum(k) from added) where id = 1; return null; end' \
+            => CREATE FUNCTION
+         a: create trigger f after insert on n referencing new table added execute function f() \
+            => CREATE TRIGGER
+         a: insert into n values (1) => INSERT 0 1
+         b: insert into n values (2, 'x') => INSERT 0 1
+         c: insert into n values (3), (4) => INSERT 0 2
+         a: select t from t where id = 1 => (1,20)",
+    );
+}
+
+#[test]
+fn row_trigger_needs_privileges_on_each_partition() {
+    run_on_one_and_three(
+        "a: create table p (k int) partition by list (k) => CREATE TABLE
+         a: create table p1 partition of p default => CREATE TABLE
+         a: create function f() returns trigger language plpgsql as 'begin end' => CREATE FUNCTION
+         a: create role u; alter table p owner to u; set role u => SET
+         a: create trigger x before insert on p for each row execute function f() => 42501
+         a: create trigger y before insert on p execute function f() => CREATE TRIGGER
+         b: grant trigger on p1 to u => GRANT
+         a: create trigger x before insert on p for each row execute function f() => CREATE",
+    );
+}
+
+#[test]
+fn update_of_a_generated_column_includes_changes_by_a_trigger() {
+    run_on_one_and_three(
+        "a: create table n (k int, v int, g int generated always as (v) stored) => CREATE TABLE
+         a: insert into n values (1, 1) => INSERT 0 1
+         a: create function f() returns trigger language plpgsql as \
+            $$begin assert tg_when = 'BEFORE'; new.v = 2; return new; end$$ => CREATE FUNCTION
+         a: create trigger x before update on n for each row execute function f() => CREATE
+         a: create trigger y after update of g on n for each row execute function f() => CREATE
+         a: update n set k = 2 => P0004",
+    );
+}
