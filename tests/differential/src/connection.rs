@@ -1,7 +1,7 @@
 //! A minimal PostgreSQL client that pipelines simple queries and returns the responses
 //! uninterpreted.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -39,6 +39,8 @@ pub struct QueryResponse {
     /// The raw `DataRow` contents: the length and text of each column value.
     pub rows: Vec<Bytes>,
     pub tag: String,
+    /// The primary message of each notice.
+    pub notices: Vec<String>,
     pub failure: Option<Failure>,
 }
 
@@ -134,6 +136,24 @@ impl Connection {
         self.send(|buffer| statements.iter().try_for_each(|text| frontend::query(text, buffer)))
     }
 
+    /// Returns whether the whole response to the only outstanding query has arrived, or does so
+    /// without a pause of `timeout`.
+    pub fn has_response(&mut self, timeout: Duration) -> Result<bool> {
+        // `ReadyForQuery` consists of its type, its length and one status byte.
+        let is_complete = |bytes: &[u8]| matches!(bytes, [.., b'Z', 0, 0, 0, 5, _]);
+        self.socket.set_read_timeout(Some(timeout))?;
+        while !is_complete(&self.received) {
+            let mut part = [0; 1 << 13];
+            match self.socket.read(&mut part) {
+                Ok(0) => bail!("the server closed the connection"),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                length => self.received.extend_from_slice(&part[..length?]),
+            }
+        }
+        self.socket.set_read_timeout(Some(READ_TIMEOUT))?;
+        Ok(is_complete(&self.received))
+    }
+
     /// Reads the response to the oldest outstanding query.
     pub fn read_response(&mut self) -> Result<QueryResponse> {
         let mut response = QueryResponse::default();
@@ -143,6 +163,11 @@ impl Connection {
                 Message::DataRow(body) => response.rows.push(body.buffer_bytes().clone()),
                 Message::CommandComplete(body) => response.tag = body.tag()?.into(),
                 Message::ErrorResponse(body) => response.failure = Some(failure(&body)?),
+                Message::NoticeResponse(body) => {
+                    let message = body.fields().find(|field| Ok(field.type_() == b'M'))?;
+                    let text = message.as_ref().map_or(&[][..], |field| field.value_bytes());
+                    response.notices.push(String::from_utf8_lossy(text).into_owned());
+                }
                 Message::ReadyForQuery(_) => return Ok(response),
                 _ => {}
             }

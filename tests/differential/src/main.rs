@@ -10,12 +10,19 @@
 //! [programs](program) with DDL, privileges, settings and transaction blocks. A case with a
 //! difference is shrunk for as long as it shows the same difference, and cases that shrink to the
 //! same shape are grouped. All SQL comes from [`basalt_sqlgen`] and is determined by the seed.
+//!
+//! Two further modes use the small tables of [`fixture`]: [`metamorphic`] tests of DML, and
+//! [schedules](schedule) of concurrent transactions.
 
 mod compare;
 mod connection;
+mod fixture;
+mod metamorphic;
 mod program;
 mod report;
 mod round;
+mod schedule;
+mod template;
 
 use std::process::ExitCode;
 
@@ -23,8 +30,9 @@ use anyhow::Result;
 use basalt_sqlgen::expression::Grammars;
 use basalt_sqlgen::grammar::Grammar;
 use basalt_sqlgen::program::Kind;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 
+use fixture::Variant;
 use program::Programs;
 use report::Report;
 use round::{CaseKind, Servers};
@@ -60,6 +68,9 @@ struct Options {
     /// Maximum number of runs for shrinking a program
     #[arg(long, default_value_t = 150)]
     shrink_runs: usize,
+    /// Variants of the tables for metamorphic tests and schedules, separated by commas
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Variant::value_variants().to_vec())]
+    variants: Vec<Variant>,
 }
 
 fn known_kinds(name: &str) -> Result<String, &'static str> {
@@ -85,9 +96,17 @@ fn main() -> Result<ExitCode> {
     let mut outcome = Ok(());
     while outcome.is_ok() && !report.is_finished() {
         let kinds = options.only.map_or(CaseKind::MIX.to_vec(), |kind| vec![kind]);
-        if options.only != Some(CaseKind::Program) {
-            outcome = round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report);
-        }
+        outcome = match options.only {
+            Some(CaseKind::Program) => Ok(()),
+            Some(CaseKind::Metamorphic) => {
+                metamorphic::run(&mut servers, &options.variants, seed, &mut report)
+            }
+            Some(CaseKind::Schedule) => {
+                let variant = options.variants[seed as usize % options.variants.len()];
+                schedule::run([&options.postgres, &options.basalt], variant, seed, &mut report)
+            }
+            _ => round::run(&mut servers, &grammars, seed, &kinds, options.round, &mut report),
+        };
         if options.only.is_none_or(|kind| kind == CaseKind::Program) {
             let seeds = seed * options.programs..(seed + 1) * options.programs;
             outcome = outcome.and_then(|()| programs.run(seeds, &mut report));

@@ -31,6 +31,8 @@ pub struct Report {
     statements: BTreeMap<&'static str, u64>,
     /// The number of cases that failed in PostgreSQL, by SQLSTATE and normalized message.
     postgres_errors: BTreeMap<String, u64>,
+    /// How often each situation that the test cases aim at has occurred.
+    coverage: BTreeMap<String, u64>,
     statements_max: u64,
     seconds_max: u64,
     started: Instant,
@@ -46,6 +48,7 @@ impl Report {
         Report {
             statements: BTreeMap::new(),
             postgres_errors: BTreeMap::new(),
+            coverage: BTreeMap::new(),
             statements_max,
             seconds_max,
             started: Instant::now(),
@@ -57,6 +60,10 @@ impl Report {
 
     pub fn record_statements(&mut self, kind: &'static str, count: usize) {
         *self.statements.entry(kind).or_default() += count as u64;
+    }
+
+    pub fn record_coverage(&mut self, situation: &str) {
+        *self.coverage.entry(situation.to_owned()).or_default() += 1;
     }
 
     pub fn statement_count(&self) -> u64 {
@@ -191,6 +198,9 @@ impl Display for Report {
         }
         for ((reason, message), count) in &self.explained {
             writeln!(f, "explained: {count} x {reason} {message}")?;
+        }
+        for (situation, count) in &self.coverage {
+            writeln!(f, "covered: {count} x {situation}")?;
         }
         let mut errors: Vec<_> = self.postgres_errors.iter().collect();
         errors.sort_by_key(|(_, count)| std::cmp::Reverse(**count));

@@ -33,6 +33,10 @@ pub enum CaseKind {
     Change,
     /// A whole program, which does not use the tables of a round.
     Program,
+    /// DML on variants of the same tables. Runs only on request.
+    Metamorphic,
+    /// Interleaved transactions, each set of which counts as one statement. Runs only on request.
+    Schedule,
 }
 
 impl CaseKind {
@@ -201,7 +205,7 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Query => generator.statement(),
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
-        CaseKind::Program => unreachable!("programs run outside of rounds"),
+        CaseKind::Program | CaseKind::Metamorphic | CaseKind::Schedule => unreachable!("programs run outside of rounds"),
     };
     Case(Tree::list(";\n", vec![statement]))
 }
