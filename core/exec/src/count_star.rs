@@ -8,7 +8,6 @@ use basalt_plan::logical::AggregateCall;
 use basalt_plan::physical::{AggregatePhase, HashAggregate, Physical};
 
 use super::ExecContext;
-use super::aggregate::HashAggregateExec;
 use super::operator::{Operator, Row};
 use super::scan::TableScanExec;
 
@@ -19,8 +18,6 @@ pub struct CountExec<'p> {
     count: usize,
     started: bool,
     is_done: bool,
-    /// The general aggregation, used when the reader locks rows and each row must be visited.
-    fallback: Option<HashAggregateExec<'p>>,
 }
 
 impl<'p> CountExec<'p> {
@@ -36,7 +33,6 @@ impl<'p> CountExec<'p> {
         match &*plan.input {
             Physical::Scan(scan)
                 if scan.filter.is_none()
-                    && !scan.skips_locked
                     && plan.phase != AggregatePhase::Final
                     && plan.keys.is_empty()
                     && plan.sets.is_none()
@@ -44,7 +40,7 @@ impl<'p> CountExec<'p> {
             {
                 let scan = TableScanExec::new(scan, false);
                 let (started, is_done) = (false, false);
-                Some(CountExec { plan, scan, count: 0, started, is_done, fallback: None })
+                Some(CountExec { plan, scan, count: 0, started, is_done })
             }
             _ => None,
         }
@@ -67,10 +63,6 @@ impl<'p> CountExec<'p> {
 
 impl Operator for CountExec<'_> {
     fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
-        if context.reader.locks_rows() {
-            let plan = self.plan;
-            return self.fallback.get_or_insert_with(|| HashAggregateExec::new(plan)).next(context);
-        }
         if self.is_done {
             return Poll::Ready(Ok(None));
         }

@@ -34,7 +34,7 @@
 //! | [`hosted`], `step` | statements that call user code or fire triggers |
 //! | [`global_index`] | lookups in global unique indexes, and their maintenance |
 //! | `own_writes`, `row_query`, `lazy_cte` | subqueries that run between a statement's writes |
-//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `skip_locked` | constraint enforcement and row locking |
+//! | `foreign_key`, `foreign_key_values`, [`constraint_errors`], `lock_rows` | constraint enforcement and row locking |
 //! | [`constraint_locks`] | the locks that protect constraint checks until commit |
 //! | [`table_rewrite`], [`constraint_queries`] | rewriting and validating rows for `ALTER TABLE` |
 //!
@@ -75,6 +75,7 @@ pub mod hosted;
 mod join;
 pub mod key_encoding;
 mod lazy_cte;
+mod lock_rows;
 mod mark_join;
 pub mod memory;
 mod merge_statement;
@@ -91,7 +92,6 @@ mod row_query;
 mod scan;
 mod set_op;
 pub mod sink;
-mod skip_locked;
 mod sort;
 mod spill_file;
 pub mod spool;

@@ -19,9 +19,9 @@ use super::ExecContext;
 use super::aggregate::HashAggregateExec;
 use super::apply::ApplyExec;
 use super::join::{HashJoinExec, NestedLoopJoinExec};
+use super::lock_rows::LockRowsExec;
 use super::memory::row_bytes;
 use super::scan::{SeriesScanExec, TableScanExec, VirtualScanExec};
-use super::skip_locked::LockRowsExec;
 use super::sort::SortExec;
 use super::window::WindowExec;
 use crate::count_star::CountExec;
@@ -233,8 +233,8 @@ pub fn open_with_limit(plan: &Physical, is_limited: bool) -> ExecNode<'_> {
         Physical::Sort { input, keys, top } => {
             Box::new(SortExec::new(open(input), keys, top.as_ref()))
         }
-        Physical::LockRows { input, tables, top } => {
-            Box::new(LockRowsExec::new(input, tables, top.as_ref()))
+        Physical::LockRows { input, tables, top, phase } => {
+            Box::new(LockRowsExec::new(input, tables, top.as_ref(), *phase))
         }
         Physical::Limit { input, limit, offset } => {
             Box::new(LimitExec::new(open_with_limit(input, true), limit.as_ref(), offset.as_ref()))

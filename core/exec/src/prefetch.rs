@@ -20,7 +20,7 @@ use basalt_expr::{EvalContext, Expr};
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::logical::CorrelatedParam;
 use basalt_plan::physical::TableScan;
-use basalt_plan::{Physical, Plan};
+use basalt_plan::{Physical, Plan, RowLocking};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -250,8 +250,15 @@ impl Reader for Announcer<'_> {
         Ok(0)
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        self.reader.prefetch(table, Prefetch::Lock(bucket, key));
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
+        let Some(mode) = locking.skipping_mode() else { return Ok(true) };
+        self.reader.prefetch(table, Prefetch::Lock(bucket, key, mode));
         Ok(false)
     }
 

@@ -193,7 +193,7 @@ impl<'p> TableScanExec<'p> {
         let rows = found.rows();
         self.batch_rows = rows.len();
         let is_volatile = self.plan.filter.as_ref().is_some_and(Expr::is_volatile);
-        if rows.len() >= BATCH_ROWS_MIN && !context.reader.locks_rows() && !is_volatile {
+        if rows.len() >= BATCH_ROWS_MIN && !is_volatile {
             let output = vectorized::try_vectorized(context, |eval| {
                 let batch = Batch::stored(&self.plan.layout, rows);
                 let batch = match &self.plan.filter {
@@ -307,7 +307,7 @@ impl<'p> TableScanExec<'p> {
                 let end = keys.len().min(*at + context.slice.batch_rows());
                 context.slice.charge_rows(end - *at);
                 for (bucket, key) in &keys[*at..end] {
-                    let row = match self.plan.skips_locked {
+                    let row = match self.plan.claim_mode.is_some() {
                         true => context.reader.get_unvalidated(table, *bucket, key)?,
                         false => context.reader.get(table, *bucket, key)?,
                     };
@@ -331,7 +331,8 @@ impl<'p> TableScanExec<'p> {
                 position.first_rows =
                     self.first_rows.filter(|_| is_filtered && is_in_key_order(request));
                 let is_unordered = self.top_n.is_none() && self.first_rows.is_none();
-                if position.after.is_none() && is_unordered && !self.plan.skips_locked {
+                position.claim_mode = self.plan.claim_mode;
+                if position.after.is_none() && is_unordered && position.claim_mode.is_none() {
                     position.index_use = crate::IndexUse::Optional;
                 }
                 let mut limit = context.slice.batch_rows();
@@ -349,10 +350,7 @@ impl<'p> TableScanExec<'p> {
     /// Filters and projects the fetched rows one at a time, and returns the rows that pass the
     /// filter. Stops early if the time slice runs out.
     fn process_rows(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
-        // The rows of a `SKIP LOCKED` scan are locked later, without waiting.
-        let locks = context.reader.locks_rows() && !self.plan.skips_locked;
-        // Lock only the rows that the consumer asks for, because a LIMIT may stop early.
-        let row_at_a_time = locks || self.row_at_a_time;
+        let row_at_a_time = self.row_at_a_time;
         let left = self.stored.len() - self.processed;
         let mut batch = Vec::with_capacity(if row_at_a_time { 1 } else { left });
         while self.processed < self.stored.len() {
@@ -370,9 +368,6 @@ impl<'p> TableScanExec<'p> {
                 }
             };
             if wanted {
-                if locks {
-                    lock(&self.plan.table, &row.datums()?, context)?;
-                }
                 batch.push(project(row, &self.plan.columns)?);
             }
             if context.slice.check_steps() || row_at_a_time && !batch.is_empty() {
@@ -458,12 +453,6 @@ fn is_in_key_order(request: &ScanRequest<'_>) -> bool {
     request.source != ScanSource::AllBuckets || request.table.distribution_columns().is_empty()
 }
 
-fn lock(table: &TableDef, row: &[Datum], context: &ExecContext<'_>) -> SqlResult<()> {
-    let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
-    context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
-    Ok(())
-}
-
 /// Evaluates the access path's expressions to get the keys or key ranges to scan.
 fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanState<'p>> {
     let table: &TableDef = &plan.table;
@@ -518,7 +507,7 @@ fn start<'p>(plan: &'p TableScan, context: &ExecContext<'_>) -> SqlResult<ScanSt
         table: &plan.table,
         source,
         range,
-        skips_validation: plan.skips_locked,
+        skips_validation: plan.claim_mode.is_some(),
         filter,
     };
     Ok(ScanState::Range { request, prefix, position: ScanPosition::default(), others })
@@ -566,7 +555,7 @@ fn search(
 /// all rows. It is also needed to skip validation, and to see the running statement's new keys.
 fn uses_global_index(plan: &TableScan, context: &ExecContext<'_>) -> bool {
     plan.access.uses_global_index()
-        && !plan.skips_locked
+        && plan.claim_mode.is_none()
         && !plan.sees_own_writes
         && context.reader.spans_replica_sets()
 }

@@ -5,25 +5,16 @@ use std::task::{Poll, ready};
 use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_plan::Prepared;
 use basalt_plan::hosted::{ConflictAction, RowChange, Step};
-use basalt_plan::partition::Routing;
-use basalt_types::schema::TableDef;
 use basalt_types::{Datum, RowLayout};
 
-use super::{ExecContext, RowSink, key_encoding, next_batch, prefetch};
+use super::{ExecContext, RowSink, prefetch};
 use crate::dml_finalize::DmlFinisher;
 use crate::exclusion::ExclusionExec;
 use crate::foreign_key::{ConstraintModes, FkEnforcer};
-use crate::operator::{ExecNode, open};
 use crate::write_set::{Conflict, RowLocation, WriteSet};
 
 /// An executing step.
 pub enum StepExec<'p> {
-    LockTargets {
-        table: &'p TableDef,
-        routing: Option<&'p Routing>,
-        source: ExecNode<'p>,
-        offset: usize,
-    },
     Write(Box<WriteExec<'p>>),
     Enforce(Box<FkEnforcer<'p>>),
     Exclude(Box<ExclusionExec<'p>>),
@@ -47,16 +38,6 @@ impl<'p> StepExec<'p> {
         modes: ConstraintModes,
     ) -> SqlResult<StepExec<'p>> {
         Ok(match step {
-            Step::LockTargets { table, routing, source, offset } => {
-                let mut source = open(source);
-                source.expect_rows(usize::MAX);
-                StepExec::LockTargets {
-                    table,
-                    routing: routing.as_deref(),
-                    source,
-                    offset: *offset,
-                }
-            }
             Step::Exclude { constraint, action, rows } => {
                 StepExec::Exclude(Box::new(ExclusionExec::new(constraint, *action, rows)))
             }
@@ -88,14 +69,6 @@ impl<'p> StepExec<'p> {
         sink: &mut dyn RowSink,
     ) -> Poll<SqlResult<u64>> {
         match self {
-            StepExec::LockTargets { table, routing, source, offset } => {
-                while let Some(batch) = ready!(next_batch(source, context))? {
-                    for row in &batch {
-                        lock(table, *routing, &row[*offset..], context)?;
-                        sink.row(row)?;
-                    }
-                }
-            }
             StepExec::Exclude(exclusion) => ready!(exclusion.advance(context, sink))?,
             StepExec::Write(write) => ready!(write.advance(context, sink))?,
             StepExec::Enforce(enforcer) => {
@@ -110,34 +83,13 @@ impl<'p> StepExec<'p> {
     /// Returns the final phase of a finished step, if it has writes or constraint locks.
     pub fn into_finisher(self) -> Option<DmlFinisher<'p>> {
         match self {
-            StepExec::LockTargets { .. } | StepExec::Exclude(_) => None,
+            StepExec::Exclude(_) => None,
             StepExec::Write(write) => {
                 Some(DmlFinisher::new(None, vec![write.writes], ConstraintModes::default()))
             }
             StepExec::Enforce(enforcer) => Some(DmlFinisher::of_enforcer(*enforcer)),
         }
     }
-}
-
-/// Locks `row`, unless it stands for a missing match.
-fn lock(
-    table: &TableDef,
-    routing: Option<&Routing>,
-    row: &[Datum],
-    context: &ExecContext<'_>,
-) -> SqlResult<()> {
-    if row[usize::from(table.primary_key[0])].is_null()
-        || basalt_runtime::canary!(TriggerTargetsUnlocked)
-    {
-        return Ok(());
-    }
-    if let Some(routing) = routing {
-        let (leaf, row) = routing.stored_row(row, &context.eval)?;
-        return lock(&routing.leaves[leaf].table, None, &row, context);
-    }
-    let bucket = key_encoding::bucket(table, |column| &row[usize::from(column)])?;
-    context.reader.lock(table, bucket, &key_encoding::primary_key(table, row)?);
-    Ok(())
 }
 
 impl WriteExec<'_> {

@@ -11,6 +11,7 @@
 
 use basalt_base::{BucketId, IndexId, SqlError, SqlResult};
 use basalt_plan::catalog::VirtualTable;
+use basalt_plan::{Physical, RowLock, RowLocking, TableAccess};
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
 use bytes::Bytes;
@@ -128,17 +129,26 @@ pub trait Reader {
     /// with other reads. Never waits.
     fn prefetch(&self, _table: &TableDef, _read: Prefetch<'_>) {}
 
-    /// Returns whether the query must lock the rows that it finds, by calling [`Reader::lock`].
-    fn locks_rows(&self) -> bool {
-        false
-    }
-
-    /// Records that the transaction must lock this row.
+    /// Records that the transaction must lock this row, in the mode of
+    /// [`TableAccess::locks_targets`].
     fn lock(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) {}
 
-    /// Tries to lock a row. Returns false if another transaction holds the lock.
-    fn try_lock(&self, _table: &TableDef, _bucket: BucketId, _key: &[u8]) -> SqlResult<bool> {
-        Err(SqlError::internal("this reader does not support row locks"))
+    /// Selects a row that the statement has read for locking. Returns false if the row is to be
+    /// skipped. The statement takes its locks before it ends, and restarts if a row has changed.
+    fn lock_row(
+        &self,
+        _table: &TableDef,
+        _bucket: BucketId,
+        _key: &[u8],
+        _locking: RowLocking,
+    ) -> SqlResult<bool> {
+        Ok(true)
+    }
+
+    /// Runs `plan` as an internal statement of the hosted statement that this reader belongs to, and
+    /// returns its rows.
+    fn run_query(&self, _plan: Physical, _access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
+        Err(SqlError::internal("this reader does not belong to a hosted statement"))
     }
 
     /// Returns whether the rows may be on several replica sets, in which case a lookup by a unique
@@ -214,8 +224,9 @@ pub enum Prefetch<'a> {
     UnvalidatedRow(BucketId, &'a [u8]),
     /// The first call of [`Reader::scan`] for a range.
     Range(&'a ScanRequest<'a>, &'a ScanPosition),
-    /// A call of [`Reader::try_lock`]. The row may be locked even if the call does not follow.
-    Lock(BucketId, &'a [u8]),
+    /// A call of [`Reader::lock_row`] for `SKIP LOCKED`. The row may be locked even if the call does
+    /// not follow.
+    Lock(BucketId, &'a [u8], RowLock),
 }
 
 /// The table, key range and options of a scan.
@@ -310,6 +321,9 @@ pub struct ScanPosition {
     /// reader may ignore this hint.
     pub first_rows: Option<FirstRows>,
     pub index_use: IndexUse,
+    /// The mode in which the rows will be claimed with `SKIP LOCKED`. A reader may omit the rows on
+    /// which other transactions hold conflicting locks.
+    pub claim_mode: Option<RowLock>,
 }
 
 /// The way in which a reader finds the rows of an index range.

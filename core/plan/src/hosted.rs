@@ -28,7 +28,7 @@ use basalt_types::{Datum, RowLayout};
 
 use crate::exclusion::{ExclusionAction, ExclusionPlan};
 use crate::partition::Routing;
-use crate::{Arbiter, ColumnsRead, Physical, Plan, Prepared, TableAccess};
+use crate::{Arbiter, ColumnsRead, Plan, Prepared, TableAccess};
 
 /// The parameter number of the `CteScan` that reads the first [`Part`]. Later parts follow it.
 pub const PART_PARAM: usize = 1 << 23;
@@ -93,14 +93,6 @@ pub struct RowChange {
 /// An internal statement that takes part in changing rows.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Returns the rows of `source`, and locks the row of `table` that each has at column `offset`.
-    /// A partitioned table has a `routing`.
-    LockTargets {
-        table: TableRef,
-        routing: Option<Arc<Routing>>,
-        source: Box<Physical>,
-        offset: usize,
-    },
     /// Takes one `action` of enforcing an exclusion constraint or a deferrable key for `rows`.
     Exclude { constraint: Arc<ExclusionPlan>, action: ExclusionAction, rows: Vec<Arc<[Datum]>> },
     /// Writes rows whose own constraints were checked, and enforces their unique keys.
@@ -125,16 +117,6 @@ pub enum ConflictAction {
     /// Returns the existing row instead of writing, if it conflicts in this key, or in any for
     /// `None`.
     Report(Option<Arbiter>),
-}
-
-impl Step {
-    pub fn source(&self) -> Option<&Physical> {
-        if let Step::LockTargets { source, .. } = self { Some(source) } else { None }
-    }
-
-    pub fn source_mut(&mut self) -> Option<&mut Physical> {
-        if let Step::LockTargets { source, .. } = self { Some(source) } else { None }
-    }
 }
 
 impl TableAccess {

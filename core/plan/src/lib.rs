@@ -70,7 +70,7 @@ pub use lower::{is_hashable, layout_of, lower, plain_columns};
 pub use physical::Physical;
 pub use point_query::PointPlan;
 pub use routing_key::{KeyParam, RoutingKey};
-pub use row_lock::RowLock;
+pub use row_lock::{RowLock, RowLocking, WaitPolicy};
 
 use std::sync::Arc;
 
@@ -274,17 +274,11 @@ pub struct TableAccess {
     pub unpopulated_view: Option<String>,
     /// The first table whose row-level security policies apply to the statement.
     pub secured_table: Option<SecuredTable>,
-    /// The strongest mode among the locking clauses without `SKIP LOCKED`, if there are any.
-    pub locks_rows: Option<RowLock>,
-    /// `NOWAIT`: whether the statement fails instead of waiting for a row lock.
-    pub fails_if_locked: bool,
-    /// `SKIP LOCKED`: whether rows are locked as they are returned, skipping those that other
-    /// transactions have locked.
-    pub skips_locked: bool,
+    /// The strongest mode among the locking clauses, if there are any. It determines the route and
+    /// the table locks. Rows are locked by [`Physical::LockRows`].
+    pub strongest_lock: Option<RowLock>,
     /// Whether the statement was planned with `session_replication_role` set to `replica`.
     pub is_replica_session: bool,
-    /// The strongest mode among the locking clauses with `SKIP LOCKED`, if there are any.
-    pub skip_locked_mode: Option<RowLock>,
     /// The mode in which a [step](hosted::Step) locks the rows that it finds for a later change.
     pub locks_targets: Option<RowLock>,
     /// Whether the statement is a piece of a [hosted] one. It has no text, so it is never
@@ -329,15 +323,19 @@ impl TableAccess {
         insert(&mut self.writes, id);
     }
 
-    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
-    pub fn locks_any_rows(&self) -> bool {
-        self.locks_rows.is_some() || self.skips_locked || self.locks_targets.is_some()
+    /// Records that the statement locks rows in `mode`.
+    pub fn add_lock(&mut self, mode: RowLock) {
+        self.strongest_lock = self.strongest_lock.max(Some(mode));
     }
 
-    /// Returns the mode in which the statement locks the rows that it selects, or `None` if it has
-    /// no locking clause.
+    /// Returns whether the statement takes row locks, including with `SKIP LOCKED`.
+    pub fn locks_any_rows(&self) -> bool {
+        self.strongest_lock.is_some() || self.locks_targets.is_some()
+    }
+
+    /// Returns the strongest mode in which the statement locks rows that it selects, if it does.
     pub fn row_lock_mode(&self) -> Option<RowLock> {
-        self.locks_rows.or(self.skip_locked_mode).max(self.locks_targets)
+        self.strongest_lock.max(self.locks_targets)
     }
 
     /// Returns the tables that the statement reads or writes. A table may appear twice.
@@ -403,7 +401,6 @@ impl Plan {
             Plan::Update(plan) => Some(&plan.source),
             Plan::Delete(plan) => Some(&plan.source),
             Plan::Merge(plan) => Some(&plan.source),
-            Plan::Step(step) => step.source(),
             _ => None,
         }
     }
@@ -416,7 +413,6 @@ impl Plan {
             Plan::Update(plan) => Some(&mut plan.source),
             Plan::Delete(plan) => Some(&mut plan.source),
             Plan::Merge(plan) => Some(&mut plan.source),
-            Plan::Step(step) => step.source_mut(),
             _ => None,
         }
     }

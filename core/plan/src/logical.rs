@@ -1,12 +1,16 @@
 //! Logical plans: relational algebra in which columns are identified by 0-based position.
 
+use std::sync::Arc;
+
 use basalt_expr::Expr;
 use basalt_expr::aggregate::Aggregate;
 use basalt_types::schema::TableRef;
 use basalt_types::{KeyOrder, SqlType};
 
 use super::window::Windows;
+use crate::RowLocking;
 use crate::catalog::Relation;
+use crate::partition::Routing;
 
 /// A node of a logical plan. Each variant defines the layout of its output rows.
 #[derive(Clone, Debug, PartialEq)]
@@ -52,7 +56,7 @@ pub enum Logical {
         input: Box<Logical>,
         keys: Vec<SortKey>,
     },
-    /// Locks the source rows of each input row, skipping rows that another transaction has locked.
+    /// Locks the rows of `tables` from which each input row is derived.
     LockRows {
         input: Box<Logical>,
         tables: Vec<LockedTable>,
@@ -86,8 +90,8 @@ pub struct Scan {
     pub alias: String,
     pub conditions: Vec<Expr>,
     pub columns: Vec<usize>,
-    /// Whether the rows feed a [`Logical::LockRows`], for `SKIP LOCKED`.
-    pub skips_locked: bool,
+    /// The locking clause that applies to the table. A [`Logical::LockRows`] above takes the locks.
+    pub locking: Option<RowLocking>,
     /// The position of an index that the optimizer chose because it provides the order of a top-N.
     pub index: Option<usize>,
     /// Whether the scan is part of a volatile function, and so sees the changes that the calling
@@ -103,7 +107,7 @@ impl Scan {
             alias: table.name.clone(),
             conditions: Vec::new(),
             columns: (0..table.columns.len()).collect(),
-            skips_locked: false,
+            locking: None,
             index: None,
             sees_own_writes: false,
         }
@@ -114,10 +118,35 @@ impl Scan {
 #[derive(Clone, Debug, PartialEq)]
 pub struct LockedTable {
     pub table: TableRef,
-    /// The positions in the input row of the table's primary key columns, or of all its columns if it
-    /// is partitioned.
-    pub key: Vec<usize>,
-    pub routing: Option<std::sync::Arc<crate::partition::Routing>>,
+    /// The position of each of the table's columns in the input row. Those outside the primary key
+    /// may be `None`, unless the table is partitioned or the input calls user code.
+    pub positions: Vec<Option<usize>>,
+    /// The partitions, if the table has any.
+    pub routing: Option<Arc<Routing>>,
+    pub locking: RowLocking,
+}
+
+impl LockedTable {
+    /// Describes a `table` whose columns start at position `offset` of the input row.
+    pub fn at(
+        offset: usize,
+        table: &TableRef,
+        routing: Option<Arc<Routing>>,
+        locking: RowLocking,
+    ) -> LockedTable {
+        let positions = (offset..offset + table.columns.len()).map(Some).collect();
+        LockedTable { table: table.clone(), positions, routing, locking }
+    }
+
+    /// Returns the positions of the columns that the input row has.
+    pub fn positions_mut(&mut self) -> impl Iterator<Item = &mut usize> {
+        self.positions.iter_mut().flatten()
+    }
+
+    /// Returns whether the table has `SKIP LOCKED`, so that locking can remove rows.
+    pub fn skips_rows(&self) -> bool {
+        self.locking.skipping_mode().is_some()
+    }
 }
 
 /// A call of `generate_series`, which has one output column. The arguments are row-independent.
@@ -432,6 +461,24 @@ impl Logical {
         let mut is_volatile = false;
         self.rewrite_exprs(&mut |expr| is_volatile |= expr.is_volatile());
         is_volatile || self.sees_own_writes()
+    }
+
+    /// Returns whether any expression in the plan calls a function that is not inlined.
+    pub fn calls_user_code(&mut self) -> bool {
+        let mut is_found = false;
+        self.rewrite_exprs(&mut |expr| is_found |= expr.calls_user_code());
+        is_found
+    }
+
+    /// Returns the strongest mode in which rows of the plan are locked, if any are.
+    pub fn strongest_lock(&mut self) -> Option<crate::RowLock> {
+        let own = match self {
+            Logical::Scan(scan) => scan.locking,
+            Logical::LockRows { tables, .. } => tables.iter().map(|table| table.locking).max(),
+            _ => None,
+        };
+        let below = self.inputs_mut().into_iter().filter_map(Logical::strongest_lock);
+        below.chain(own.map(|locking| locking.mode)).max()
     }
 
     /// Returns whether any scan in the plan sees the changes of the running statement.

@@ -8,14 +8,14 @@ use basalt_types::row::RowLayout;
 use basalt_types::schema::{ColumnIndex, TableDef};
 use basalt_types::{SqlType, memcomparable};
 
-use super::logical::{Join, JoinKind, Logical, Mark, Scan, SetKind, SortKey};
+use super::logical::{Join, JoinKind, LockedTable, Logical, Mark, Scan, SetKind, SortKey};
 use super::physical::{
-    AggregatePhase, DependentJoin, HashAggregate, HashJoin, MarkJoin, NestedLoop, Physical,
-    PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
+    AggregatePhase, DependentJoin, HashAggregate, HashJoin, LockPhase, MarkJoin, NestedLoop,
+    Physical, PhysicalProjectSet, RecursiveUnion, TableScan, TopN, VirtualScan,
 };
 use super::window::Windows;
-use crate::access_path;
 use crate::catalog::Relation;
+use crate::{RowLocking, access_path};
 
 /// Converts a logical plan to an equivalent physical plan.
 pub fn lower(plan: Logical) -> Physical {
@@ -58,8 +58,10 @@ pub fn lower(plan: Logical) -> Physical {
         Logical::Sort { input, keys } => {
             Physical::Sort { input: Box::new(lower(*input)), keys, top: None }
         }
-        Logical::LockRows { input, tables } => {
-            Physical::LockRows { input: Box::new(lower(*input)), tables, top: None }
+        Logical::LockRows { mut input, tables } => {
+            let phase =
+                if input.calls_user_code() { LockPhase::Delegate } else { LockPhase::Direct };
+            Physical::LockRows { input: Box::new(lower(*input)), tables, top: None, phase }
         }
         Logical::Barrier { input } => lower(*input),
         Logical::Limit { input, limit, offset } => lower_limit(*input, limit, offset),
@@ -106,7 +108,7 @@ pub fn layout_of(table: &TableDef) -> Arc<RowLayout> {
 }
 
 fn lower_scan(scan: Scan) -> Physical {
-    let Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes } = scan;
+    let Scan { relation, alias, conditions, columns, locking, index, sees_own_writes } = scan;
     let table = match relation {
         Relation::Table(table) => table,
         Relation::Virtual(table) => {
@@ -132,7 +134,7 @@ fn lower_scan(scan: Scan) -> Physical {
         columns: columns.into_iter().map(|at| at as ColumnIndex).collect(),
         enforced,
         sees_own_writes,
-        skips_locked,
+        claim_mode: locking.and_then(RowLocking::skipping_mode),
         table,
     })
 }
@@ -192,7 +194,13 @@ fn sort_limit_mut(plan: &mut Physical) -> Option<&mut Option<TopN>> {
         Physical::Sort { top, .. } => Some(top),
         Physical::Project { input, .. } => sort_limit_mut(input),
         Physical::Mark(mark) => sort_limit_mut(&mut mark.input),
-        Physical::LockRows { input, top, .. } => is_repeatable_sort(input).then_some(top),
+        Physical::LockRows { input, tables, top, .. } => {
+            if tables.iter().any(LockedTable::skips_rows) {
+                is_repeatable_sort(input).then_some(top)
+            } else {
+                sort_limit_mut(input)
+            }
+        }
         _ => None,
     }
 }

@@ -62,8 +62,9 @@ pub enum Physical {
         input: Box<Physical>,
         tables: Vec<LockedTable>,
         /// The LIMIT and OFFSET above this node, if the input is a sort that can be run again to
-        /// produce more rows.
+        /// replace skipped rows.
         top: Option<TopN>,
+        phase: LockPhase,
     },
     Limit {
         input: Box<Physical>,
@@ -108,8 +109,21 @@ pub struct TableScan {
     pub enforced: Vec<Expr>,
     /// Whether the scan sees the changes that the running statement has made to the table so far.
     pub sees_own_writes: bool,
-    /// Whether the rows feed a [`Physical::LockRows`], for `SKIP LOCKED`.
-    pub skips_locked: bool,
+    /// The mode in which a [`Physical::LockRows`] above claims the rows with `SKIP LOCKED`, if one
+    /// does. The result then depends only on the claimed rows, so the scan is not validated.
+    pub claim_mode: Option<crate::RowLock>,
+}
+
+/// The role of a [`Physical::LockRows`] node in its statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockPhase {
+    /// The node locks rows that its own statement has read.
+    Direct,
+    /// The input calls user code, so the node passes its rows to an internal statement.
+    Delegate,
+    /// The node is that internal statement. For each input row, it outputs only whether the table
+    /// rows are unchanged, or NULL if they are skipped.
+    Recheck,
 }
 
 /// The access path of a table scan. The expressions for its keys are row-independent.

@@ -44,3 +44,43 @@ impl RowLock {
         }
     }
 }
+
+/// The treatment of a row on which another transaction holds a conflicting lock. If several clauses
+/// apply to a table, the greatest policy holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitPolicy {
+    Wait,
+    /// `SKIP LOCKED`.
+    Skip,
+    /// `NOWAIT`.
+    Fail,
+}
+
+/// The way in which a statement locks the rows of one table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RowLocking {
+    pub mode: RowLock,
+    pub wait: WaitPolicy,
+    /// Whether the rows are sorted, so that the statement must not wait for one while it holds a
+    /// later one.
+    pub is_ordered: bool,
+}
+
+impl From<RowLock> for RowLocking {
+    fn from(mode: RowLock) -> RowLocking {
+        RowLocking { mode, wait: WaitPolicy::Wait, is_ordered: false }
+    }
+}
+
+impl RowLocking {
+    /// Combines two clauses that apply to the same table.
+    #[must_use]
+    pub fn strongest(self, other: RowLocking) -> RowLocking {
+        RowLocking { mode: self.mode.max(other.mode), wait: self.wait.max(other.wait), ..self }
+    }
+
+    /// Returns the mode if locked rows are skipped.
+    pub fn skipping_mode(self) -> Option<RowLock> {
+        (self.wait == WaitPolicy::Skip).then_some(self.mode)
+    }
+}

@@ -14,29 +14,14 @@ use std::sync::Arc;
 
 use basalt_expr::Expr;
 use basalt_plan::catalog::{Catalog, Relation};
-use basalt_plan::hosted::{PART_PARAM, Part, Step};
+use basalt_plan::hosted::{PART_PARAM, Part};
 use basalt_plan::logical::{CteScan, Scan, WORKING_TABLE};
-use basalt_plan::partition::Routing;
-use basalt_plan::{Logical, Plan, PointPlan, Prepared, RowLock, TableAccess, lower};
+use basalt_plan::{Logical, Plan, PointPlan, Prepared, TableAccess, lower};
 use basalt_types::SqlType;
-use basalt_types::schema::TableRef;
-
-/// The rows that a DML statement changes, as part of the rows of its source.
-#[derive(Clone)]
-pub struct Targets {
-    pub table: TableRef,
-    pub routing: Option<Arc<Routing>>,
-    /// The position of the table's first column.
-    pub offset: usize,
-    pub mode: RowLock,
-}
 
 /// A subtree that has been taken out of the plan.
 struct Subtree {
     plan: Logical,
-    targets: Option<Targets>,
-    /// Whether it yields the statement's source rows themselves.
-    is_source: bool,
 }
 
 /// The parts of one statement so far.
@@ -44,19 +29,11 @@ struct Subtree {
 pub struct Parts(RefCell<Vec<Subtree>>);
 
 impl Parts {
-    /// Replaces the parts of the optimized `plan` with scans. The rows of `targets` are locked as
-    /// they are read, so that they stay current until they are written.
-    pub fn extract(&self, plan: &mut Logical, targets: Option<&Targets>) {
-        self.extract_from(plan, targets, true);
-    }
-
-    fn extract_from(&self, plan: &mut Logical, targets: Option<&Targets>, is_source: bool) {
-        if has_expr(plan, Expr::calls_user_code) {
+    /// Replaces the parts of the optimized `plan` with scans.
+    pub fn extract(&self, plan: &mut Logical) {
+        if plan.calls_user_code() {
             lift_calls(plan);
-            return plan
-                .inputs_mut()
-                .into_iter()
-                .for_each(|input| self.extract_from(input, targets, false));
+            return plan.inputs_mut().into_iter().for_each(|input| self.extract(input));
         }
         if scans_of(plan).is_empty() && !has_expr(plan, Expr::has_side_effects) {
             return;
@@ -68,11 +45,7 @@ impl Parts {
             name: format!("part {}", all.len() + 1),
             columns,
         };
-        all.push(Subtree {
-            plan: std::mem::replace(plan, Logical::CteScan(scan)),
-            targets: targets.cloned(),
-            is_source,
-        });
+        all.push(Subtree { plan: std::mem::replace(plan, Logical::CteScan(scan)) });
     }
 
     /// Plans the parts of `hosted`, whose correlated parameters start at `first_outer_param`.
@@ -104,7 +77,6 @@ impl Subtree {
     fn access(&mut self, whole: &TableAccess, catalog: &dyn Catalog) -> TableAccess {
         let (scans, has_side_effects) =
             (scans_of(&mut self.plan), has_expr(&mut self.plan, Expr::has_side_effects));
-        let skips_locked = scans.iter().any(|scan| scan.skips_locked);
         let mut access = TableAccess {
             uses_sequences: whole.uses_sequences && has_side_effects,
             may_wait: whole.may_wait && has_side_effects,
@@ -113,10 +85,7 @@ impl Subtree {
             sees_own_writes: self.plan.sees_own_writes(),
             is_volatile: self.plan.is_volatile(),
             reads_sequence: whole.reads_sequence,
-            locks_rows: whole.locks_rows,
-            fails_if_locked: whole.fails_if_locked,
-            skips_locked,
-            skip_locked_mode: whole.skip_locked_mode.filter(|_| skips_locked),
+            strongest_lock: self.plan.strongest_lock(),
             ..TableAccess::default()
         };
         for scan in &scans {
@@ -126,33 +95,11 @@ impl Subtree {
                 .iter()
                 .for_each(|table| access.add_with_indexes(table, false));
         }
-        let is_read = |targets: &&Targets| {
-            scans.iter().any(|scan| match &scan.relation {
-                Relation::Table(of) if of.partitioning.ancestors.contains(&targets.table.id) => {
-                    true
-                }
-                relation => relation.id() == targets.table.id,
-            })
-        };
-        match self.targets.as_ref().filter(is_read) {
-            Some(targets) if self.is_source => access.locks_targets = Some(targets.mode),
-            // User code has yet to choose among these rows, so all of them are locked.
-            Some(targets) if !skips_locked => {
-                access.locks_rows = access.locks_rows.max(Some(targets.mode))
-            }
-            _ => {}
-        }
         access
     }
 
     fn lower(self, access: &TableAccess, param_count: usize) -> Plan {
         let source = lower(self.plan);
-        if let Some(Targets { table, routing, offset, .. }) =
-            self.targets.filter(|_| access.locks_targets.is_some())
-        {
-            let source = Box::new(source);
-            return Plan::Step(Box::new(Step::LockTargets { table, routing, source, offset }));
-        }
         match PointPlan::from_physical(&source, param_count) {
             Some(point) if !access.locks_any_rows() => Plan::Point(point),
             _ => Plan::Query(source),

@@ -10,7 +10,7 @@ use basalt_expr::Expr;
 use basalt_parser::{Source, Stmt};
 use basalt_plan::catalog::{Catalog, Relation};
 use basalt_plan::hosted::{ChangedTable, HostedPlan};
-use basalt_plan::logical::{Scan, WORKING_TABLE};
+use basalt_plan::logical::{LockedTable, Scan, WORKING_TABLE};
 use basalt_plan::row_security::{PolicyCheck, PolicyTest};
 use basalt_plan::{
     CallArguments, CallPlan, ConflictUpdate, Delete, Explain, Insert, Logical, Merge, MergeAction,
@@ -25,7 +25,7 @@ use super::bind::{
     Returning, SUBQUERY_PARAM, SubqueryBody, finish_requirements, is_temporary,
 };
 use crate::optimizer::rewrite;
-use crate::parts::{Parts, Targets};
+use crate::parts::Parts;
 
 /// Plans a statement. `source` is the full query text, for error positions. `params` are the types
 /// that the client declared, with `Unknown` for unspecified ones.
@@ -289,9 +289,7 @@ impl<'a> Planner<'a> {
             }
             // A point plan cannot lock rows or run data-modifying CTEs.
             BoundStatement::Query { plan, columns } => {
-                let allows_point_plan = access.locks_rows.is_none()
-                    && !access.skips_locked
-                    && access.direct_writes.is_empty();
+                let allows_point_plan = !access.locks_any_rows() && access.direct_writes.is_empty();
                 (self.query(plan, allows_point_plan), Some(columns))
             }
             BoundStatement::Call(call) => {
@@ -482,15 +480,20 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans the source of a statement that changes the rows of `table` at column `offset`. If the
-    /// statement is hosted, it locks them in `mode`.
+    /// statement is hosted, it locks them in `mode`, so that they stay current until they are written.
     fn source(&self, plan: Logical, table: &TableRef, offset: usize, mode: RowLock) -> Physical {
         let changed = self.changed_tables.iter().flatten().find(|of| of.table.id == table.id);
         let routing = changed.and_then(|of| Some(of.partitions.as_ref()?.routing.clone()));
-        let targets = Targets { table: table.clone(), routing, offset, mode };
-        self.plan_with(plan, table.view().is_none().then_some(targets))
+        let is_locked = self.changed_tables.is_some()
+            && table.view().is_none()
+            && !basalt_runtime::canary!(TriggerTargetsUnlocked);
+        self.plan_with(
+            plan,
+            is_locked.then(|| LockedTable::at(offset, table, routing, mode.into())),
+        )
     }
 
-    fn plan_with(&self, mut plan: Logical, targets: Option<Targets>) -> Physical {
+    fn plan_with(&self, mut plan: Logical, targets: Option<LockedTable>) -> Physical {
         self.inline_ctes(&mut plan);
         plan.rewrite_exprs(&mut |expr| {
             self.renumber(expr);
@@ -499,8 +502,11 @@ impl<'a> Planner<'a> {
         });
         let mut plan = rewrite(plan, self.catalog, &self.next_param);
         collect_partitions(&mut plan, &mut self.partitions.borrow_mut());
+        if let Some(targets) = targets {
+            plan = Logical::LockRows { input: Box::new(plan), tables: vec![targets] };
+        }
         if self.changed_tables.is_some() {
-            self.parts.extract(&mut plan, targets.as_ref());
+            self.parts.extract(&mut plan);
         }
         lower(plan)
     }
@@ -519,8 +525,8 @@ impl<'a> Planner<'a> {
             }
             let SubqueryBody::Query(query) = &self.subqueries[at].body else { return };
             let mut query = query.clone();
-            *plan = match query.is_volatile() {
-                // A no-op LIMIT blocks predicate pushdown, so that a volatile CTE computes all its
+            *plan = match query.is_volatile() || query.strongest_lock().is_some() {
+                // A no-op LIMIT blocks predicate pushdown, so that the CTE computes or locks all its
                 // rows.
                 true => Logical::Limit { input: Box::new(query), limit: None, offset: None },
                 false => query,

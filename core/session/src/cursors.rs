@@ -348,7 +348,7 @@ impl<E: Engine> Session<E> {
             return Err(crate::portal::too_many("cursors", limit));
         }
         let prepared = self.plan(query, &declared.declared_params).await?;
-        if prepared.access.locks_rows.is_some() && options.with_hold {
+        if prepared.access.locks_any_rows() && options.with_hold {
             let message = "DECLARE CURSOR WITH HOLD ... FOR UPDATE is not supported";
             return Err(SqlError::new(SqlState::FeatureNotSupported, message)
                 .with_detail("Holdable cursors must be READ ONLY."));

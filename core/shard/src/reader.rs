@@ -26,7 +26,9 @@ use basalt_exec::{
     point_query,
 };
 use basalt_plan::catalog::VirtualTable;
-use basalt_plan::{ColumnSet, ColumnsRead, PointPlan, RowLock, TableAccess};
+use basalt_plan::{
+    ColumnSet, ColumnsRead, PointPlan, RowLock, RowLocking, TableAccess, WaitPolicy,
+};
 use basalt_storage::cold::ColdWait;
 use basalt_storage::inline_key::{Key, KeyRef};
 use basalt_storage::{
@@ -61,7 +63,7 @@ pub struct StoreReader<'a> {
     coverage: BucketCoverage,
     /// The columns to record with each read. `None` stands for all columns of every table.
     columns: Option<&'a ColumnsRead>,
-    /// The mode in which `SKIP LOCKED` tries to lock rows.
+    /// The mode in which [`Reader::lock`] locks rows.
     lock_mode: RowLock,
     /// The existing row that caused a uniqueness conflict. See [`Reader::note_conflict`].
     conflicting_row: RefCell<Option<LockKey>>,
@@ -99,10 +101,7 @@ pub struct TxnOverlay<'a> {
 #[derive(Clone, Copy)]
 pub struct LockContext<'a> {
     /// The rows to lock when the statement ends.
-    pub rows: &'a RefCell<Vec<LockKey>>,
-    /// Whether every row that the statement finds is locked, not only the explicitly requested
-    /// ones.
-    pub locks_all: bool,
+    pub rows: &'a RefCell<Vec<LockRequest>>,
     pub locks: &'a RowLocks,
     pub transaction: Option<TransactionId>,
 }
@@ -175,7 +174,7 @@ impl<'a> StoreReader<'a> {
 
     /// Sets the recorded columns and the row lock mode from a statement's `access`.
     pub fn with_access(self, access: &'a TableAccess) -> StoreReader<'a> {
-        let lock_mode = access.row_lock_mode().unwrap_or(self.lock_mode);
+        let lock_mode = access.locks_targets.unwrap_or(self.lock_mode);
         StoreReader { lock_mode, ..self.with_columns(&access.columns_read) }
     }
 
@@ -453,36 +452,37 @@ impl Reader for StoreReader<'_> {
         self.coverage == BucketCoverage::All && self.shard.is_some_and(|own| !own.ledger.owns_all())
     }
 
-    fn locks_rows(&self) -> bool {
-        self.overlay.and_then(|own| own.locking).is_some_and(|locking| locking.locks_all)
-    }
-
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        if let Some(locking) = self.overlay.and_then(|own| own.locking)
-            && !basalt_runtime::canary!(LockNothing)
-        {
-            locking.rows.borrow_mut().push((table.id, bucket, Key::new(key)));
-        }
+        // This fails only in a statement that locks no rows.
+        drop(self.lock_row(table, bucket, key, self.lock_mode.into()));
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        let locking = self.overlay.and_then(|own| Some((own.reads, own.locking?)));
-        let Some((reads, locking)) = locking else {
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
+        let Some(TxnOverlay { reads, locking: Some(context), .. }) = self.overlay else {
             return Err(SqlError::internal("row lock requested by a non-locking statement"));
         };
-        let row = (table.id, bucket, Key::new(key));
-        let request = LockRequest { key: row.clone(), mode: self.lock_mode };
-        if locking.locks.first_conflict([request], locking.transaction).is_some() {
-            basalt_runtime::sometimes!("statement: skips a locked row");
-            return Ok(false);
+        let RowLocking { mode, wait, .. } = locking;
+        let request = LockRequest { key: (table.id, bucket, Key::new(key)), mode, wait };
+        if wait == WaitPolicy::Skip {
+            if context.locks.first_conflict([request.clone()], context.transaction).is_some() {
+                basalt_runtime::sometimes!("statement: skips a locked row");
+                return Ok(false);
+            }
+            // During a long scan, another transaction may have locked, changed and released the row.
+            if self.shard(table)?.store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
+                return Ok(false);
+            }
+            reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
+        } else if basalt_runtime::canary!(LockNothing) {
+            return Ok(true);
         }
-        // During a long scan, another transaction may have locked, changed and released the row.
-        let store = &self.shard(table)?.store;
-        if store.is_written_after(table.id, bucket, key, self.snapshot_ts) {
-            return Ok(false);
-        }
-        reads.borrow_mut().add_key(table.id, bucket, key, ColumnSet::ALL);
-        locking.rows.borrow_mut().push(row);
+        context.rows.borrow_mut().push(request);
         Ok(true)
     }
 

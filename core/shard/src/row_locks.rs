@@ -24,7 +24,7 @@ use basalt_base::{
 };
 use basalt_cluster::activity::RequestedRowLock;
 use basalt_exec::constraint_locks::{ConstraintLock, UNIQUE_VALUES, is_pseudo_bucket};
-use basalt_plan::RowLock;
+use basalt_plan::{RowLock, WaitPolicy};
 use basalt_runtime::{Completion, Resolver, Spawner, WorkKind, WorkMeter};
 use basalt_storage::inline_key::Key;
 use basalt_storage::{Store, UniqueKeyChanges};
@@ -42,19 +42,25 @@ pub type LockKey = (TableId, BucketId, Key);
 pub struct LockRequest {
     pub key: LockKey,
     pub mode: RowLock,
+    pub wait: WaitPolicy,
 }
 
 impl LockRequest {
+    /// Returns a request that waits for conflicting holders.
+    pub fn new(key: LockKey, mode: RowLock) -> LockRequest {
+        LockRequest { key, mode, wait: WaitPolicy::Wait }
+    }
+
     /// Returns the request for a lock that a constraint check relies on.
     pub fn for_constraint((table, bucket, key): &ConstraintLock) -> LockRequest {
         let mode = if *bucket == UNIQUE_VALUES { RowLock::Update } else { RowLock::KeyShare };
-        LockRequest { key: (*table, *bucket, Key::new(key)), mode }
+        LockRequest::new((*table, *bucket, Key::new(key)), mode)
     }
 
     /// Returns a request that conflicts with every writer of the row, for a statement that needs to
     /// know whether the row will survive.
     pub fn against_writers(key: LockKey) -> LockRequest {
-        LockRequest { key, mode: RowLock::NoKeyUpdate }
+        LockRequest::new(key, RowLock::NoKeyUpdate)
     }
 }
 
@@ -69,6 +75,11 @@ pub struct Locker {
 }
 
 impl Locker {
+    /// Returns the locker for an autocommit statement that runs on one replica set.
+    pub fn for_autocommit(id: TransactionId) -> Locker {
+        Locker { id, statement: 0, is_distributed: false }
+    }
+
     /// Returns the locker for the transaction's next statement.
     pub fn for_statement(progress: TransactionProgress) -> Locker {
         Locker {
@@ -207,7 +218,7 @@ pub fn write_locks(store: &Store, write: &RowWrite) -> impl Iterator<Item = Lock
         None => UniqueKeyChanges { added: Vec::new(), removes_referenced: true },
     };
     let mode = if keys.removes_referenced { RowLock::Update } else { RowLock::NoKeyUpdate };
-    let row = LockRequest { key: (table, write.bucket, Key::new(&write.key)), mode };
+    let row = LockRequest::new((table, write.bucket, Key::new(&write.key)), mode);
     let value = move |value| LockRequest::for_constraint(&(table, UNIQUE_VALUES, value));
     std::iter::once(row).chain(keys.added.into_iter().map(value))
 }
@@ -234,7 +245,7 @@ impl RowLocks {
         if self.rows.is_empty() || is_only_holder && self.releasing.is_empty() {
             return None;
         }
-        requests.into_iter().find(|LockRequest { key, mode }| {
+        requests.into_iter().find(|LockRequest { key, mode, .. }| {
             self.rows.get(key).is_some_and(|lock| !lock.is_available(transaction, *mode))
         })
     }
@@ -483,7 +494,11 @@ impl RowLocks {
 
     /// Releases one lock of `transaction` and grants it to every waiter that it can now serve, or
     /// removes it if unused.
-    fn release_row(&mut self, LockRequest { key, mode }: &LockRequest, transaction: TransactionId) {
+    fn release_row(
+        &mut self,
+        LockRequest { key, mode, .. }: &LockRequest,
+        transaction: TransactionId,
+    ) {
         self.work.add(WorkKind::Lock, 1);
         let lock = self.rows.get_mut(key).expect("a held row lock is in the lock table");
         if !lock.waiting.is_empty() && basalt_runtime::canary!(KeepRowLock) {
@@ -571,7 +586,7 @@ mod tests {
     }
 
     fn request(key: &str, mode: RowLock) -> LockRequest {
-        LockRequest { key: (TableId(1), BucketId(1), Key::new(key.as_bytes())), mode }
+        LockRequest::new((TableId(1), BucketId(1), Key::new(key.as_bytes())), mode)
     }
 
     /// Runs script lines of the form `transaction command row` and returns each line's result and

@@ -249,6 +249,8 @@ struct LatestReads {
     /// The parent keys that the attempt removes, which no row may have started to reference since
     /// the snapshot.
     removed_keys: BTreeSet<LockKey>,
+    /// The number of the attempt's last [`Transactions::unlock`], or 0.
+    last_unlock: u64,
 }
 
 /// The result of validating a transaction's read set.

@@ -1,7 +1,7 @@
 //! One attempt at executing a statement locally: its inputs, snapshot and progress.
 
 use crate::txn::table_admission;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::task::Poll;
 
 use basalt_base::{
@@ -58,7 +58,9 @@ pub struct StatementAttempt<'a> {
     /// The statement's read set, to be added to its transaction.
     pub reads: RefCell<ReadSet>,
     /// The rows to lock for `FOR UPDATE` or `FOR SHARE`.
-    pub rows_to_lock: RefCell<Vec<LockKey>>,
+    pub rows_to_lock: RefCell<Vec<LockRequest>>,
+    /// Whether any of the rows that were taken from `rows_to_lock` was selected by `SKIP LOCKED`.
+    pub has_claims: Cell<bool>,
     /// The existing row that caused a uniqueness violation, if any.
     pub conflicting_row: Option<LockKey>,
     /// The owner of the row locks that do not block this statement.
@@ -200,6 +202,7 @@ impl<'a> StatementAttempt<'a> {
             transaction: None,
             reads: RefCell::default(),
             rows_to_lock: RefCell::default(),
+            has_claims: Cell::new(false),
             conflicting_row: None,
             lock_owner: None,
         })
@@ -242,10 +245,8 @@ impl<'a> StatementAttempt<'a> {
         let touches = &prepared.access;
         let needs_overlay = has_prepared || self.validates_reads || touches.locks_any_rows();
         let writes = writes.or(needs_overlay.then_some(&state.query.empty_write_buffer));
-        let locks_all = touches.locks_rows.is_some();
         let locking = touches.locks_any_rows().then_some(LockContext {
             rows: &self.rows_to_lock,
-            locks_all,
             locks: &state.transactions.locks,
             transaction: self.lock_owner,
         });

@@ -4,9 +4,9 @@
 use basalt_base::{LogIndex, SqlError, SqlResult, SqlState, TransactionId, TransactionProgress};
 use basalt_exec::{CommandTag, ConstraintLocks, ExecOutcome};
 use basalt_parser::SessionStmt;
-use basalt_plan::{Plan, RowLock};
+use basalt_plan::{Plan, WaitPolicy};
 use basalt_session::Interrupt;
-use basalt_shard::row_locks::{LockRequest, Locker, write_locks};
+use basalt_shard::row_locks::{LockRequest, Locker, bucket_of, write_locks};
 use basalt_shard::transactions::read_conflict;
 use basalt_shard::{ShardReplica, TURN_ROWS};
 use basalt_storage::Store;
@@ -33,10 +33,10 @@ impl StatementAttempt<'_> {
         &self,
         constraints: ConstraintLocks,
     ) -> impl Iterator<Item = LockRequest> + use<> {
-        let mode = self.statement.prepared.access.row_lock_mode().unwrap_or(RowLock::Update);
-        let selected = self.rows_to_lock.take().into_iter();
+        let selected = self.rows_to_lock.take();
+        self.has_claims.set(selected.iter().any(|row| row.wait == WaitPolicy::Skip));
         let constraints = constraints.into_iter().map(|lock| LockRequest::for_constraint(&lock));
-        selected.map(move |key| LockRequest { key, mode }).chain(constraints)
+        selected.into_iter().chain(constraints)
     }
 }
 
@@ -103,22 +103,35 @@ impl State {
         let (store, transactions) = (&self.shard.as_ref()?.store, &mut self.transactions);
         let written = writes.iter().flat_map(|write| write_locks(store, write));
         let all = requests.iter().cloned().chain(written);
-        let Some(progress) = attempt.transaction else {
-            return transactions.locks.first_conflict(all, attempt.lock_owner);
+        let blocked = match attempt.transaction {
+            Some(progress) => transactions.first_blocked(progress, all),
+            None => transactions.locks.first_conflict(all, attempt.lock_owner),
         };
-        let blocked = transactions.first_blocked(progress, all);
-        match blocked {
-            None => transactions.lock(progress, requests.iter().cloned()),
-            Some(_) => self.release_skipped_rows(attempt),
+        match (&blocked, attempt.transaction) {
+            (None, Some(progress)) => transactions.lock(progress, requests.iter().cloned()),
+            (None, None) => {}
+            (Some(_), _) if attempt.has_claims.get() => self.release_skipped_rows(attempt),
+            (Some(_), _) => self.lock_preceding_rows(attempt, requests),
         }
         blocked
+    }
+
+    /// Grants the selected rows in `requests` up to the one that the statement must wait for. It
+    /// would otherwise get that row first, and could deadlock with others that lock in the same order.
+    fn lock_preceding_rows(&mut self, attempt: &StatementAttempt<'_>, requests: &[LockRequest]) {
+        let locker = attempt.transaction.map(Locker::for_statement);
+        let locker = locker.or(attempt.lock_owner.map(Locker::for_autocommit));
+        if let (Some(locker), Some(_)) = (locker, attempt.statement.prepared.access.strongest_lock)
+        {
+            let rows = requests.iter().take(TURN_ROWS).filter(|row| bucket_of(&row.key).is_some());
+            self.transactions.locks.acquire_until_conflict(rows.cloned(), locker);
+        }
     }
 
     /// Releases the locks of a `SKIP LOCKED` statement that must restart. It may then select other
     /// rows, and other transactions would skip these in vain.
     fn release_skipped_rows(&mut self, attempt: &StatementAttempt<'_>) {
-        let skips_locked = attempt.statement.prepared.access.skips_locked;
-        if let Some(progress) = attempt.transaction.filter(|_| skips_locked) {
+        if let Some(progress) = attempt.transaction.filter(|_| attempt.has_claims.get()) {
             self.transactions.locks.release_above(progress.id, progress.completed_statements);
         }
     }
@@ -316,7 +329,6 @@ async fn buffer_batch(
     batch: &WriteBatch,
     interrupt: &Interrupt,
 ) -> Option<AttemptOutcome> {
-    let access = &attempt.statement.prepared.access;
     let buffered = loop {
         next_turn(instance).await;
         if let Err(error) = wait_until_spilled(instance, progress.id, interrupt).await {
@@ -342,7 +354,10 @@ async fn buffer_batch(
                 }
             }
         };
-        if !progress.is_read_committed || access.fails_if_locked || access.skips_locked {
+        if !progress.is_read_committed
+            || blocked.wait != WaitPolicy::Wait
+            || attempt.has_claims.get()
+        {
             return Some(AttemptOutcome::Blocked(blocked));
         }
         // Collect all locks before restarting, so that one restart is enough.

@@ -29,7 +29,7 @@ use std::task::Poll;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId, TransactionId};
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{ExecOutcome, Execution, RowSink};
-use basalt_plan::Prepared;
+use basalt_plan::{Prepared, WaitPolicy};
 use basalt_session::{Interrupt, SessionContext};
 use basalt_shard::row_locks::{LockRequest, Locker};
 use basalt_shard::sequences::LeadershipLost;
@@ -232,12 +232,19 @@ pub async fn run(
                     return Some((Err(error), None));
                 }
             }
-            AttemptOutcome::Blocked(row) if statement.prepared.access.fails_if_locked => {
+            AttemptOutcome::Blocked(row) if row.wait == WaitPolicy::Fail => {
                 return Some((Err(instance.borrow().row_locked_error(row.key.0)), None));
             }
             // The row was locked between two slices. Restart to skip it and find other rows.
-            AttemptOutcome::Blocked(_) if statement.prepared.access.skips_locked && !writes => {
+            AttemptOutcome::Blocked(row) if row.wait == WaitPolicy::Skip => {
                 wait::pause(instance).await;
+            }
+            // An autocommit statement needs an owner for the rows that it holds while it waits.
+            AttemptOutcome::Blocked(_)
+                if locker.or(transaction).is_none()
+                    && statement.prepared.access.strongest_lock.is_some() =>
+            {
+                locks = Some(StatementLocks::new(instance, statement.context));
             }
             AttemptOutcome::Blocked(row) => {
                 let held =
@@ -283,7 +290,7 @@ impl<'a> StatementLocks<'a> {
             }
             None => {
                 let id = state.transactions.next_id(instance);
-                let locker = Locker { id, statement: 0, is_distributed: false };
+                let locker = Locker::for_autocommit(id);
                 StatementLocks { instance: shared, locker, release_on_drop: true }
             }
         }

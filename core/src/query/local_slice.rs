@@ -12,6 +12,7 @@ use basalt_exec::{
     ExecOutcome, KeyProbe, Prefetch, Reader, RowSink, ScanPosition, ScanRequest, ScanSink, Slice,
 };
 use basalt_plan::catalog::VirtualTable;
+use basalt_plan::{Physical, RowLocking, TableAccess};
 use basalt_session::Interrupt;
 use basalt_shard::reader::StoreReader;
 use basalt_shard::row_locks::LockKey;
@@ -209,16 +210,22 @@ impl Reader for LocalReader<'_, '_> {
         self.fiber.host.instance.borrow().owns(bucket)
     }
 
-    fn locks_rows(&self) -> bool {
-        self.with_store(&[], |reader| reader.locks_rows()).unwrap_or(false)
-    }
-
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
         drop(self.with_store(&[], |reader| reader.lock(table, bucket, key)));
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
-        self.read(|reader| reader.try_lock(table, bucket, key))
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
+        self.read(|reader| reader.lock_row(table, bucket, key, locking))
+    }
+
+    fn run_query(&self, plan: Physical, access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
+        self.with_store(&[], |reader| reader.run_query(plan, access))?
     }
 
     fn virtual_rows(&self, table: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

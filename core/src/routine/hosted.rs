@@ -509,8 +509,9 @@ impl Reader for Callbacks<'_, '_> {
         no_rows()
     }
 
-    fn try_lock(&self, _: &TableDef, _: BucketId, _: &[u8]) -> SqlResult<bool> {
-        Err(SqlError::unsupported("SKIP LOCKED on rows that a function filters or sorts"))
+    fn run_query(&self, plan: Physical, access: TableAccess) -> SqlResult<Vec<Vec<Datum>>> {
+        let (query, mut rows) = (self.prepared.internal(Plan::Query(plan), access), Vec::new());
+        self.run(&Arc::new(query), &[], &mut rows).map(|()| rows)
     }
 
     fn virtual_rows(&self, _: &VirtualTable) -> SqlResult<Vec<Vec<Datum>>> {

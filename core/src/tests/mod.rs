@@ -59,6 +59,7 @@ mod rejected_ddl;
 mod rejoin;
 mod replication_connections;
 mod routines;
+mod row_locking;
 mod search;
 mod security;
 mod sequences;

@@ -69,6 +69,14 @@ pub enum ShardRequest {
         mode: RowLock,
         rows: Vec<(TableId, (BucketId, Bytes))>,
     },
+    /// Releases the locks that the current statement has taken on the given rows. `number` increases
+    /// with each such request of an attempt.
+    Unlock {
+        transaction: TransactionProgress,
+        number: u64,
+        mode: RowLock,
+        rows: Vec<(TableId, (BucketId, Bytes))>,
+    },
     /// Precedes a statement's writes to global tables and its exclusive locks on their rows. Fails
     /// if the ring at `ring_index` does not list all copies.
     BeginGlobalWrites { transaction: TransactionProgress, ring_index: LogIndex },
@@ -333,6 +341,9 @@ impl Wire for ShardRequest {
             ShardRequest::Lock { transaction, waiter, mode, rows } => {
                 put!(w, 11, transaction, waiter, mode, rows);
             }
+            ShardRequest::Unlock { transaction, number, mode, rows } => {
+                put!(w, 23, transaction, number, mode, rows);
+            }
             ShardRequest::TryLock { transaction, mode, rows } => {
                 put!(w, 21, transaction, mode, rows);
             }
@@ -403,6 +414,12 @@ impl Wire for ShardRequest {
                 waiter: Wire::read(r)?,
                 mode: Wire::read(r)?,
                 lookups: Wire::read(r)?,
+            },
+            23 => ShardRequest::Unlock {
+                transaction: Wire::read(r)?,
+                number: Wire::read(r)?,
+                mode: Wire::read(r)?,
+                rows: Wire::read(r)?,
             },
             21 => ShardRequest::TryLock {
                 transaction: Wire::read(r)?,
@@ -505,6 +522,7 @@ pub fn examples(transaction: TransactionProgress) -> Vec<ShardRequest> {
         ShardRequest::ReadUnchecked { transaction, waiter, mode: RowLock::NoKeyUpdate, lookups },
         ShardRequest::BufferWrites { transaction, waiter, part: 2, is_last: true, writes },
         ShardRequest::Lock { transaction, waiter, mode: RowLock::KeyShare, rows: rows.clone() },
+        ShardRequest::Unlock { transaction, number: 2, mode: RowLock::Share, rows: rows.clone() },
         ShardRequest::TryLock { transaction, mode: RowLock::Update, rows },
         ShardRequest::BeginGlobalWrites { transaction, ring_index: LogIndex(8) },
         ShardRequest::DropGlobalTables,

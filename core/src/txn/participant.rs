@@ -121,6 +121,11 @@ pub async fn handle_request(
                 Err(error) => Err(error),
             }
         }
+        ShardRequest::Unlock { transaction, number, mode, rows } => {
+            let rows = lock_requests(&rows, mode).into_iter().map(|row| row.key).collect();
+            instance.borrow_mut().transactions.unlock(transaction, number, mode, &rows);
+            Ok(None)
+        }
         ShardRequest::BeginGlobalWrites { transaction, ring_index } => {
             instance.borrow_mut().begin_global_writes(transaction, ring_index).map(|()| None)
         }
@@ -241,7 +246,7 @@ pub async fn handle_request(
 
 fn lock_requests(rows: &[(TableId, (BucketId, Bytes))], mode: RowLock) -> Vec<LockRequest> {
     let keys = rows.iter().map(|(table, (bucket, key))| (*table, *bucket, Key::new(key)));
-    keys.map(|key| LockRequest { key, mode }).collect()
+    keys.map(|key| LockRequest::new(key, mode)).collect()
 }
 
 /// Prepares a transaction and responds with a yes vote. Except on the primary participant, the vote
@@ -518,7 +523,10 @@ impl State {
             let is_free = self.is_row_available(row, progress.id);
             if is_free {
                 let (table, bucket, key) = &row.key;
-                reads.add_key(*table, *bucket, key.as_slice(), ColumnSet::ALL);
+                // Others may still update a row that is locked `FOR KEY SHARE`.
+                let columns =
+                    if row.mode == RowLock::KeyShare { ColumnSet::NONE } else { ColumnSet::ALL };
+                reads.add_key(*table, *bucket, key.as_slice(), columns);
                 self.transactions.lock(progress, [row.clone()]);
             }
             locked.push(is_free);

@@ -217,7 +217,7 @@ impl State {
             let values = RowRef::new(&layout, &row)?.datums()?;
             let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
             let key = Key::new(&key_encoding::primary_key(table, &values)?);
-            if self.is_row_available(&LockRequest { key: (table.id, bucket, key), mode }, id) {
+            if self.is_row_available(&LockRequest::new((table.id, bucket, key), mode), id) {
                 available.push(row);
             }
         }

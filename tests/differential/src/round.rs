@@ -205,7 +205,9 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Query => generator.statement(),
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
-        CaseKind::Program | CaseKind::Metamorphic | CaseKind::Schedule => unreachable!("programs run outside of rounds"),
+        CaseKind::Program | CaseKind::Metamorphic | CaseKind::Schedule => {
+            unreachable!("programs run outside of rounds")
+        }
     };
     Case(Tree::list(";\n", vec![statement]))
 }

@@ -271,7 +271,10 @@ enum Verdict {
     /// Both servers detected a deadlock. They may choose different victims.
     Deadlock,
     Restart,
-    Different { key: String, transcript: String },
+    Different {
+        key: String,
+        transcript: String,
+    },
 }
 
 struct Comparison {

@@ -324,7 +324,7 @@ code_struct!(TableScan {
     alias = String::new(),
     enforced = Vec::new(),
     sees_own_writes = false,
-    skips_locked = false
+    claim_mode = None
 } if fits_table);
 code_enum!(Access {
     1 = Get { keys },

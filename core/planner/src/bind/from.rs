@@ -309,7 +309,7 @@ impl Binder<'_> {
         };
         let (ctes, outer) = (std::mem::take(&mut self.ctes), std::mem::take(&mut self.outer));
         let edits = self.edits.take();
-        let bound = self.with_depth_check(|binder| binder.query(query));
+        let bound = self.outside_from(|binder| binder.with_depth_check(|b| b.query(query)));
         (self.ctes, self.outer, self.edits) = (ctes, outer, edits);
         self.aliased(bound?, name, alias)
     }
@@ -367,6 +367,9 @@ impl Binder<'_> {
     ) -> SqlResult<(Logical, Scope)> {
         let cte = self.ctes.iter().rposition(|cte| cte.name == name.name);
         if let Some(at) = cte.filter(|_| name.schema.is_none()) {
+            self.reject_locking_of_cte(
+                &alias.map_or_else(|| name.name.clone(), |alias| fold(&alias.name)),
+            )?;
             let bound =
                 self.reference_cte(at).map_err(|error| self.with_position(error, name.span))?;
             return self.aliased(bound, &name.name, alias);
@@ -400,6 +403,7 @@ impl Binder<'_> {
             }
         }
         let (mut plan, mut scope) = self.scan(relation.clone(), alias)?;
+        self.mark_locked_scan(&mut plan)?;
         if let Relation::Table(table) = &relation {
             plan =
                 self.visible_rows(own_rows(plan, table, is_only), table, &scope.tables[0].name)?;
@@ -462,15 +466,14 @@ impl Binder<'_> {
         let mut scope = Scope::default();
         scope.add(table, columns)?;
         let columns = (0..relation.width()).collect();
-        let (conditions, skips_locked) = (Vec::new(), false);
+        let (conditions, locking) = (Vec::new(), None);
         let sees_own_writes = self.in_volatile_call && self.access.writes.contains(&relation.id());
         self.access.sees_own_writes |= sees_own_writes;
         if self.in_volatile_call && !sees_own_writes {
             self.unmarked_reads.push(relation.id());
         }
         let (alias, index) = (name, None);
-        let scan =
-            Scan { relation, alias, conditions, columns, skips_locked, index, sees_own_writes };
+        let scan = Scan { relation, alias, conditions, columns, locking, index, sees_own_writes };
         Ok((Logical::Scan(scan), scope))
     }
 

@@ -47,6 +47,7 @@ mod gin_index;
 mod grant;
 mod group_by;
 mod insert;
+mod locking;
 mod merge;
 mod modifying_cte;
 mod outer_aggregate;
@@ -219,6 +220,8 @@ pub struct Binder<'a> {
     /// `None` outside views.
     view_owner: Option<UserId>,
     privileges: privileges::PrivilegeState,
+    /// The locking clauses that apply to the `FROM` items being bound.
+    locking_clauses: Vec<locking::LockingClause>,
     /// The views that are being expanded, outermost first. Never contains a view twice.
     view_stack: Vec<TableId>,
     /// The OIDs of the SQL functions currently being inlined, outermost first.
@@ -378,6 +381,7 @@ impl<'a> Binder<'a> {
             unmarked_reads: Vec::new(),
             view_owner: None,
             privileges: privileges::PrivilegeState::default(),
+            locking_clauses: Vec::new(),
             view_stack: Vec::new(),
             function_stack: Vec::new(),
             inlined_nodes: 0,

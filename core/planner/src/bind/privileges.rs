@@ -18,7 +18,7 @@ use basalt_catalog::ddl::{DdlRequest, generation_expr};
 use basalt_expr::Expr;
 use basalt_expr::function::Body;
 use basalt_parser::identifiers::QualifiedName;
-use basalt_parser::{Maintenance, MaintenanceTarget, SessionStmt, Stmt, object_name};
+use basalt_parser::{Maintenance, MaintenanceTarget, SessionStmt, Stmt};
 use basalt_plan::catalog::Relation;
 use basalt_plan::foreign_key::FkTable;
 use basalt_plan::{Arbiter, Ddl, Logical, Plan, Prepared};
@@ -28,6 +28,7 @@ use sqlparser::ast::LockClause;
 use sqlparser::tokenizer::Span;
 
 use super::copy::without_position;
+use super::locking::LockingClause;
 use super::scope::Scope;
 use super::updatable_view::DmlTarget;
 use super::updatable_view::reading_role;
@@ -47,9 +48,6 @@ pub(super) struct PrivilegeState {
     /// Whether the text being bound is a policy's. All its unqualified names are built in, and the
     /// user must not be able to replace them through the search path.
     is_policy_text: bool,
-    /// The `OF` names of the locking clauses that apply to the `FROM` items being bound, with `None`
-    /// for a clause that applies to all.
-    locked_items: Vec<Option<String>>,
     /// The error for the first name in a schema that the user may not use.
     schema_denial: RefCell<Option<SqlError>>,
     /// The number of references to columns of DML targets that have been bound. Another scan of the
@@ -188,16 +186,11 @@ impl Binder<'_> {
     /// Runs `bind` on a part of a query to which its locking clauses do not apply.
     pub(super) fn outside_from<T>(&mut self, bind: impl FnOnce(&mut Self) -> T) -> T {
         let first = self.privileges.lockable.len();
-        let locked = std::mem::take(&mut self.privileges.locked_items);
+        let locked = std::mem::take(&mut self.locking_clauses);
         let bound = bind(self);
         self.privileges.lockable.truncate(first);
-        self.privileges.locked_items = locked;
+        self.locking_clauses = locked;
         bound
-    }
-
-    /// Returns whether a locking clause applies to the `FROM` item `alias`.
-    pub(super) fn is_locked(&self, alias: &str) -> bool {
-        self.privileges.locked_items.iter().any(|of| of.as_ref().is_none_or(|of| of == alias))
     }
 
     /// Runs `bind` on the view or subquery `alias` in `FROM`. A locking clause that applies to it
@@ -207,10 +200,11 @@ impl Binder<'_> {
         alias: &str,
         bind: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        let inner = Vec::from_iter(self.is_locked(alias).then_some(None));
-        let outer = std::mem::replace(&mut self.privileges.locked_items, inner);
+        let inner = self.locking_of(alias).map(|locking| LockingClause { of: None, locking });
+        let inner = Vec::from_iter(inner);
+        let outer = std::mem::replace(&mut self.locking_clauses, inner);
         let bound = bind(self);
-        self.privileges.locked_items = outer;
+        self.locking_clauses = outer;
         bound
     }
 
@@ -234,18 +228,17 @@ impl Binder<'_> {
         bind: impl FnOnce(&mut Self) -> SqlResult<T>,
     ) -> SqlResult<T> {
         let first = self.privileges.lockable.len();
-        let outer = self.privileges.locked_items.len();
-        for (lock, _) in basalt_parser::lock_clauses(locks) {
-            let of = lock.of.as_ref().map(object_name).transpose()?;
-            self.privileges.locked_items.push(of.map(|of| of.name));
+        let outer = self.locking_clauses.len();
+        for clause in LockingClause::all(locks)? {
+            self.access.add_lock(clause.locking.mode);
+            self.locking_clauses.push(clause);
         }
         let bound = bind(self);
-        self.privileges.locked_items.truncate(outer);
+        let clauses = self.locking_clauses.split_off(outer);
         let bound = bound?;
-        for (lock, _) in basalt_parser::lock_clauses(locks) {
-            let of = lock.of.as_ref().map(object_name).transpose()?;
+        for LockingClause { of, .. } in clauses {
             let relations = &self.privileges.lockable[first..];
-            let is_named = |r: &&LockableRelation| of.as_ref().is_some_and(|of| of.name == r.item);
+            let is_named = |r: &&LockableRelation| of.as_ref() == Some(&r.item);
             let locks_all = !relations.iter().any(|relation| is_named(&relation));
             let locked = relations.iter().filter(|relation| locks_all || is_named(relation));
             self.access.required.extend(locked.map(|relation| relation.required));
@@ -463,7 +456,7 @@ impl Binder<'_> {
     }
 }
 
-fn is_lockable(relation: &TableDef) -> bool {
+pub(super) fn is_lockable(relation: &TableDef) -> bool {
     matches!(relation.kind, RelationKind::Table | RelationKind::View(_))
 }
 

@@ -10,14 +10,14 @@ use basalt_catalog::access::Required;
 use basalt_expr::typecheck::check_sort_collation;
 use basalt_expr::window::WindowFunction;
 use basalt_expr::{CastContext, CompareOp, Expr};
-use basalt_parser::{Exclusion, fold, lock_clauses, other_dialects, with_ties};
+use basalt_parser::{Exclusion, fold, other_dialects, with_ties};
 use basalt_plan::logical::{CteScan, SetKind, SortKey};
 use basalt_plan::window::{Frame, FrameBound, FrameUnit, WindowCall, WindowKind, Windows};
-use basalt_plan::{Logical, ResultColumn, RowLock, SubqueryKind};
+use basalt_plan::{Logical, ResultColumn, SubqueryKind};
 use basalt_types::{Datum, SqlType};
 use sqlparser::ast::{
-    self, Cte, CteAsMaterialized, Fetch, LimitClause, LockType, NonBlock, OrderByKind, Query,
-    SetExpr, SetOperator, SetQuantifier,
+    self, Cte, CteAsMaterialized, Fetch, LimitClause, OrderByKind, Query, SetExpr, SetOperator,
+    SetQuantifier,
 };
 
 use super::modifying_cte::WithClauseInfo;
@@ -47,17 +47,12 @@ pub(super) struct QueryModifiers<'q> {
     pub locks: &'q [ast::LockClause],
 }
 
-impl<'q> QueryModifiers<'q> {
-    /// Returns the locking clauses that specify `SKIP LOCKED`.
-    pub fn skip_locked_clauses(&self) -> impl Iterator<Item = &'q ast::LockClause> {
-        self.locks.iter().filter(|lock| lock.nonblock == Some(NonBlock::SkipLocked))
-    }
-
+impl QueryModifiers<'_> {
     fn is_empty(&self) -> bool {
         self.order.is_empty()
             && self.limit.is_none()
             && self.offset.is_none()
-            && self.skip_locked_clauses().next().is_none()
+            && self.locks.is_empty()
     }
 }
 
@@ -81,22 +76,6 @@ impl Binder<'_> {
 
     fn query_with(&mut self, query: &Query) -> SqlResult<BoundQuery> {
         self.with_clause(query)?;
-        for (lock, has_key) in lock_clauses(&query.locks) {
-            let mode = Some(match (lock.lock_type, has_key) {
-                (LockType::Share, true) => RowLock::KeyShare,
-                (LockType::Share, false) => RowLock::Share,
-                (LockType::Update, true) => RowLock::NoKeyUpdate,
-                (LockType::Update, false) => RowLock::Update,
-            });
-            if lock.nonblock == Some(NonBlock::SkipLocked) {
-                self.access.skips_locked = true;
-                self.access.skip_locked_mode = self.access.skip_locked_mode.max(mode);
-                continue;
-            }
-            self.access.fails_if_locked |= lock.nonblock.is_some();
-            self.access.locks_rows = self.access.locks_rows.max(mode);
-        }
-
         let modifiers = query_modifiers(query)?;
         self.with_row_locks(&query.locks, |binder| binder.body(&query.body, modifiers))
     }
@@ -271,6 +250,7 @@ impl Binder<'_> {
                 self.apply_modifiers(bound, modifiers, false)
             }
             SetExpr::SetOperation { .. } => {
+                self.reject_locking_with("UNION/INTERSECT/EXCEPT")?;
                 let bound = self.set_operations(body)?;
                 self.apply_modifiers(bound, modifiers, true)
             }
@@ -405,9 +385,6 @@ impl Binder<'_> {
         modifiers: QueryModifiers<'_>,
         is_set_operation: bool,
     ) -> SqlResult<BoundQuery> {
-        if modifiers.skip_locked_clauses().next().is_some() {
-            return Err(SqlError::unsupported("SKIP LOCKED on a relation that is not a table"));
-        }
         if !modifiers.order.is_empty() {
             self.resolve_unknown(&mut bound)?;
             let scope = output_scope(&bound);
@@ -440,8 +417,22 @@ impl Binder<'_> {
             bound.plan = Logical::Sort { input: Box::new(bound.plan), keys };
         }
         let scope = if is_set_operation { Scope::default() } else { output_scope(&bound) };
-        bound.plan = self.limit_and_offset(modifiers, &scope)?.apply(bound.plan)?;
+        let limit = self.limit_and_offset(modifiers, &scope)?;
+        bound.plan = if self.locks_own_rows(modifiers)? {
+            self.lock_and_limit(bound.plan, limit)?
+        } else {
+            limit.apply(bound.plan)?
+        };
         Ok(bound)
+    }
+
+    /// Applies `limit` to `plan`, and locks the rows that the limit reads.
+    pub(super) fn lock_and_limit(&self, plan: Logical, limit: BoundLimit) -> SqlResult<Logical> {
+        if limit.has_ties() {
+            // Finding the ties reads all rows.
+            return self.lock_rows(limit.apply(plan)?);
+        }
+        limit.apply(self.lock_rows(plan)?)
     }
 
     /// Binds `LIMIT` and `OFFSET`. `scope` is used only to reject references to the query's
@@ -582,7 +573,9 @@ impl Binder<'_> {
         let mut cells: Vec<&mut Expr> = match plan {
             Logical::Project { exprs, .. } => vec![&mut exprs[index]],
             Logical::Values { rows, .. } => rows.iter_mut().map(|row| &mut row[index]).collect(),
-            Logical::Limit { input, .. } | Logical::Distinct { input, .. } => {
+            Logical::Limit { input, .. }
+            | Logical::Distinct { input, .. }
+            | Logical::LockRows { input, .. } => {
                 return self.coerce_in_place(input, index, ty);
             }
             Logical::Sort { input, keys } => {

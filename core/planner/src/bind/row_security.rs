@@ -84,7 +84,7 @@ impl Binder<'_> {
         alias: &str,
     ) -> SqlResult<Logical> {
         let Some(secured) = self.secured(table, self.view_owner) else { return Ok(scan) };
-        let locked = self.is_locked(alias).then_some(PolicyCommand::Update);
+        let locked = self.locking_of(alias).map(|_| PolicyCommand::Update);
         self.filter_by_policies(scan, &secured, locked.into_iter().chain([PolicyCommand::Select]))
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The plan nodes above the `FROM` clause are, from bottom to top: `Filter` (`WHERE`), `Aggregate`,
 //! `Filter` (`HAVING`), `Project` (the select list, then extra sort keys), `Distinct`, `Sort`,
-//! `Project` (volatile columns), `Limit`, and `Project` (drops the extra sort keys). A node is
-//! omitted if the query does not need it.
+//! `Project` (volatile columns), `LockRows`, `Limit`, and `Project` (drops the extra sort keys). A
+//! node is omitted if the query does not need it.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,8 @@ use basalt_base::{SqlError, SqlResult, SqlState};
 use basalt_expr::typecheck::{check_sort_collation, sort_expression};
 use basalt_expr::{CastContext, Expr};
 use basalt_parser::identifiers::{QualifiedName, reject_string_ident};
-use basalt_parser::{fold, lock_clauses, object_name, other_dialects, sentinels};
-use basalt_plan::logical::{AggregateCall, LockedTable, LogicalAggregate, Scan, SortKey};
+use basalt_parser::{fold, object_name, other_dialects, sentinels};
+use basalt_plan::logical::{AggregateCall, LogicalAggregate, SortKey};
 use basalt_plan::{Logical, ResultColumn};
 use basalt_types::SqlType;
 use basalt_types::memcomparable;
@@ -85,7 +85,7 @@ impl Binder<'_> {
             return self.select(&select, modifiers);
         }
         let (mut plan, scope) = self.table_list(&select.from)?;
-        let mut locked = self.locked_tables(&mut plan, &scope, modifiers)?;
+        let locks_rows = self.check_locking(&scope, modifiers)?;
         if let Some(condition) = &select.selection {
             plan = self.filter(plan, &scope, condition, "WHERE")?;
         }
@@ -118,16 +118,16 @@ impl Binder<'_> {
         let below_aggregate = below_aggregate.chain(grouping_calls.iter_mut().flatten());
         at.dedup_marks(exprs.iter_mut().map(|expr| &mut **expr).chain(below_aggregate));
         let is_grouped = group_by.is_some() || !calls.is_empty() || !grouping_calls.is_empty();
-        if !locked.is_empty() {
-            let conflicts = [
-                (is_grouped || select.having.is_some(), "GROUP BY clause"),
-                (is_distinct, "DISTINCT clause"),
-                (!at.windows.is_empty(), "window functions"),
-            ];
-            if let Some((_, clause)) = conflicts.iter().find(|(is_present, _)| *is_present) {
-                let message = format!("FOR UPDATE is not allowed with {clause}");
-                return Err(SqlError::new(SqlState::FeatureNotSupported, message));
-            }
+        let unlockable = [
+            (is_distinct, "DISTINCT clause"),
+            (group_by.is_some(), "GROUP BY clause"),
+            (select.having.is_some(), "HAVING clause"),
+            (is_grouped, "aggregate functions"),
+            (!at.windows.is_empty(), "window functions"),
+            (!at.set_calls.is_empty(), "set-returning functions in the target list"),
+        ];
+        if let Some((_, construct)) = unlockable.iter().find(|(is_present, _)| *is_present) {
+            self.reject_locking_with(construct)?;
         }
         if is_grouped || select.having.is_some() {
             let by = group_by.unwrap_or_default();
@@ -148,62 +148,13 @@ impl Binder<'_> {
         drop(exprs);
         let items = order.iter_mut().map(|(item, _)| item).chain(distinct.items_mut());
         let extra_exprs = items.filter_map(OrderItem::expr_mut);
-        let extra_exprs = extra_exprs.chain(locked.iter_mut().flat_map(|(_, key)| key));
         plan = at.attach_subplans_with_having(
             plan,
             having,
             outputs.exprs.iter_mut().chain(extra_exprs),
         );
         let limit = self.limit_and_offset(modifiers, &scope)?;
-        self.project(plan, outputs, order, distinct, locked, limit)
-    }
-
-    /// Returns the tables that the `SKIP LOCKED` clauses in `modifiers` apply to, each with
-    /// expressions for its primary key columns, and flags their scans in `plan`. These are the
-    /// tables named after `OF`, or else all tables in `scope`.
-    fn locked_tables(
-        &mut self,
-        plan: &mut Logical,
-        scope: &Scope,
-        modifiers: QueryModifiers<'_>,
-    ) -> SqlResult<Vec<(LockedTable, Vec<Expr>)>> {
-        for name in lock_clauses(modifiers.locks).filter_map(|(lock, _)| lock.of.as_ref()) {
-            let name = object_name(name)?.name;
-            if !scope.tables.iter().any(|table| table.name == name) {
-                let message =
-                    format!("relation \"{name}\" in FOR UPDATE clause not found in FROM clause");
-                return Err(SqlError::new(SqlState::UndefinedTable, message));
-            }
-        }
-        let mut locked = Vec::new();
-        for lock in modifiers.skip_locked_clauses() {
-            let of = lock.of.as_ref().map(object_name).transpose()?;
-            for place in &scope.tables {
-                if of.as_ref().is_some_and(|of| of.name != place.name) {
-                    continue;
-                }
-                if place.is_nullable_side {
-                    let message =
-                        "FOR UPDATE cannot be applied to the nullable side of an outer join";
-                    return Err(SqlError::new(SqlState::FeatureNotSupported, message));
-                }
-                let origin = scope.columns.get(place.first).and_then(|column| column.origin);
-                let table = origin.and_then(|(table, _)| self.context.catalog.table(table));
-                // Only base tables have a primary key by which rows can be locked.
-                let Some(table) = table.filter(|_| !place.key.is_empty()) else {
-                    return Err(SqlError::unsupported(
-                        "SKIP LOCKED on a relation that is not a table",
-                    ));
-                };
-                let routing = basalt_plan::partition::Routing::of(&table, self.context.catalog)?;
-                let all: Vec<usize> = (place.first..place.first + place.count).collect();
-                let key = if routing.is_some() { &all } else { &place.key };
-                let key = key.iter().map(|at| Expr::column(*at, scope.columns[*at].ty));
-                locked.push((LockedTable { table, key: Vec::new(), routing }, key.collect()));
-                mark_skip_locked_scan(plan, &place.name);
-            }
-        }
-        Ok(locked)
+        self.project(plan, outputs, order, distinct, locks_rows, limit)
     }
 
     /// Binds `condition` against `scope` and returns `plan` filtered by it. Subqueries that must
@@ -229,7 +180,7 @@ impl Binder<'_> {
         outputs: SelectList,
         order: Vec<(OrderItem, &ast::OrderByExpr)>,
         distinct: DistinctClause,
-        locked: Vec<(LockedTable, Vec<Expr>)>,
+        locks_rows: bool,
         limit: BoundLimit,
     ) -> SqlResult<BoundQuery> {
         let SelectList { mut exprs, columns, .. } = outputs;
@@ -271,12 +222,6 @@ impl Binder<'_> {
                 (false, Some(self.distinct_on(items, &mut exprs, &mut keys)?))
             }
         };
-        let mut place = |expr| find_or_append(expr, &mut exprs);
-        let tables = locked.into_iter().map(|(table, key)| {
-            let key = key.into_iter().map(&mut place).collect();
-            LockedTable { key, ..table }
-        });
-        let tables: Vec<LockedTable> = tables.collect();
         let total = exprs.len();
         check_target_count(total)?;
         let columns: Vec<ResultColumn> = columns
@@ -285,8 +230,8 @@ impl Binder<'_> {
             .map(|(column, expr)| ResultColumn { ty: expr.ty(), typmod: expr.typmod(), ..column })
             .collect();
         let mut late = None;
-        // Rows are locked by an internal statement, which cannot run user code.
-        let calls_after_locking = !tables.is_empty() && exprs.iter().any(Expr::calls_user_code);
+        // One internal statement can read and lock the rows if no user code runs in between.
+        let calls_after_locking = locks_rows && exprs.iter().any(Expr::calls_user_code);
         if may_defer || calls_after_locking {
             let mut is_late: Vec<bool> = exprs.iter().map(Expr::is_volatile).collect();
             let compared = keys.iter().flat_map(|key| key.expr.columns());
@@ -313,10 +258,7 @@ impl Binder<'_> {
         if let Some(late) = late.take_if(|_| !has_ties && !calls_after_locking) {
             plan = late.apply(plan);
         }
-        if !tables.is_empty() {
-            plan = Logical::LockRows { input: Box::new(plan), tables };
-        }
-        plan = limit.apply(plan)?;
+        plan = if locks_rows { self.lock_and_limit(plan, limit)? } else { limit.apply(plan)? };
         if let Some(late) = late {
             plan = late.apply(plan);
         }
@@ -791,23 +733,6 @@ fn find_or_append(expr: Expr, exprs: &mut Vec<Expr>) -> usize {
 
 fn output_column(exprs: &[Expr], index: usize) -> Expr {
     Expr::Column { index, ty: exprs[index].ty(), typmod: exprs[index].typmod() }
-}
-
-/// Marks the scan with alias `name` as subject to `SKIP LOCKED`. If several scans have that alias,
-/// as can happen with subqueries, none is marked, and their reads are validated at commit like any
-/// other read.
-fn mark_skip_locked_scan(plan: &mut Logical, name: &str) {
-    fn find<'p>(plan: &'p mut Logical, name: &str, found: &mut Vec<&'p mut Scan>) {
-        match plan {
-            Logical::Scan(scan) => found.extend((scan.alias == name).then_some(scan)),
-            plan => plan.inputs_mut().into_iter().for_each(|input| find(input, name, found)),
-        }
-    }
-    let mut found = Vec::new();
-    find(plan, name, &mut found);
-    if let [scan] = &mut found[..] {
-        scan.skips_locked = true;
-    }
 }
 
 fn reject_unsupported_clauses(select: &Select) -> SqlResult<()> {

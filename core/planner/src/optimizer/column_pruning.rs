@@ -5,7 +5,9 @@
 //! columns.
 
 use basalt_expr::Expr;
-use basalt_plan::logical::{Join, JoinKind, LogicalAggregate, Mark, MarkKind, ProjectSet};
+use basalt_plan::logical::{
+    Join, JoinKind, LockedTable, LogicalAggregate, Mark, MarkKind, ProjectSet,
+};
 use basalt_plan::window::Windows;
 use basalt_plan::{Logical, plain_columns};
 use basalt_types::SqlType;
@@ -37,6 +39,28 @@ struct ColumnPruner<'a> {
 }
 
 impl ColumnPruner<'_> {
+    fn prune_locks(
+        &self,
+        mut input: Logical,
+        mut tables: Vec<LockedTable>,
+        needed: &[bool],
+    ) -> (Logical, ColumnMap) {
+        // Above user code, all columns are compared with the locked version of the row.
+        let is_rechecked = input.calls_user_code();
+        for locked in tables.iter_mut().filter(|locked| locked.routing.is_none() && !is_rechecked) {
+            for (column, position) in (0..).zip(&mut locked.positions) {
+                position.take_if(|_| !locked.table.primary_key.contains(&column));
+            }
+        }
+        let mut below = needed.to_vec();
+        tables.iter_mut().flat_map(LockedTable::positions_mut).for_each(|at| below[*at] = true);
+        let (input, moves) = self.prune_to(input, &below);
+        for position in tables.iter_mut().flat_map(LockedTable::positions_mut) {
+            *position = moves[*position].expect("locked columns are not pruned");
+        }
+        (Logical::LockRows { input: Box::new(input), tables }, moves)
+    }
+
     fn prune_to(&self, plan: Logical, needed: &[bool]) -> (Logical, ColumnMap) {
         match plan {
             Logical::Scan(mut scan) => {
@@ -80,15 +104,7 @@ impl ColumnPruner<'_> {
                 keys.iter_mut().for_each(|key| relocate(&mut key.expr, &moves));
                 (Logical::Sort { input: Box::new(input), keys }, moves)
             }
-            Logical::LockRows { input, mut tables } => {
-                let mut below = needed.to_vec();
-                tables.iter().flat_map(|table| &table.key).for_each(|column| below[*column] = true);
-                let (input, moves) = self.prune_to(*input, &below);
-                for column in tables.iter_mut().flat_map(|table| &mut table.key) {
-                    *column = moves[*column].expect("lock key columns are not pruned");
-                }
-                (Logical::LockRows { input: Box::new(input), tables }, moves)
-            }
+            Logical::LockRows { input, tables } => self.prune_locks(*input, tables, needed),
             Logical::Barrier { input } => {
                 let (input, moves) = self.prune_to(*input, needed);
                 (Logical::Barrier { input: Box::new(input) }, moves)

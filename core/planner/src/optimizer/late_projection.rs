@@ -119,6 +119,9 @@ fn below_limit(plan: Logical, wanted: f64, estimator: CardinalityEstimator<'_>) 
         Logical::Project { input, exprs } => {
             Logical::Project { input: Box::new(below_limit(*input, wanted, estimator)), exprs }
         }
+        Logical::LockRows { input, tables } => {
+            Logical::LockRows { input: Box::new(below_limit(*input, wanted, estimator)), tables }
+        }
         Logical::Sort { input, keys } => match *input {
             Logical::Project { input, exprs } if matches!(*input, Logical::Mark(_)) => {
                 move_above_sort(*input, exprs, keys, wanted, estimator)

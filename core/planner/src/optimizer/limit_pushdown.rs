@@ -52,7 +52,7 @@ pub fn push_down_limits(
 }
 
 /// Returns the input and keys of the sort that determines the plan's row order, looking through
-/// projections, mark joins and `SKIP LOCKED`.
+/// projections, mark joins and row locking.
 fn find_sort(plan: &mut Logical) -> Option<(&mut Logical, &[SortKey])> {
     match plan {
         Logical::Sort { input, keys } => Some((&mut **input, keys.as_slice())),

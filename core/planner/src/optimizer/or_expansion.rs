@@ -31,7 +31,8 @@ pub fn expand_ors(mut plan: Logical) -> Logical {
 
 fn expand_scan(scan: &Scan) -> Option<Logical> {
     let Relation::Table(table) = &scan.relation else { return None };
-    if scan.index.is_some() || scan.skips_locked {
+    if scan.index.is_some() || scan.locking.is_some_and(|locking| locking.skipping_mode().is_some())
+    {
         return None;
     }
     let is_or = |condition: &Expr| matches!(condition, Expr::Or(any) if any.len() <= BRANCHES_MAX);

@@ -19,7 +19,7 @@ use std::cell::Cell;
 use basalt_expr::Expr;
 use basalt_plan::Logical;
 use basalt_plan::catalog::Relation;
-use basalt_plan::logical::{Scan, SetKind, SortKey};
+use basalt_plan::logical::{LockedTable, Scan, SetKind, SortKey};
 use basalt_plan::partition::{ColumnSource, column_sources};
 use basalt_types::Datum;
 use basalt_types::partition::PartitionBound;
@@ -63,6 +63,9 @@ impl Expander<'_> {
                 );
             }
             Logical::Project { input, .. } => self.visit(input, limit),
+            Logical::LockRows { input, tables } if !tables.iter().any(LockedTable::skips_rows) => {
+                self.visit(input, limit);
+            }
             Logical::Sort { input, keys } if matches!(**input, Logical::Scan(_)) => {
                 let is_plain = keys.iter().all(|key| matches!(key.expr, Expr::Column { .. }));
                 self.expand(input, limit.filter(|_| is_plain).map(|limit| TopN { keys, limit }));

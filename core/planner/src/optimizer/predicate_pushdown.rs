@@ -88,9 +88,10 @@ fn push(plan: Logical, conditions: Vec<Expr>) -> Logical {
             filter(Logical::SetOperation { kind, all, left, right }, above)
         }
         Logical::Barrier { input } => push_barrier(*input, conditions),
+        // As in PostgreSQL, a subquery locks only the rows that pass the outer query's conditions.
         Logical::LockRows { input, tables } => {
-            let input = Box::new(pushdown(*input));
-            filter(Logical::LockRows { input, tables }, conditions)
+            let (below, above) = split(conditions, |condition| !is_volatile(condition));
+            filter(Logical::LockRows { input: Box::new(push(*input, below)), tables }, above)
         }
         Logical::Limit { input, limit, offset } => {
             let input = Box::new(pushdown(*input));

@@ -4,20 +4,23 @@
 //! |---|---|---|
 //! | written rows | the first [`WRITE_LOCKS_MAX`] | all |
 //! | selected rows and constraint locks | all | all |
-//! | while a statement waits | takes no other lock | holds the locks that precede it |
+//! | while a statement waits | holds the preceding selected rows | holds the locks that precede it |
 //!
 //! A serializable transaction can leave written rows unlocked, because validation detects their
 //! changes. It must still not overwrite a row that another transaction has locked, so it checks
 //! them against the lock table when it commits.
 
+use std::collections::BTreeSet;
+
 use basalt_base::{SqlResult, TableId, TransactionId, TransactionProgress};
 use basalt_exec::constraint_locks::REMOVED_KEYS;
+use basalt_plan::RowLock;
 use basalt_storage::Store;
 use basalt_types::RowWrite;
 
 use super::{OpenTransaction, Transactions, conflict, read_conflict};
 use crate::replica::ShardReplica;
-use crate::row_locks::{LockRequest, Locker, RowLocks, bucket_of, write_locks};
+use crate::row_locks::{LockKey, LockRequest, Locker, RowLocks, bucket_of, write_locks};
 
 /// The number of locks beyond which a serializable transaction stops locking the rows that it
 /// writes. This bounds the memory of a bulk load.
@@ -60,6 +63,28 @@ impl Transactions {
                 open.latest.removed_keys.insert(request.key);
             }
         }
+    }
+
+    /// Releases the current statement's locks in `mode` on `rows`. `number` must increase within an
+    /// attempt, so that a delayed duplicate cannot release a lock that was taken again.
+    pub fn unlock(
+        &mut self,
+        progress: TransactionProgress,
+        number: u64,
+        mode: RowLock,
+        rows: &BTreeSet<LockKey>,
+    ) {
+        let Some(open) = self.open.get_mut(&progress.id) else { return };
+        let is_current = [open.attempt, open.latest.attempt] == [progress.attempt; 2];
+        if !is_current || number <= open.latest.last_unlock {
+            return;
+        }
+        open.latest.last_unlock = number;
+        self.locks.release_if(progress.id, |statement, held| {
+            statement > progress.completed_statements
+                && held.mode == mode
+                && rows.contains(&held.key)
+        });
     }
 
     /// Returns whether the transaction has locked a row for which `is_written` returns `false`.

@@ -158,7 +158,7 @@ impl Transactions {
         // A new child of a removed key is in another table, so only the lock can prevent it.
         let is_referenced =
             open.writes.table(table).is_some_and(|def| !def.referencing_tables().is_empty());
-        self.locks.release_if(id, |statement, LockRequest { key: (of, bucket, key), mode }| {
+        self.locks.release_if(id, |statement, LockRequest { key: (of, bucket, key), mode, .. }| {
             // The commit checks only the rows that it writes. A lock that precedes the write must
             // therefore stay, because the write alone could be rolled back.
             let is_written = || {

@@ -360,10 +360,7 @@ async fn run_once(
         waiter,
         interrupt,
     };
-    let touches = &statement.prepared.access;
     let mut cache = RemoteRowCache::new(&instance.borrow(), transaction);
-    cache.locks_rows = touches.locks_rows.is_some();
-    cache.skips_locked = touches.skips_locked;
     let distributed = instance.borrow().distribute(statement.prepared, statement.context);
     // A fragment would check the foreign keys of its rows at once.
     let distributed = distributed.filter(|_| !statement.defers_keys_to_copy());
@@ -401,7 +398,7 @@ async fn run_once(
         }
     };
     interrupt.check()?;
-    executor.lock(&cache, touches).await?;
+    executor.lock_selected(&cache).await?;
     executor.lock_constraints(&cache, std::mem::take(&mut outcome.locks)).await?;
     executor.buffer_writes(&cache, std::mem::take(&mut outcome.writes)).await?;
     executor.apply_held_writes(&cache).await?;

@@ -29,7 +29,7 @@ use crate::wait::{self, next_turn, unless_interrupted};
 /// The number of rows that are partitioned by owner, or freed, per turn.
 pub const ROWS_PER_TURN: usize = 5_000;
 /// The maximum number of keys in one lock request.
-const LOOKUPS_MAX: usize = 1_000;
+pub const LOOKUPS_MAX: usize = 1_000;
 
 /// The context in which a distributed statement sends requests to replica sets.
 pub struct RemoteExecutor<'a> {
@@ -60,24 +60,21 @@ impl RemoteExecutor<'_> {
     }
 
     /// Executes `lookups` on the leader of `group`, and returns the results of at least the first
-    /// one, in order. With `is_unchecked`, the rows are not added to the read set, because they will
+    /// one, in order. With a `claim_mode`, the rows are not added to the read set, because they will
     /// be locked instead.
     async fn read(
         &self,
         group: GroupId,
         lookups: Vec<Lookup>,
-        is_unchecked: bool,
+        claim_mode: Option<RowLock>,
     ) -> SqlResult<Vec<LookupResult>> {
         let count = lookups.len();
         let transaction = self.transaction.progress(group);
-        let request = match is_unchecked {
-            true => ShardRequest::ReadUnchecked {
-                transaction,
-                waiter: self.waiter,
-                mode: self.lock_mode(),
-                lookups,
-            },
-            false => {
+        let request = match claim_mode {
+            Some(mode) => {
+                ShardRequest::ReadUnchecked { transaction, waiter: self.waiter, mode, lookups }
+            }
+            None => {
                 let columns = self.access.columns_read.clone();
                 ShardRequest::Read { transaction, waiter: self.waiter, columns, lookups }
             }
@@ -96,7 +93,7 @@ impl RemoteExecutor<'_> {
     pub async fn fetch_queued(&self, cache: &RemoteRowCache) -> SqlResult<()> {
         let read = async |mut batch: ReadBatch| {
             let lookups = std::mem::take(&mut batch.lookups);
-            let found = self.read(batch.queue.group, lookups, batch.queue.is_unchecked).await?;
+            let found = self.read(batch.queue.group, lookups, batch.queue.claim_mode).await?;
             cache.store(batch, found);
             Ok(())
         };
@@ -117,7 +114,7 @@ impl RemoteExecutor<'_> {
         }
         let read = |(group, keys)| {
             let kind = LookupKind::Existing { keys, reads_table: probe.reads_table };
-            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], false)
+            self.read(group, vec![Lookup { table: table.id, version: table.version, kind }], None)
         };
         let mut existing = BTreeSet::new();
         for found in wait::join(by_group.into_iter().map(read)).await {
@@ -129,29 +126,10 @@ impl RemoteExecutor<'_> {
 
     /// Tries the row locks that are queued in `cache`, and stores the results there.
     pub async fn try_queued_locks(&self, cache: &RemoteRowCache) -> SqlResult<()> {
-        let tried = self.try_lock(cache, cache.take_queued_locks()).await?;
-        cache.store_locks(tried);
-        Ok(())
-    }
-
-    fn lock_mode(&self) -> RowLock {
-        self.access.row_lock_mode().unwrap_or(RowLock::Update)
-    }
-
-    /// Locks the rows that a locking clause has collected in `cache`, one replica set at a time.
-    /// `touches` tells whether to wait.
-    ///
-    /// # Errors
-    /// `55P03` if a row is locked and the statement specifies `NOWAIT`.
-    pub async fn lock(&self, cache: &RemoteRowCache, touches: &TableAccess) -> SqlResult<()> {
-        let found = cache.rows_to_lock.take();
-        if touches.fails_if_locked {
-            let tried = self.try_lock(cache, found).await?;
-            let taken = tried.into_iter().find(|(_, is_locked)| !is_locked);
-            return taken
-                .map_or(Ok(()), |(row, _)| Err(self.instance.borrow().row_locked_error(row.0)));
+        for (mode, rows) in cache.take_queued_locks() {
+            cache.store_locks(mode, self.try_lock(cache, rows.into_iter().collect(), mode).await?);
         }
-        self.wait_for_locks(cache, found, self.lock_mode()).await
+        Ok(())
     }
 
     /// Takes the `locks` that a statement's constraint checks rely on, in the order of the replica
@@ -182,7 +160,8 @@ impl RemoteExecutor<'_> {
         self.wait_for_locks(cache, parents, RowLock::KeyShare).await
     }
 
-    async fn wait_for_locks(
+    /// Locks `rows` in the order of their replica sets, waiting if necessary.
+    pub(super) async fn wait_for_locks(
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
@@ -242,12 +221,12 @@ impl RemoteExecutor<'_> {
 
     /// Locks each of `rows` that is available immediately. Returns every row with whether it was
     /// locked.
-    async fn try_lock(
+    pub(super) async fn try_lock(
         &self,
         cache: &RemoteRowCache,
         rows: Vec<RowLocator>,
+        mode: RowLock,
     ) -> SqlResult<Vec<(RowLocator, bool)>> {
-        let mode = self.lock_mode();
         let mut unavailable = BTreeSet::new();
         for (group, mut wanted) in self.group_locks(cache, &rows, mode).await? {
             // A global row may have been unavailable on an earlier copy.
@@ -273,7 +252,7 @@ impl RemoteExecutor<'_> {
     }
 
     /// Returns `rows` by the replica sets on which they must be locked in `mode`.
-    async fn group_locks(
+    pub(super) async fn group_locks(
         &self,
         cache: &RemoteRowCache,
         rows: &[RowLocator],

@@ -16,5 +16,6 @@ pub mod fragment;
 pub mod held_writes;
 pub mod reader;
 pub mod row_cache;
+mod selected_rows;
 pub mod stages;
 mod waiting_reader;

@@ -7,6 +7,7 @@ use basalt_exec::{KeyProbe, Prefetch, Reader, ScanPosition, ScanRequest, ScanSin
 use basalt_plan::catalog::VirtualTable;
 use basalt_plan::explain::Traffic;
 use basalt_plan::physical::MotionKind;
+use basalt_plan::{RowLock, RowLocking};
 use basalt_shard::reader::StoreReader;
 use basalt_types::Datum;
 use basalt_types::schema::TableDef;
@@ -44,7 +45,7 @@ impl DistributedReader<'_> {
     /// Returns the row with this key in `table` to the statement.
     fn read_row(&self, table: &TableDef, key: &RowKey) -> SqlResult<Option<Bytes>> {
         let row = self.row(table, key)?;
-        self.cache.record_seen(row.as_slice());
+        self.cache.record_seen(row.as_slice(), key.is_unchecked);
         Ok(row)
     }
 }
@@ -84,7 +85,7 @@ impl Reader for DistributedReader<'_> {
             self.fiber.wait(self.executor.fetch_queued(self.cache))?;
         };
         self.cache.advance_scan(&key, &page, position)?;
-        self.cache.record_seen(&page.rows);
+        self.cache.record_seen(&page.rows, request.skips_validation);
         page.rows.iter().for_each(|row| rows.add_shared(row));
         Ok(page.rows.len())
     }
@@ -105,8 +106,8 @@ impl Reader for DistributedReader<'_> {
                 // The scan itself reports the error.
                 drop(self.cache.queue_page(table.version, &key, Urgency::Announced));
             }
-            Prefetch::Lock(bucket, key) => {
-                self.cache.queue_lock(table.version, locator(table, bucket, key));
+            Prefetch::Lock(bucket, key, mode) => {
+                self.cache.queue_lock(table.version, locator(table, bucket, key), mode);
             }
         }
     }
@@ -123,25 +124,32 @@ impl Reader for DistributedReader<'_> {
         true
     }
 
-    fn locks_rows(&self) -> bool {
-        self.cache.locks_rows
-    }
-
     fn lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
-        self.cache.rows_to_lock.borrow_mut().push(locator(table, bucket, key));
+        let mode = self.executor.access.locks_targets.unwrap_or(RowLock::Update);
+        self.cache.rows_to_lock.borrow_mut().push((locator(table, bucket, key), mode.into()));
     }
 
     fn note_conflict(&self, table: &TableDef, bucket: BucketId, key: &[u8]) {
         *self.cache.conflicting_row.borrow_mut() = Some(locator(table, bucket, key));
     }
 
-    fn try_lock(&self, table: &TableDef, bucket: BucketId, key: &[u8]) -> SqlResult<bool> {
+    fn lock_row(
+        &self,
+        table: &TableDef,
+        bucket: BucketId,
+        key: &[u8],
+        locking: RowLocking,
+    ) -> SqlResult<bool> {
         let row = locator(table, bucket, key);
-        if self.cache.lock_result(&row).is_none() {
-            self.cache.queue_lock(table.version, row.clone());
+        let Some(mode) = locking.skipping_mode() else {
+            self.cache.rows_to_lock.borrow_mut().push((row, locking));
+            return Ok(true);
+        };
+        if self.cache.lock_result(&row, mode).is_none() {
+            self.cache.queue_lock(table.version, row.clone(), mode);
             self.fiber.wait(self.executor.try_queued_locks(self.cache))?;
         }
-        if self.cache.lock_result(&row) != Some(true) {
+        if self.cache.lock_result(&row, mode) != Some(true) {
             return Ok(false);
         }
         // Another transaction may have changed the row between the scan and the lock. The statement

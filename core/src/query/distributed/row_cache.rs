@@ -18,6 +18,7 @@ use basalt_base::{BucketId, CatalogVersion, GroupId, SqlError, SqlResult, TableI
 use basalt_exec::time_slice::SLICE_ROWS;
 use basalt_exec::{FirstRows, KeyRange, ScanPosition, ScanRequest, ScanSource};
 use basalt_plan::explain::Traffic;
+use basalt_plan::{RowLock, RowLocking};
 use basalt_session::Transaction;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -52,20 +53,16 @@ pub struct RemoteRowCache {
     pages: RefCell<BTreeMap<PageKey, PageSlot>>,
     consumed: RefCell<ConsumedPages>,
     queues: RefCell<BTreeMap<QueueId, ReadQueue>>,
-    /// Whether the statement locks the rows that it returns. If so, they are collected in
-    /// `rows_to_lock`.
-    pub locks_rows: bool,
-    pub rows_to_lock: RefCell<Vec<RowLocator>>,
+    /// The rows to lock when the statement ends, in the order in which it selected them.
+    pub rows_to_lock: RefCell<Vec<(RowLocator, RowLocking)>>,
     /// The existing row that caused a uniqueness violation, if any.
     pub conflicting_row: RefCell<Option<RowLocator>>,
-    /// Whether the statement has `SKIP LOCKED`. It then reads rows without adding them to the read
-    /// set, and must compare them with the versions that it locks.
-    pub skips_locked: bool,
-    /// The hashes of the encoded rows that the statement has read, if `skips_locked` is set.
+    /// The hashes of the encoded rows that were read without being added to the read set.
+    /// `SKIP LOCKED` compares them with the versions that it locks.
     seen: RefCell<BTreeSet<u128>>,
     /// The non-blocking row locks that remain to be tried, and the results of the others.
-    queued_locks: RefCell<BTreeSet<RowLocator>>,
-    locks: RefCell<BTreeMap<RowLocator, bool>>,
+    queued_locks: RefCell<BTreeMap<RowLock, BTreeSet<RowLocator>>>,
+    locks: RefCell<BTreeMap<RowLock, BTreeMap<RowLocator, bool>>>,
     /// The replica sets that hold the writes of a DML fragment, each with their total size.
     pub held_writes: RefCell<Vec<(GroupId, Traffic)>>,
     /// The stored rows that the statement has read since this was last taken.
@@ -131,7 +128,7 @@ impl ConsumedPages {
         let rows: usize = page.rows.iter().map(|row| ROW_OVERHEAD_BYTES + row.len()).sum();
         let bytes = PAGE_OVERHEAD_BYTES + key.bytes() + rows;
         // An unchecked page omits the rows that were locked at the time.
-        if key.is_unchecked || bytes > CONSUMED_BYTES_MAX / 4 {
+        if key.claim_mode.is_some() || bytes > CONSUMED_BYTES_MAX / 4 {
             return;
         }
         if self.bytes + bytes > CONSUMED_BYTES_MAX {
@@ -154,8 +151,8 @@ pub enum Urgency {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct QueueId {
     pub group: GroupId,
-    /// Whether the reads bypass the read set, because their rows will be locked.
-    pub is_unchecked: bool,
+    /// The mode in which the rows will be claimed, if the reads bypass the read set.
+    pub claim_mode: Option<RowLock>,
 }
 
 struct ReadQueue {
@@ -190,10 +187,8 @@ impl RemoteRowCache {
             pages: RefCell::default(),
             consumed: RefCell::default(),
             queues: RefCell::default(),
-            locks_rows: false,
             rows_to_lock: RefCell::default(),
             conflicting_row: RefCell::default(),
-            skips_locked: false,
             seen: RefCell::default(),
             queued_locks: RefCell::default(),
             locks: RefCell::default(),
@@ -260,7 +255,9 @@ impl RemoteRowCache {
     pub fn queue_row(&self, version: CatalogVersion, key: RowKey, urgency: Urgency) {
         self.versions.borrow_mut().insert(key.table, version);
         if self.rows.borrow_mut().entry(key.clone()).or_default().enqueue(urgency) {
-            let queue = QueueId { group: self.owner(key.bucket), is_unchecked: key.is_unchecked };
+            // The mode matters only to scans.
+            let claim_mode = key.is_unchecked.then_some(RowLock::Update);
+            let queue = QueueId { group: self.owner(key.bucket), claim_mode };
             self.push(queue, QueuedRead::Row(key), urgency);
         }
     }
@@ -291,7 +288,7 @@ impl RemoteRowCache {
             let entry = pages.entry(key.clone()).or_default();
             entry.announced_uses += usize::from(urgency == Urgency::Announced);
             if entry.slot.enqueue(urgency) {
-                let queue = QueueId { group, is_unchecked: page.is_unchecked };
+                let queue = QueueId { group, claim_mode: page.claim_mode };
                 self.push(queue, QueuedRead::Page(Box::new(key)), urgency);
             }
         }
@@ -382,38 +379,43 @@ impl RemoteRowCache {
     }
 
     /// Queues an attempt to lock `row`, whose table must have the definition `version`.
-    pub fn queue_lock(&self, version: CatalogVersion, row: RowLocator) {
+    pub fn queue_lock(&self, version: CatalogVersion, row: RowLocator, mode: RowLock) {
         self.versions.borrow_mut().insert(row.0, version);
-        if self.lock_result(&row).is_none() {
-            self.queued_locks.borrow_mut().insert(row);
+        if self.lock_result(&row, mode).is_none() {
+            self.queued_locks.borrow_mut().entry(mode).or_default().insert(row);
         }
     }
 
-    pub fn take_queued_locks(&self) -> Vec<RowLocator> {
-        self.queued_locks.take().into_iter().collect()
+    pub fn take_queued_locks(&self) -> BTreeMap<RowLock, BTreeSet<RowLocator>> {
+        self.queued_locks.take()
     }
 
     /// Stores whether each row in `tried` was locked, and announces the reads of the locked ones.
-    pub fn store_locks(&self, tried: Vec<(RowLocator, bool)>) {
+    pub fn store_locks(&self, mode: RowLock, tried: Vec<(RowLocator, bool)>) {
         for ((table, (bucket, key)), _) in tried.iter().filter(|(_, is_locked)| *is_locked) {
             let key = RowKey::checked(*table, *bucket, key);
             self.queue_row(self.version(*table), key, Urgency::Announced);
         }
-        self.locks.borrow_mut().extend(tried);
+        self.locks.borrow_mut().entry(mode).or_default().extend(tried);
     }
 
     /// Returns whether `row` was locked, or `None` if that has not been tried.
-    pub fn lock_result(&self, row: &RowLocator) -> Option<bool> {
-        self.locks.borrow().get(row).copied()
+    pub fn lock_result(&self, row: &RowLocator, mode: RowLock) -> Option<bool> {
+        self.locks.borrow().get(&mode)?.get(row).copied()
+    }
+
+    /// Returns whether `SKIP LOCKED` has tried to lock `row` in any mode.
+    pub fn has_tried_lock(&self, row: &RowLocator) -> bool {
+        self.locks.borrow().values().any(|tried| tried.contains_key(row))
     }
 
     /// Records that the statement has read these versions of their rows.
-    pub fn record_seen(&self, rows: &[Bytes]) {
+    pub fn record_seen(&self, rows: &[Bytes], is_unchecked: bool) {
         let mut fetched = self.fetched.get();
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
         fetched += Traffic { rows: rows.len() as u64, bytes };
         self.fetched.set(fetched);
-        if self.skips_locked {
+        if is_unchecked {
             self.seen.borrow_mut().extend(rows.iter().map(|row| xxh3_128(row)));
         }
     }
@@ -512,7 +514,7 @@ pub struct RowKey {
     bucket: BucketId,
     key: Vec<u8>,
     /// Whether the read bypasses the read set, because the row will be locked.
-    is_unchecked: bool,
+    pub is_unchecked: bool,
 }
 
 impl RowKey {
@@ -538,8 +540,8 @@ pub struct PageKey {
     range: KeyRange,
     filter: Option<Bytes>,
     first_rows: Option<FirstRows>,
-    /// Whether the scan bypasses the read set, because its rows will be locked.
-    is_unchecked: bool,
+    /// The mode in which the rows will be claimed, if the scan bypasses the read set.
+    claim_mode: Option<RowLock>,
     position: DistributedScanPosition,
 }
 
@@ -558,7 +560,7 @@ impl PageKey {
             range: request.range.clone(),
             filter: request.filter.clone(),
             first_rows: position.first_rows,
-            is_unchecked: request.skips_validation,
+            claim_mode: position.claim_mode,
             position: DistributedScanPosition::load(position),
         }
     }

@@ -1,0 +1,278 @@
+//! Row locking: locks the table rows from which each input row is derived, in the input's order.
+//!
+//! The operator locks no more rows than its consumer reads. With `SKIP LOCKED` and
+//! `ORDER BY … LIMIT`, the number of rows to sort is unknown in advance, because any of them may be
+//! locked. The input therefore runs as a top-N sort, which reads only the start of an index, and runs
+//! again with a larger N if too many of its rows were skipped.
+//!
+//! Above user code, the rows come from an internal statement that has ended. Another one locks them,
+//! and checks that they have not changed in between.
+
+use std::collections::BTreeSet;
+use std::task::{Poll, ready};
+
+use basalt_base::{BucketId, SqlError, SqlResult};
+use basalt_expr::Expr;
+use basalt_plan::logical::LockedTable;
+use basalt_plan::physical::{LockPhase, TOP_ROWS_MAX, TopN};
+use basalt_plan::{Physical, RowLock, RowLocking, TableAccess, WaitPolicy, layout_of};
+use basalt_types::schema::TableDef;
+use basalt_types::{Datum, RowRef, SqlType};
+
+use super::ExecContext;
+use super::operator::{ExecNode, Operator, Row, limit_value, offset_value, open_with_limit};
+use crate::{key_encoding, prefetch};
+
+/// The number of locked rows that the first run of the input allows for.
+const SPARE_ROWS: u64 = 15;
+/// The factor by which each run of the input is larger than the previous one.
+const GROWTH_FACTOR: u64 = 8;
+
+/// The operator for [`Physical::LockRows`].
+pub struct LockRowsExec<'p> {
+    plan: &'p Physical,
+    tables: &'p [LockedTable],
+    top: Option<&'p TopN>,
+    phase: LockPhase,
+    run: Option<InputRun<'p>>,
+    /// The input rows of the current batch that have not been locked yet.
+    pending: std::vec::IntoIter<Row>,
+    /// The primary keys of the rows tried so far, which a later run must not return again. Empty
+    /// unless `top` is set.
+    tried: BTreeSet<Vec<u8>>,
+    /// The number of further rows that the consumer is certain to read.
+    expected: usize,
+}
+
+/// One execution of the input.
+struct InputRun<'p> {
+    input: ExecNode<'p>,
+    /// The number of rows after which the input may stop, or `None` if it returns all rows.
+    limit: Option<u64>,
+    received: u64,
+}
+
+impl<'p> LockRowsExec<'p> {
+    /// Creates the operator for the input `plan`. `top` is the LIMIT above it, if `plan` may be run
+    /// several times.
+    pub fn new(
+        plan: &'p Physical,
+        tables: &'p [LockedTable],
+        top: Option<&'p TopN>,
+        phase: LockPhase,
+    ) -> LockRowsExec<'p> {
+        let (pending, tried) = (Vec::new().into_iter(), BTreeSet::new());
+        LockRowsExec { plan, tables, top, phase, run: None, pending, tried, expected: 0 }
+    }
+
+    fn start_run(&mut self, limit: Option<u64>) {
+        let mut input = open_with_limit(self.plan, self.expected < usize::MAX);
+        let limit = limit.filter(|limit| *limit <= TOP_ROWS_MAX);
+        input.expect_rows(self.expected);
+        if let Some(limit) = limit {
+            input.keep_first(&[], limit as usize);
+        }
+        self.run = Some(InputRun { input, limit, received: 0 });
+    }
+
+    /// Returns the row limit for the first run of the input.
+    fn first_limit(&self, context: &ExecContext<'_>) -> SqlResult<Option<u64>> {
+        let Some(top) = self.top else { return Ok(None) };
+        let limit = limit_value(Some(&top.limit), context)?;
+        let offset = offset_value(top.offset.as_ref(), context)?;
+        Ok(Some(limit.saturating_add(offset).saturating_add(SPARE_ROWS)))
+    }
+
+    /// Refills `pending`, or starts a larger run if the current one has reached its limit. Returns
+    /// false at the end of the input.
+    fn fetch(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<bool>> {
+        if self.run.is_none() {
+            self.start_run(self.first_limit(context)?);
+        }
+        let run = self.run.as_mut().expect("the input was started");
+        match (ready!(run.input.next(context))?, run.limit) {
+            (Some(rows), _) => {
+                run.received += rows.len() as u64;
+                self.pending = rows.into_iter();
+            }
+            (None, Some(limit)) if run.received >= limit => {
+                self.start_run(Some(limit * GROWTH_FACTOR));
+            }
+            (None, _) => return Poll::Ready(Ok(false)),
+        }
+        Poll::Ready(Ok(true))
+    }
+
+    /// Takes the pending rows that the consumer is certain to read, except those of an earlier run.
+    fn take_needed(&mut self, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+        let mut needed = Vec::new();
+        for row in self.pending.by_ref().take(self.expected.max(1)) {
+            context.slice.charge_rows(1);
+            if self.top.is_some()
+                && let Some(StoredRow { key, .. }) = StoredRow::of(&self.tables[0], &row, context)?
+            {
+                context.memory.reserve_key(&key)?;
+                if !self.tried.insert(key) {
+                    continue;
+                }
+            }
+            needed.push(row);
+        }
+        Ok(needed)
+    }
+
+    /// Locks the table rows of `row`, and returns the status that [`LockPhase::Recheck`] describes.
+    fn lock(&self, row: &Row, context: &ExecContext<'_>) -> SqlResult<Option<bool>> {
+        let mut are_current = true;
+        for locked in self.tables {
+            let Some(stored) = StoredRow::of(locked, row, context)? else { continue };
+            let (StoredRow { table, bucket, key, .. }, locking) = (&stored, locked.locking);
+            let is_current = match self.phase {
+                LockPhase::Recheck => stored.is_current(locking, context)?,
+                LockPhase::Direct | LockPhase::Delegate => Some(true),
+            };
+            are_current &= is_current == Some(true);
+            // A changed row is locked too, so that it cannot change again before the restart.
+            if locking.wait == WaitPolicy::Skip && is_current != Some(true)
+                || is_current.is_some() && !context.reader.lock_row(table, *bucket, key, locking)?
+            {
+                return Ok(None);
+            }
+        }
+        Ok(Some(are_current))
+    }
+
+    fn lock_batch(&self, rows: Vec<Row>, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+        for row in &rows {
+            prefetch::announce(context, |context| self.lock(row, context));
+        }
+        let mut output = Vec::with_capacity(rows.len());
+        for row in rows {
+            let status = self.lock(&row, context)?;
+            if self.phase == LockPhase::Recheck {
+                output.push(vec![status.map_or(Datum::Null, Datum::Bool)]);
+            } else if status.is_some() {
+                output.push(row);
+            }
+        }
+        Ok(output)
+    }
+
+    /// Locks `rows` with an internal statement, and returns those that it has not skipped.
+    ///
+    /// # Errors
+    /// [`SqlError::statement_outdated`] if a row has changed since it was read. The locks are kept.
+    fn delegate(&self, rows: Vec<Row>, context: &ExecContext<'_>) -> SqlResult<Vec<Row>> {
+        let mut access = TableAccess::default();
+        for locked in self.tables {
+            access.add_lock(locked.locking.mode);
+            for row in &rows {
+                if let Some(stored) = StoredRow::of(locked, row, context)? {
+                    access.read(stored.table.id);
+                }
+            }
+        }
+        if access.reads.is_empty() {
+            return Ok(rows);
+        }
+        let constant = |value: &Datum| Expr::constant(value.clone(), SqlType::Unknown);
+        let values = rows.iter().map(|row| row.iter().map(constant).collect()).collect();
+        let (input, tables) = (Box::new(Physical::Values { rows: values }), self.tables.to_vec());
+        let plan = Physical::LockRows { input, tables, top: None, phase: LockPhase::Recheck };
+        let statuses = context.reader.run_query(plan, access)?.concat();
+        assert_eq!(statuses.len(), rows.len(), "each row has a lock status");
+        if statuses.contains(&Datum::Bool(false)) {
+            return Err(SqlError::statement_outdated());
+        }
+        let locked = rows.into_iter().zip(statuses).filter(|(_, status)| !status.is_null());
+        Ok(locked.map(|(row, _)| row).collect())
+    }
+}
+
+impl Operator for LockRowsExec<'_> {
+    fn expect_rows(&mut self, count: usize) {
+        self.expected = count;
+    }
+
+    fn next(&mut self, context: &ExecContext<'_>) -> Poll<SqlResult<Option<Vec<Row>>>> {
+        loop {
+            if context.slice.is_exhausted() {
+                return Poll::Pending;
+            }
+            if self.pending.len() == 0 && !ready!(self.fetch(context))? {
+                return Poll::Ready(Ok(None));
+            }
+            let rows = self.take_needed(context)?;
+            let rows = match self.phase {
+                LockPhase::Direct | LockPhase::Recheck => self.lock_batch(rows, context)?,
+                LockPhase::Delegate => self.delegate(rows, context)?,
+            };
+            if !rows.is_empty() {
+                self.expected = self.expected.saturating_sub(rows.len());
+                return Poll::Ready(Ok(Some(rows)));
+            }
+        }
+    }
+}
+
+/// The row of a table or partition from which an input row is derived.
+struct StoredRow<'p> {
+    table: &'p TableDef,
+    bucket: BucketId,
+    key: Vec<u8>,
+    /// The row's values, with NULL for the columns that the input lacks.
+    values: Row,
+}
+
+impl<'p> StoredRow<'p> {
+    /// Returns the part of `row` that `locked` describes, or `None` if an outer join found no match.
+    fn of(
+        locked: &'p LockedTable,
+        row: &Row,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<StoredRow<'p>>> {
+        let mut table = &*locked.table;
+        let value = |position: &Option<usize>| position.map_or(Datum::Null, |at| row[at].clone());
+        let mut values: Row = locked.positions.iter().map(value).collect();
+        if values[usize::from(table.primary_key[0])].is_null() {
+            return Ok(None);
+        }
+        if let Some(routing) = &locked.routing {
+            let (leaf, stored) = routing.stored_row(&values, &context.eval)?;
+            (table, values) = (&routing.leaves[leaf].table, stored);
+        }
+        let bucket = key_encoding::bucket(table, |column| &values[usize::from(column)])?;
+        let key = key_encoding::primary_key(table, &values)?;
+        Ok(Some(StoredRow { table, bucket, key, values }))
+    }
+
+    /// Reads the row again, and returns whether the columns that the lock protects are unchanged.
+    /// Returns `None` if the row was deleted.
+    fn is_current(
+        &self,
+        locking: RowLocking,
+        context: &ExecContext<'_>,
+    ) -> SqlResult<Option<bool>> {
+        let StoredRow { table, bucket, key, values } = self;
+        let found = match locking.wait {
+            WaitPolicy::Skip => context.reader.get_unvalidated(table, *bucket, key)?,
+            WaitPolicy::Wait | WaitPolicy::Fail => context.reader.get(table, *bucket, key)?,
+        };
+        let Some(found) = found else { return Ok(None) };
+        let is_key = |at: usize| {
+            let unique = table.indexes.iter().filter(|index| index.unique);
+            unique.flat_map(|index| &index.columns).any(|key| usize::from(key.column) == at)
+        };
+        // Compare encodings, because equal values can differ, as 1.0 and 1.00 do.
+        let (layout, mut current, mut read) = (layout_of(table), Vec::new(), Vec::new());
+        let mut row = RowRef::new(&layout, &found)?.datums()?;
+        layout.encode(&row, &mut current)?;
+        for (at, column) in table.columns.iter().enumerate() {
+            if !column.hidden && (locking.mode > RowLock::KeyShare || is_key(at)) {
+                row[at] = values[at].clone();
+            }
+        }
+        layout.encode(&row, &mut read)?;
+        Ok(Some(read == current))
+    }
+}
