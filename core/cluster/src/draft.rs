@@ -185,8 +185,8 @@ fn execute_access(
     catalog.execute_access(request)
 }
 
-/// Returns the error (`40001`) for a draft that conflicts with a committed catalog change.
-fn concurrent_change() -> SqlError {
+/// Returns the error (`40001`) for a transaction that conflicts with a committed catalog change.
+pub fn concurrent_change() -> SqlError {
     let message = "could not serialize access due to a concurrent schema change";
     SqlError::new(SqlState::SerializationFailure, message)
         .with_hint("The transaction might succeed if retried.")

@@ -17,6 +17,7 @@
 //! | [`row_security`] | the checks of row-level security policies |
 //! | [`hosted`] | statements that run user code, and the steps into which they are divided |
 //! | [`ddl`], [`copy`] | plans for schema changes and `COPY` |
+//! | [`definition_reads`] | the catalog lookups that a statement depends on |
 //! | `columns_read`, `row_lock` | the columns that a statement depends on, and row lock modes |
 //! | `routing_key` | the parameters from which a driver can compute a statement's bucket |
 //! | `bulk` | which writes can take the batch path, and the plans of `COPY` batches and pages |
@@ -42,6 +43,7 @@ pub mod catalog;
 mod columns_read;
 pub mod copy;
 pub mod ddl;
+pub mod definition_reads;
 pub mod distribute;
 pub mod exclusion;
 pub mod explain;
@@ -239,6 +241,9 @@ pub struct TableAccess {
     /// The catalog version of each referenced table's definition. If these are equal on two
     /// instances, so are the plans.
     pub definitions: Vec<CatalogVersion>,
+    /// The catalog lookups that a serializable transaction validates. Empty for internal statements,
+    /// and for schema changes, which are resolved again at the commit.
+    pub definition_reads: definition_reads::DefinitionReads,
     /// The OIDs of the user-defined functions that the statement calls.
     pub calls: Vec<u32>,
     /// Whether the statement calls `nextval` or a related function. It then runs on the leader,

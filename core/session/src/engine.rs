@@ -465,6 +465,8 @@ pub struct Transaction {
     clock: Cell<Timestamp>,
     /// The uncommitted catalog changes, from the first statement that makes one.
     pub draft: RefCell<Option<Box<Draft>>>,
+    /// The definitions that the transaction has used, if it is serializable.
+    pub definitions: RefCell<Option<basalt_plan::definition_reads::TransactionDefinitions>>,
     /// The IDs of the storage that table rewrites have filled, even if they were rolled back.
     pub rewritten_storage: RefCell<BTreeSet<TableId>>,
     pub followers: RefCell<TransactionFollowers>,
@@ -553,6 +555,7 @@ impl Transaction {
             last_executor: Cell::default(),
             clock: Cell::default(),
             draft: RefCell::default(),
+            definitions: RefCell::default(),
             followers: RefCell::default(),
             rewritten_storage: RefCell::default(),
             routines: Cell::default(),

@@ -130,6 +130,7 @@ async fn prepare(owners: Owners<'_>) -> SqlResult<CommitRequest> {
         })??;
     }
     coordinator::prepare(instance, transaction, &groups, Some(GroupId::RING), interrupt).await?;
+    instance.borrow().validate_definitions(transaction)?;
     let clock = transaction.clock().max(Timestamp::from_micros(instance.borrow().now.wall.0));
     owners.with_draft(|draft, _| draft.commit_request(transaction.id(), groups, clock))
 }

@@ -1,5 +1,7 @@
 //! An adapter that presents the ring's state as the planner's [`Catalog`].
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use basalt_base::{CatalogVersion, IndexId, SqlResult, TableId, UserId};
@@ -8,6 +10,8 @@ use basalt_catalog::ddl::{named_constraints, namespaces};
 use basalt_catalog::published_tables::RowChange;
 use basalt_cluster::RingState;
 use basalt_plan::catalog::{Catalog, Relation};
+use basalt_plan::definition_reads::{DefinitionKey, NameKind};
+use basalt_planner::bind::CATALOG_SCHEMA;
 use basalt_storage::Store;
 use basalt_types::function_def::FunctionDef;
 use basalt_types::schema::TableRef;
@@ -24,6 +28,20 @@ pub struct CatalogView<'a> {
     pub is_replica_session: bool,
     /// The name of the session user.
     pub session_user: &'a str,
+    /// The lookups so far whose results a schema change could affect.
+    pub lookups: RefCell<BTreeSet<DefinitionKey>>,
+}
+
+impl CatalogView<'_> {
+    fn record(&self, key: DefinitionKey) {
+        self.lookups.borrow_mut().insert(key);
+    }
+
+    fn record_name(&self, kind: NameKind, schema: &str, name: &str) {
+        if schema != CATALOG_SCHEMA {
+            self.record(DefinitionKey::Name { kind, name: name.into(), schema: schema.into() });
+        }
+    }
 }
 
 impl Catalog for CatalogView<'_> {
@@ -36,6 +54,7 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn relation(&self, schema: &str, name: &str) -> Option<Relation> {
+        self.record_name(NameKind::Relation, schema, name);
         if let Some(table) = self.ring.catalog.lookup(Some(schema), name) {
             return Some(Relation::Table(table.clone()));
         }
@@ -43,18 +62,22 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn user_type(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.record_name(NameKind::Type, schema, name);
         self.ring.catalog.types.get(schema, name).cloned()
     }
 
     fn collation(&self, schema: &str, name: &str) -> Option<Arc<TypeDef>> {
+        self.record_name(NameKind::Collation, schema, name);
         self.ring.catalog.types.collation(schema, name).cloned()
     }
 
     fn user_type_by_oid(&self, oid: u32) -> Option<Arc<TypeDef>> {
+        self.record(DefinitionKey::Type(oid));
         self.ring.catalog.types.by_oid(oid).cloned()
     }
 
     fn function_by_oid(&self, oid: u32) -> Option<Arc<FunctionDef>> {
+        self.record(DefinitionKey::Function(oid));
         self.ring.catalog.functions.callable(oid).cloned()
     }
 
@@ -63,11 +86,16 @@ impl Catalog for CatalogView<'_> {
     }
 
     fn functions(&self, schema: &str, name: &str) -> Vec<Arc<FunctionDef>> {
+        self.record_name(NameKind::Function, schema, name);
         self.ring.catalog.functions.named(schema, name).cloned().collect()
     }
 
     fn table(&self, id: TableId) -> Option<TableRef> {
-        self.ring.catalog.by_id(id).cloned()
+        let table = self.ring.catalog.by_id(id)?;
+        if table.is_partitioned() {
+            self.record(DefinitionKey::Partitions(id));
+        }
+        Some(table.clone())
     }
 
     fn constraints(&self, schema: &str, name: &str) -> Vec<(TableRef, u32)> {

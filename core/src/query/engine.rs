@@ -52,7 +52,9 @@ use crate::rpc::stream_reader::read_result;
 use crate::rpc::{client, notifications};
 use crate::security::logins;
 use crate::state::{InstanceHandle, State};
-use crate::txn::{commit, deferred_fk, exported_snapshot, forwarded_write, table_admission};
+use crate::txn::{
+    commit, deferred_fk, definitions, exported_snapshot, forwarded_write, table_admission,
+};
 use crate::wait::{self, boxed, unless_interrupted};
 
 /// The [`Engine`] through which this instance's sessions plan and execute statements.
@@ -183,7 +185,7 @@ impl Engine for InstanceEngine {
     }
 
     fn try_execute(&self, call: &Call<'_>, rows: &mut dyn RowSink) -> FastPathResult {
-        if needs_host(call.prepared) {
+        if needs_host(call.prepared) || definitions::may_postdate_snapshot(call) {
             return FastPathResult::MustWait;
         }
         let state = &mut *self.instance.borrow_mut();
@@ -199,13 +201,16 @@ impl Engine for InstanceEngine {
         match state.try_follower_read(&self.instance, statement_of(call, &effects), rows) {
             Some(Poll::Ready(result)) => {
                 let began = state.now.mono;
-                return FastPathResult::Done(state.outcome((result, None), None, call, began));
+                let mut outcome = state.outcome((result, None), None, call, began);
+                state.finish_definition_reads(call, &mut outcome, rows);
+                return FastPathResult::Done(outcome);
             }
             Some(Poll::Pending) => return FastPathResult::MustWait,
             None => call.context.reads.ticket.set(None),
         }
         let mut result = try_execute_on_leader(state, call, &effects, rows);
         if let FastPathResult::Done(outcome) = &mut result {
+            state.finish_definition_reads(call, outcome, rows);
             state.explain_followers(call, outcome, rows);
         }
         result
@@ -224,6 +229,7 @@ impl Engine for InstanceEngine {
             reads.followers_used.borrow_mut().clear();
             let completed = call.context.transaction.as_ref().map(|own| own.completed_statements());
             let mut outcome = execute_any_size(&self.instance, call, rows).await;
+            definitions::finish_statement(&self.instance, call, &mut outcome, rows).await;
             self.instance.borrow().audit_execution(call, completed, outcome.result.as_ref().err());
             // Only a read on this follower leaves the session's next read free to share its read index.
             let state = self.instance.borrow();

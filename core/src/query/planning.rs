@@ -12,6 +12,7 @@ use std::sync::Arc;
 use basalt_base::{SqlError, SqlResult, SqlState, TableId};
 use basalt_expr::SessionValues;
 use basalt_parser::SessionStmt;
+use basalt_plan::definition_reads::DefinitionReads;
 use basalt_plan::{Plan, Prepared};
 use basalt_planner::bind::BindContext;
 use basalt_planner::cache::CacheKey;
@@ -55,6 +56,7 @@ impl State {
             is_distributed,
             is_replica_session,
             session_user,
+            lookups: RefCell::default(),
         };
         let key = CacheKey {
             text: sql.into(),
@@ -94,6 +96,11 @@ impl State {
                 plan.query_id = basalt_parser::query_id(sql);
                 plan.access.forward = parsed.forward;
                 plan.access.is_replica_session = is_replica_session;
+                if !matches!(plan.plan, Plan::Ddl(..) | Plan::Access(_) | Plan::Session(_)) {
+                    let committed = self.committed_catalog(context.database)?;
+                    plan.access.definition_reads =
+                        DefinitionReads::new(catalog.lookups.take(), &committed);
+                }
                 let plan = Arc::new(plan);
                 // Do not cache DDL plans, because they can embed the session user and are rarely
                 // repeated.

@@ -9,6 +9,7 @@ use basalt_catalog::roles::ADMIN;
 use basalt_exec::Host;
 use basalt_exec::hosted::TriggerCall;
 use basalt_expr::function::{Function, UserBody};
+use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads};
 use basalt_planner::bind::TEMPORARY_PREFIX;
 use basalt_plpgsql::{FunctionCall, Program, Returned, RoutineHost};
 use basalt_session::settings::CallerSettings;
@@ -84,7 +85,16 @@ impl SqlHost<'_> {
         self.enter(def, frame, |host| program.call_procedure(host, &call))
     }
 
-    fn definition(&self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
+    /// Adds definitions that are used outside any statement to the reads of the transaction.
+    pub(super) fn read_definitions(&mut self, reads: &DefinitionReads) -> SqlResult<()> {
+        let valid = self.instance.borrow().read_definitions(&self.context, reads);
+        valid.map_err(|error| self.doom(error))
+    }
+
+    fn definition(&mut self, oid: u32) -> SqlResult<Arc<FunctionDef>> {
+        let key = DefinitionKey::Function(oid);
+        let unknown = self.instance.borrow().unknown_definition(&self.context, key)?;
+        self.read_definitions(&unknown)?;
         let def = self
             .instance
             .borrow()

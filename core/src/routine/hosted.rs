@@ -200,6 +200,7 @@ impl SqlHost<'_> {
         let expr = query
             .sole_expression()
             .ok_or_else(|| SqlError::internal("the query is not an expression"))?;
+        self.read_definitions(&query.access.definition_reads)?;
         if query.hosted.is_some() {
             return self.with_callbacks(query, params, |_, eval| expr.eval(&NoRow, &eval));
         }

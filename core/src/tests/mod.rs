@@ -23,6 +23,7 @@ mod concurrent_ddl;
 mod constraints;
 mod copy_header;
 mod databases;
+mod definition_reads;
 mod distributed;
 mod distributed_ddl;
 mod distributed_locks;

@@ -57,7 +57,10 @@ fn has_only_read(transaction: &Transaction) -> bool {
 /// `FastPathResult::MustWait` without side effects.
 pub fn try_commit(instance: &InstanceHandle, transaction: &Transaction) -> FastPathResult {
     let is_distributed = transaction.participants().len() > 1 && !has_only_read(transaction);
-    if is_distributed || transaction.has_deferred_checks() {
+    if is_distributed
+        || transaction.has_deferred_checks()
+        || instance.borrow().validate_definitions(transaction).is_err()
+    {
         return FastPathResult::MustWait;
     }
     let Some(group) = committing_group(transaction) else {
@@ -109,6 +112,11 @@ async fn route_commit(
         && let Err(error) =
             wait::boxed(|| deferred_fk::check(instance, transaction, interrupt)).await
     {
+        roll_back(instance, transaction);
+        return failed(error);
+    }
+    let valid = instance.borrow().validate_definitions(transaction);
+    if let Err(error) = valid {
         roll_back(instance, transaction);
         return failed(error);
     }

@@ -3,7 +3,7 @@
 //!
 //! | role | modules |
 //! |---|---|
-//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`exported_snapshot`], [`deferred_fk`] |
+//! | the session's instance | [`commit`], [`coordinator`], [`global_snapshot`], [`exported_snapshot`], [`deferred_fk`], [`definitions`] |
 //! | a replica set's leader | [`participant`], [`open_transactions`], [`remote_read`], [`large_commit`] |
 //! | waiting | [`write_admission`], [`table_admission`], [`lock_wait`], [`deadlocks`] |
 //! | recovery | [`in_doubt`], [`forwarded_write`] |
@@ -16,6 +16,7 @@ pub mod commit;
 pub mod coordinator;
 pub mod deadlocks;
 pub mod deferred_fk;
+pub mod definitions;
 pub mod exported_snapshot;
 pub mod forwarded_write;
 pub mod fragment_message;

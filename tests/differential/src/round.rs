@@ -206,7 +206,7 @@ fn generate_case(kind: CaseKind, mut generator: Generator<'_>) -> Case {
         CaseKind::Expression => expression(&mut generator),
         CaseKind::Change => return Case(generator.transaction()),
         CaseKind::Program | CaseKind::Metamorphic | CaseKind::Schedule => {
-            unreachable!("programs run outside of rounds")
+            unreachable!("these run outside of rounds")
         }
     };
     Case(Tree::list(";\n", vec![statement]))

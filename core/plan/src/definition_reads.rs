@@ -1,0 +1,175 @@
+//! The catalog lookups on which the meaning of a statement depends.
+//!
+//! A lookup that finds nothing counts too, because a new object could shadow the one that was found
+//! further along the search path.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use basalt_base::{CatalogVersion, TableId};
+use basalt_catalog::catalog::Catalog;
+use basalt_types::function_def::FunctionDef;
+use basalt_types::schema::{TableDef, TableRef};
+use basalt_types::user_type::TypeDef;
+
+/// The kinds of objects that are looked up by name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum NameKind {
+    Relation,
+    Function,
+    Type,
+    Collation,
+}
+
+/// One lookup in the catalog of a database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DefinitionKey {
+    Name {
+        kind: NameKind,
+        name: Arc<str>,
+        schema: Arc<str>,
+    },
+    /// A function, by OID.
+    Function(u32),
+    /// A type, by OID.
+    Type(u32),
+    /// The partitions of a table.
+    Partitions(TableId),
+}
+
+/// The result of a lookup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Definition {
+    Absent,
+    Relation(TableRef),
+    Overloads(Vec<Arc<FunctionDef>>),
+    Type(Arc<TypeDef>),
+    Partitions(TableRef),
+}
+
+impl DefinitionKey {
+    fn resolve(&self, catalog: &Catalog) -> Definition {
+        let (functions, types) = (&catalog.functions, &catalog.types);
+        let found = match self {
+            DefinitionKey::Name { kind, name, schema } => match kind {
+                NameKind::Relation => {
+                    catalog.lookup(Some(schema), name).cloned().map(Definition::Relation)
+                }
+                NameKind::Function => {
+                    Some(Definition::Overloads(functions.named(schema, name).cloned().collect()))
+                }
+                NameKind::Type => types.get(schema, name).cloned().map(Definition::Type),
+                NameKind::Collation => types.collation(schema, name).cloned().map(Definition::Type),
+            },
+            DefinitionKey::Function(oid) => {
+                functions.callable(*oid).map(|found| Definition::Overloads(vec![found.clone()]))
+            }
+            DefinitionKey::Type(oid) => types.by_oid(*oid).cloned().map(Definition::Type),
+            DefinitionKey::Partitions(id) => {
+                catalog.by_id(*id).cloned().map(Definition::Partitions)
+            }
+        };
+        found.unwrap_or(Definition::Absent)
+    }
+}
+
+impl Definition {
+    /// Returns whether a statement that was planned with this definition means the same with `newer`.
+    fn is_preserved_by(&self, newer: &Definition) -> bool {
+        match (self, newer) {
+            (Definition::Relation(old), Definition::Relation(new)) => {
+                Arc::ptr_eq(old, new) || reads_alike(old, new) && keeps_partitions(old, new)
+            }
+            (Definition::Partitions(old), Definition::Partitions(new)) => {
+                keeps_partitions(old, new)
+            }
+            (Definition::Type(old), Definition::Type(new)) => old.kind == new.kind,
+            _ => self == newer,
+        }
+    }
+}
+
+/// Returns whether `new` is the relation `old`, apart from added columns and the properties that
+/// only affect writes. A change of those waits for the transactions that have written.
+fn reads_alike(old: &TableDef, new: &TableDef) -> bool {
+    let columns = |table: &TableDef| -> Vec<_> {
+        let all = table.columns.iter().zip(table.column_ids());
+        let visible = all.filter(|(column, _)| !column.hidden);
+        visible.map(|(column, id)| (id, column.name.clone(), column.ty)).collect()
+    };
+    let depends_on_owner = old.view().is_some() || old.security.is_enabled;
+    old.id == new.id
+        && old.view() == new.view()
+        && old.security == new.security
+        && (old.owner == new.owner || !depends_on_owner)
+        && columns(new).starts_with(&columns(old))
+}
+
+fn keeps_partitions(old: &TableDef, new: &TableDef) -> bool {
+    // Both lists are in the order of their bounds.
+    let mut remaining = new.partitioning.partitions.iter();
+    old.partitioning.partitions.iter().all(|partition| remaining.any(|other| other == partition))
+}
+
+/// A set of lookups with their results in the committed catalog. Uncommitted changes are left out,
+/// because they cannot conflict with their own transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DefinitionReads {
+    results: BTreeMap<DefinitionKey, Definition>,
+    /// A catalog version in which all results are known to hold, if there is one.
+    valid_at: Option<CatalogVersion>,
+}
+
+impl DefinitionReads {
+    /// Looks up `keys` in the committed `catalog` of a database.
+    pub fn new(keys: impl IntoIterator<Item = DefinitionKey>, catalog: &Catalog) -> Self {
+        let mut results = BTreeMap::new();
+        for key in keys {
+            results.entry(key).or_insert_with_key(|key| key.resolve(catalog));
+        }
+        DefinitionReads { results, valid_at: Some(catalog.version) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.results.is_empty()
+    }
+
+    /// Returns whether the set has `key`, and is known to hold in the catalog `version`.
+    pub fn has(&self, key: &DefinitionKey, version: CatalogVersion) -> bool {
+        self.valid_at == Some(version) && self.results.contains_key(key)
+    }
+
+    /// Adds the `later` lookups. Validate this set first, because they can replace its results.
+    pub fn absorb(&mut self, later: &DefinitionReads) {
+        for (key, definition) in &later.results {
+            if self.results.get(key) != Some(definition) {
+                self.results.insert(key.clone(), definition.clone());
+            }
+        }
+        self.valid_at = self.valid_at.filter(|_| self.valid_at == later.valid_at);
+    }
+
+    /// Returns whether all results still hold in the `current` catalog.
+    pub fn validate(&mut self, current: &Catalog) -> bool {
+        let is_valid = self.valid_at == Some(current.version)
+            || self.results.iter().all(|(key, found)| found.is_preserved_by(&key.resolve(current)));
+        self.valid_at = is_valid.then_some(current.version);
+        is_valid
+    }
+
+    /// Returns whether all results already held in the `earlier` catalog.
+    pub fn held_in(&self, earlier: &Catalog) -> bool {
+        self.valid_at == Some(earlier.version)
+            || self.results.iter().all(|(key, found)| key.resolve(earlier).is_preserved_by(found))
+    }
+}
+
+/// The definitions that a serializable transaction has used.
+#[derive(Debug)]
+pub struct TransactionDefinitions {
+    pub reads: DefinitionReads,
+    /// The committed catalog of the transaction's database, as of its snapshot or earlier.
+    pub snapshot: Arc<Catalog>,
+    /// Whether the transaction's snapshot can no longer advance.
+    pub is_fixed: bool,
+}

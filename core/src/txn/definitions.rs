@@ -1,0 +1,159 @@
+//! Validation of the [definitions](basalt_plan::definition_reads) that a serializable transaction
+//! has used.
+//!
+//! Each statement is planned with the newest catalog, so a schema change can come between two of them.
+//! The transaction must then be serialized on one side of that change:
+//!
+//! | side | condition | checked |
+//! |---|---|---|
+//! | after | the definitions that it has used are unchanged | after each statement, and at the commit of writes |
+//! | before | it has an older snapshot, and uses no changed definition | after each statement |
+
+use std::sync::Arc;
+
+use basalt_base::{DatabaseId, SqlError, SqlResult};
+use basalt_catalog::catalog::Catalog;
+use basalt_cluster::draft::concurrent_change;
+use basalt_exec::RowSink;
+use basalt_plan::definition_reads::{DefinitionKey, DefinitionReads, TransactionDefinitions};
+use basalt_session::{Call, Outcome, SessionContext, Transaction};
+
+use super::coordinator::validate_participants;
+use crate::ddl::ring_view::RingView;
+use crate::state::{InstanceHandle, State};
+
+/// Returns the session's transaction if it must keep track of `reads`.
+fn tracking<'c>(context: &'c SessionContext, reads: &DefinitionReads) -> Option<&'c Transaction> {
+    context.transaction.as_deref().filter(|own| !own.is_read_committed() && !reads.is_empty())
+}
+
+/// Returns whether `outcome` can depend on the plan, and will not be replaced by planning again.
+fn depends_on_plan(outcome: &Outcome) -> bool {
+    outcome.result.as_ref().err().is_none_or(|error| error.state.is_data_error())
+}
+
+fn fail(outcome: &mut Outcome, rows: &mut dyn RowSink, error: SqlError) {
+    rows.restart();
+    outcome.result = Err(error);
+}
+
+/// Returns whether `call` uses a definition that may be newer than its transaction's snapshot. It must
+/// then end with [`finish_statement`].
+pub fn may_postdate_snapshot(call: &Call<'_>) -> bool {
+    let reads = &call.prepared.access.definition_reads;
+    tracking(call.context, reads).is_some_and(|transaction| {
+        let known = transaction.definitions.borrow();
+        known.as_ref().is_some_and(|known| !known.is_fixed && !reads.held_in(&known.snapshot))
+    })
+}
+
+/// Like [`State::finish_definition_reads`], but also checks that the rows that the transaction has
+/// read are as new as the statement's definitions.
+pub async fn finish_statement(
+    instance: &InstanceHandle,
+    call: &Call<'_>,
+    outcome: &mut Outcome,
+    rows: &mut dyn RowSink,
+) {
+    if let Some(transaction) = call.context.transaction.as_deref()
+        && depends_on_plan(outcome)
+        && may_postdate_snapshot(call)
+        && !has_fixed_snapshot(transaction)
+        && let Err(error) =
+            Box::pin(validate_participants(instance, transaction, call.interrupt)).await
+    {
+        let error = if error.retry_reason.is_some() { concurrent_change() } else { error };
+        return fail(outcome, rows, error);
+    }
+    instance.borrow().finish_definition_reads(call, outcome, rows);
+}
+
+fn has_fixed_snapshot(transaction: &Transaction) -> bool {
+    transaction.has_global_snapshot() || transaction.followers.borrow().has_read
+}
+
+impl State {
+    /// Returns the catalog of `database` without any uncommitted changes.
+    pub fn committed_catalog(&self, database: DatabaseId) -> SqlResult<Arc<Catalog>> {
+        Ok(RingView::of(self.ring.as_ref(), database, None)?.catalog.clone())
+    }
+
+    /// Records the definitions of a statement that has ended with `outcome`. Replaces that and its
+    /// `rows` with an error if they contradict the transaction's earlier results.
+    pub fn finish_definition_reads(
+        &self,
+        call: &Call<'_>,
+        outcome: &mut Outcome,
+        rows: &mut dyn RowSink,
+    ) {
+        let reads = &call.prepared.access.definition_reads;
+        if depends_on_plan(outcome)
+            && let Err(error) = self.read_definitions(call.context, reads)
+        {
+            fail(outcome, rows, error);
+        }
+    }
+
+    /// Looks up `key`, or returns an empty set if the session's transaction has no need to record it.
+    pub fn unknown_definition(
+        &self,
+        context: &SessionContext,
+        key: DefinitionKey,
+    ) -> SqlResult<DefinitionReads> {
+        let is_needed = context.transaction.as_ref().is_some_and(|own| {
+            let known = own.definitions.borrow();
+            !own.is_read_committed()
+                && known.as_ref().is_none_or(|known| !known.reads.has(&key, self.catalog_version()))
+        });
+        if !is_needed {
+            return Ok(DefinitionReads::default());
+        }
+        Ok(DefinitionReads::new([key], &*self.committed_catalog(context.database)?))
+    }
+
+    /// Adds `reads` to the session's transaction, if that is serializable.
+    ///
+    /// # Errors
+    /// `40001` if they or the earlier ones conflict with a committed schema change.
+    pub fn read_definitions(
+        &self,
+        context: &SessionContext,
+        reads: &DefinitionReads,
+    ) -> SqlResult<()> {
+        let Some(transaction) = tracking(context, reads) else { return Ok(()) };
+        let current = self.committed_catalog(context.database)?;
+        let mut known = transaction.definitions.borrow_mut();
+        let known = known.get_or_insert_with(|| TransactionDefinitions {
+            reads: DefinitionReads::default(),
+            snapshot: current.clone(),
+            is_fixed: false,
+        });
+        let is_current = known.reads.validate(&current);
+        let is_consistent =
+            if known.is_fixed { reads.held_in(&known.snapshot) } else { is_current };
+        if !is_consistent {
+            return Err(concurrent_change());
+        }
+        known.reads.absorb(reads);
+        if !known.is_fixed && has_fixed_snapshot(transaction) {
+            (known.snapshot, known.is_fixed) = (current, true);
+        }
+        Ok(())
+    }
+
+    /// Checks before a commit that the definitions that `transaction` has used are unchanged, unless
+    /// it has only read.
+    ///
+    /// # Errors
+    /// `40001` if one has changed.
+    pub fn validate_definitions(&self, transaction: &Transaction) -> SqlResult<()> {
+        if let Some(TransactionDefinitions { reads, snapshot, .. }) =
+            &mut *transaction.definitions.borrow_mut()
+            && (transaction.has_written() || transaction.has_draft())
+            && !reads.validate(&*self.committed_catalog(snapshot.database_id())?)
+        {
+            return Err(concurrent_change());
+        }
+        Ok(())
+    }
+}
