@@ -115,7 +115,8 @@ fn rows_are_locked_in_output_order() {
                 let rows = format!("select from h where id <= {last}");
                 cluster.run(&format!(
                     "a: begin; select from h where id = {blocked} for update => SELECT 1
-                     b: {begin} {rows} order by id for update => ...
+                     b: {begin} select => SELECT 1
+                     b: {rows} order by id for update => ...
                      c: select from h for update skip locked => SELECT {free}
                      a: {rows} and id > {blocked} order by id for update => SELECT {later}
                      a: commit => COMMIT
